@@ -19,6 +19,7 @@ for tool in "$@"; do
     wg) packages+=(wireguard-tools) ;;
     rpmbuild) packages+=(rpm) ;;
     dpkg-deb) packages+=(dpkg) ;;
+    systemd-nspawn) packages+=(systemd-container) ;;
     postgres) packages+=(postgresql) ;;
     aarch64-linux-gnu-gcc) packages+=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross) ;;
     x86_64-linux-gnu-gcc) packages+=(gcc-x86-64-linux-gnu libc6-dev-amd64-cross) ;;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the release archive and the packages from built programs, and installs, upgrades and removes them in a copy of this
-# computer's files: deploy/package/test.sh PROGRAMS
+# computer's files. Then test-fleet.sh runs them under systemd: deploy/package/test.sh PROGRAMS
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$1
@@ -21,3 +21,4 @@ cp "$work"/packages/cvlan* "$work/root/tmp"
 tar -C "$work/root/usr/local" --strip-components=1 -xzf "$archive"
 cp deploy/package/test-inside.sh "$work/root/tmp"
 chroot "$work/root" /bin/bash /tmp/test-inside.sh || fail "see above"
+deploy/package/test-fleet.sh "$work/packages"

@@ -1,101 +1,196 @@
 #!/bin/sh
-# Installs a newer package on this machine, and the old one again if the machine does not connect with it. `cvlancli update`
+# Installs a newer package on this machine, and the old one again if the machine does not work with it. `cvlancli update`
 # starts this as a service of its own, because the restart of cvlan-ctrl ends everything that cvlan-ctrl has started.
 #
 #   update NEW      the package that is to be installed; `installed` in the folder below is the running one
 #   update          after a restart of the machine: goes on with a trial that was interrupted
 # The file `asked` in the folder below has the last wish of a controller, and `failed` tells the controller why it was not
-# granted. AGAIN=1 also tries a package that did not connect before.
+# granted. AGAIN=1 also tries a package that did not work before.
+#
+# The file `trial` names the step, so that each one can be interrupted:
+#   installing ─► installed ─► kept ─────────► the file is removed
+#        └────────────┴──────► back: REASON ─► the file is removed
 set -u
+export LC_ALL=C
 folder=/var/lib/cvlan-update
-trial=$folder/trial refused=$folder/refused
+trial=$folder/trial refused=$folder/refused witnesses=$folder/witnesses
 # The machine has to be connected for so many seconds on end, within the longer time.
 steady=10 patience=45
+# Seconds in which a program answers or stops. A broken version may hang.
+answer_max=8
+# So many peers are pinged before the update. One of those that answer has to answer afterwards, too.
+witnesses_max=5
+# Seconds to wait for another package manager: before the update, and on the way back.
+lock_wait=60 lock_wait_back=1800
 
 say() { echo "$*"; }
 is_debian() { [ "$(head -c 4 "$1")" = '!<ar' ]; }
-install_package() {
-  if is_debian "$1"; then
-    DEBIAN_FRONTEND=noninteractive timeout 60 dpkg --force-downgrade --force-confold -i "$1" >/dev/null 2>"$folder/said"
-  else
-    timeout 60 rpm -U --oldpackage --replacepkgs "$1" 2>"$folder/said"
-  fi
-}
+hash_of() { sha256sum <"$1" | cut -d' ' -f1; }
 # The installed version, and whether its installation is complete.
 installed() { if is_debian "$1"; then dpkg-query -W -f '${Status} ${Version}' cvlan; else rpm -q cvlan; fi; }
-connected() { cvlan-ctrl status -o json 2>/dev/null | grep -q '"connected": true'; }
-hash_of() { sha256sum <"$1" | cut -d' ' -f1; }
-
-# Ends before anything has changed.
-give_up() {
-  rm -rf "$trial" "$folder/new" "$folder/state" "$folder/download" "$folder/said"
-  say "$1"
-  exit 2
+install_once() {
+  if is_debian "$1"; then
+    DEBIAN_FRONTEND=noninteractive timeout 60 dpkg --force-downgrade --force-confold -i "$1" >/dev/null
+  else
+    timeout 60 rpm -U --oldpackage --replacepkgs "$1"
+  fi
 }
-steadily_connected() { # Waits until the machine has been connected for long enough.
-  seconds=0 since=0
-  while [ $seconds -lt $patience ]; do
+install_error() { grep -i -m 1 error "$folder/said" || tail -1 "$folder/said"; }
+install_package() { # FILE SECONDS
+  waited=0
+  until install_once "$1" 2>"$folder/said"; do
+    install_error | grep -qwE 'lock|locked' && [ $waited -lt "$2" ] || return 1
+    [ $waited -gt 0 ] || say "waiting for another package manager"
+    sleep 2
+    waited=$((waited + 2))
+  done
+}
+
+status() { timeout -s KILL $answer_max cvlan-ctrl status -o json 2>/dev/null; }
+answers() { timeout -s KILL $answer_max cvlancli ping "$1" --count 1 >/dev/null 2>&1; }
+# Prints what this machine lacks, if anything.
+connection_fault() {
+  case $(status) in
+    *'"connected": true'*'"data_plane": "'[!\"]*) ;;
+    *'"running": true'*'"data_plane": null'*) echo "cvland did not run" ;;
+    *) echo "the machine was not connected" ;;
+  esac
+}
+witnesses_find() {
+  status | sed -n '/^      "node_id": /h; /^      "path": "\(direct\|relayed\)"/{ g; s/.*"\(.*\)",$/\1/p; }' |
+    head -n $witnesses_max | while read -r peer; do if answers "$peer"; then echo "$peer"; fi; done
+}
+witness_answers() {
+  [ -s "$witnesses" ] || return 0
+  while read -r peer; do if answers "$peer"; then return 0; fi; done <"$witnesses"
+  return 1
+}
+# Waits until the machine has been connected for long enough, and reaches a peer. Otherwise `fault` has the reason.
+works() {
+  # The timer stands still while the machine sleeps, and a new time of day does not move it.
+  sleep $patience >/dev/null 2>&1 9>&- &
+  timer=$! since=0 fault="the machine was not connected for $steady seconds within $patience"
+  while kill -0 $timer 2>/dev/null; do
     sleep 1
-    seconds=$((seconds + 1))
-    if connected; then since=$((since + 1)); else since=0; fi
-    [ $since -lt $steady ] || return 0
+    since=$((since + 1)) lack=$(connection_fault)
+    if [ -n "$lack" ]; then
+      since=0 fault="$lack for $steady seconds within $patience"
+    elif [ $since -ge $steady ]; then
+      if witness_answers; then kill $timer 2>/dev/null; return 0; fi
+      fault="the machines that answered before the update did not answer any more"
+    fi
   done
   return 1
 }
 
+# cvlan-ctrl may write its database meanwhile. The copy is whole if the database is still the same afterwards.
+state_copy() {
+  for _ in 1 2 3 4 5 6 7 8 9 10; do
+    rm -rf "$folder/state" && mkdir "$folder/state" && cp -a /var/lib/cvlan /var/lib/cvland "$folder/state" &&
+      [ "$(database_hash "$folder/state")" = "$(database_hash /var/lib)" ] && return 0
+    sleep 0.3
+  done
+  return 1
+}
+database_hash() { cat "$1/cvlan/state.db" "$1/cvlan/state.db-wal" 2>/dev/null | sha256sum; }
+stop_units() { timeout $answer_max systemctl stop "$@" || { systemctl kill -s KILL "$@"; systemctl stop "$@"; }; }
+
+# All that the step has written is on the disk before the file names the next one.
+step_set() { sync -f "$folder" /usr /var/lib/cvlan; echo "$1" >"$trial.new" && sync "$trial.new" && mv "$trial.new" "$trial" && sync "$folder"; }
+trial_end() {
+  sync -f "$folder" /usr /var/lib/cvlan
+  rm -f "$trial"
+  sync "$folder"
+  rm -rf "$trial.new" "$folder/new" "$folder/state" "$folder/download" "$folder/said"
+}
+# Ends before anything has changed.
+give_up() {
+  trial_end
+  say "$1"
+  exit 2
+}
 # Says why the last wish of a controller was not granted.
 tell() { printf '%s\n%s\n' "$(cat "$folder/asked" 2>/dev/null)" "$1" >"$folder/failed"; }
 
-go_back() {
+# The way back is not open now. The trial stays, with all that the next attempt needs.
+stuck() {
+  tell "$1; $0 or a restart of the machine tries again"
+  systemctl --no-block start cvlan-ctrl
+  tail -n +2 "$folder/failed"
+  exit 1
+}
+
+go_back() { # REASON
   say "going back to the old version: $1"
-  hash=$(hash_of "$folder/new")
-  echo "$hash" >>"$refused"
-  # Traffic goes on through cvland until the old version takes over.
-  systemctl stop cvlan-ctrl
-  install_package "$folder/installed" || say "the old package could not be installed; its state comes back anyway"
-  systemctl stop cvland cvlan-ctrl
+  step_set "back: $1"
+  # The old cvlan-ctrl must not start with the state of the new one. Traffic goes on through cvland meanwhile.
+  stop_units cvlan-ctrl
+  install_package "$folder/installed" $lock_wait_back || stuck "$1; the old package cannot be installed: $(install_error)"
+  stop_units cvland cvlan-ctrl
   # The old version may not read what the newer one has written.
-  for state in cvlan cvland; do rm -rf "/var/lib/$state" && cp -a "$folder/state/$state" /var/lib; done
+  rm -rf /var/lib/cvlan /var/lib/cvland
+  cp -a "$folder/state/cvlan" "$folder/state/cvland" /var/lib || stuck "$1; the old state cannot be copied to /var/lib"
+  hash=$(hash_of "$folder/new")
+  tell "$1; the old version runs again"
+  trial_end
   systemctl reset-failed cvland cvlan-ctrl 2>/dev/null
   systemctl --no-block restart cvland cvlan-ctrl
-  tell "$1; the old version runs again"
-  rm -rf "$trial" "$folder/new" "$folder/state" "$folder/download"
-  # If the old version does not connect either, the reason is the network or the controller, and a later trial may succeed.
-  if ! steadily_connected; then
-    others=$(grep -vxF "$hash" "$refused")
+  # If the old version does not work either, the reason is the network or the controller, and a later trial may succeed.
+  if ! works; then
+    others=$(grep -svxF "$hash" "$refused")
     echo "$others" >"$refused"
-    tell "the old version runs again, and does not connect either; try again when it does"
+    tell "the old version runs again, and does not work either: $fault; try again when it does"
   fi
   tail -n +2 "$folder/failed"
   exit 1
 }
 
-if [ $# = 0 ]; then
-  [ -e "$trial" ] || exit 0
-  say "the machine restarted while a new version was tried"
-  [ "$(cat "$trial")" = installed ] || go_back "the installation was interrupted"
-else
-  new=$1
-  [ -e "$folder/installed" ] || { say "$folder/installed, the package of the running version, is missing: without it there is no way back"; exit 2; }
-  if [ -z "${AGAIN-}" ] && grep -qxF "$(hash_of "$new")" "$refused" 2>/dev/null; then say "this version was tried before, and the machine did not connect; delete $refused to try it again"; exit 2; fi
-  connected || { say "this machine is not connected now, so a trial would prove nothing"; exit 2; }
-  rm -rf "$folder/state" && mkdir -p "$folder/state" && cp -a /var/lib/cvlan /var/lib/cvland "$folder/state" ||
-    give_up "the state of this machine cannot be copied to $folder; nothing has changed"
-  [ "$new" = "$folder/new" ] || cp "$new" "$folder/new" || give_up "the package cannot be copied to $folder; nothing has changed"
-  echo installing >"$trial"
-  sync
-  before=$(installed "$new")
-  if ! install_package "$folder/new"; then
-    why=$(grep -i -m 1 error "$folder/said" || tail -1 "$folder/said")
-    # Another package manager runs, say, or the disk is full.
-    [ "$(installed "$new")" != "$before" ] || give_up "the package cannot be installed, and nothing has changed: $why"
-    go_back "the new package could not be installed: $why"
+judge() {
+  if ! works; then
+    hash_of "$folder/new" >>"$refused"
+    go_back "$fault"
   fi
-  echo installed >"$trial"
-  sync
-fi
+  step_set kept
+  keep
+}
+keep() {
+  [ ! -e "$folder/new" ] || mv "$folder/new" "$folder/installed"
+  rm -f "$folder/failed"
+  trial_end
+  say "updated: $(cvlan-ctrl --version)"
+  exit 0
+}
 
-steadily_connected || go_back "the machine was not connected for $steady seconds within $patience"
-mv "$folder/new" "$folder/installed"
-rm -rf "$trial" "$folder/state" "$folder/failed" "$folder/download" "$folder/said"
-say "updated: $(cvlan-ctrl --version)"
+mkdir -p "$folder"
+exec 9>"$folder/lock"
+flock -n 9 || { say "another update of this machine is running; it ends within a few minutes"; exit 2; }
+
+if [ -e "$trial" ]; then
+  say "an earlier update was interrupted, and goes on first"
+  step=$(cat "$trial")
+  case $step in
+    installed) (judge) ;;
+    kept) (keep) ;;
+    back:*) (go_back "${step#back: }") ;;
+    *) (go_back "the installation was interrupted") ;;
+  esac || exit
+fi
+[ $# -gt 0 ] || exit 0
+
+new=$1
+[ -e "$folder/installed" ] || { say "$folder/installed, the package of the running version, is missing: without it there is no way back"; exit 2; }
+[ -e "$new" ] || { say "$new is gone; run the command again"; exit 2; }
+if [ -z "${AGAIN-}" ] && grep -sqxF "$(hash_of "$new")" "$refused"; then say "this version was tried before, and the machine did not work with it; delete $refused to try it again"; exit 2; fi
+[ -z "$(connection_fault)" ] || { say "this machine is not connected now, so a trial would prove nothing; see \`cvlancli status\`"; exit 2; }
+witnesses_find >"$witnesses"
+state_copy || give_up "the state of this machine cannot be copied to $folder; nothing has changed"
+[ "$new" = "$folder/new" ] || cp "$new" "$folder/new" || give_up "the package cannot be copied to $folder; nothing has changed"
+step_set installing || give_up "$trial cannot be written; nothing has changed"
+before=$(installed "$new")
+if ! install_package "$folder/new" $lock_wait; then
+  # Another package manager runs, say, or the disk is full.
+  [ "$(installed "$new")" != "$before" ] || give_up "the package cannot be installed, and nothing has changed: $(install_error)"
+  go_back "the new package could not be installed: $(install_error)"
+fi
+step_set installed
+judge

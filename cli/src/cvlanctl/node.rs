@@ -196,8 +196,8 @@ Examples:
   cvlanctl node upgrade --where 'network office version below 0.3'
 
 Machines that were installed from a package fetch the new one from their controller. The version \
-stays if the machine is connected for 10 seconds; otherwise the old one comes back. After two \
-failures no further machine is asked.")]
+stays if the machine is connected for 10 seconds and reaches its peers; otherwise the old one \
+comes back. After two failures no further machine is asked.")]
     Upgrade(Upgrade),
     /// Delete nodes: their connections end and the other nodes forget them
     #[command(after_help = "\

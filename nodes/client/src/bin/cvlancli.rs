@@ -128,8 +128,9 @@ Examples:
   sudo cvlancli update                        the package that the controller has
   sudo cvlancli update cvlan_0.2.1_amd64.deb  this one
 
-The new version stays if the machine is connected for 10 seconds. Otherwise the old version comes
-back with its state, also if the machine restarts meanwhile. Connections through the tunnel go on.")]
+The new version stays if the machine is connected for 10 seconds, and a peer that answered before
+answers again. Otherwise the old version comes back with its state, also if the machine restarts
+meanwhile. Connections through the tunnel go on.")]
     Update {
         /// A package of this machine's kind: .deb or .rpm
         package: Option<PathBuf>,

@@ -1,0 +1,148 @@
+#!/usr/bin/env bash
+# From nothing to a ping, and updates that work or take themselves back, on computers with systemd:
+# deploy/package/test-fleet.sh PACKAGES. The folder PACKAGES has the .deb files of the version 1.0, which test.sh makes.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+packages=$(realpath "$1")
+debian=$(realpath -m "${CARGO_TARGET_DIR:-target}/package-checks/debian")
+work=$(mktemp -d)
+# shellcheck source=deploy/package/computers.sh
+. deploy/package/computers.sh
+trap 'computers_remove; rm -rf --one-file-system "$work"' EXIT
+
+skipped() { echo "SKIPPED: the packages were not tried under systemd: $1"; exit 0; }
+failed() { # MACHINE WHAT
+  {
+    echo "FAILED on $1: $2"
+    cat "$work/$1.out" 2>/dev/null || true
+    on "$1" 'timeout 5 cvlancli status; journalctl -n 30 -o short-precise -u "cvlan*"' || true
+  } >&2
+  exit 1
+}
+until_on() { # MACHINE LINE: waits until the line succeeds there
+  local end=$((SECONDS + 300))
+  until on "$1" "$2" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || failed "$1" "$2"; sleep 0.3; done
+}
+must() { on "$1" "$2" >"$work/$1.out" 2>&1 || failed "$1" "$2"; } # MACHINE LINE
+said() { grep -q "$2" "$work/$1.out" || failed "$1" "it did not say: $2"; } # MACHINE TEXT
+
+[ "$(id -u)" = 0 ] || skipped "only root can start computers"
+deploy/tools.sh ip debootstrap systemd-nspawn || skipped "programs are missing"
+debian_fetch || skipped "debootstrap cannot fetch Debian"
+computer_add ctl 10.99.0.1/24 || skipped "systemd does not start in a container here"
+cp "$packages"/cvlan{,-controller}_1.0_*.deb "$work/shared"
+
+# Makes /shared/NAME.deb, a later version. The command changes its files.
+package_make() { # NAME COMMAND…
+  local name=$1 tree=$work/tree; shift
+  dpkg-deb -R "$work"/shared/cvlan_1.0_*.deb "$tree"
+  sed -i 's/^Version: .*/Version: 2.0/' "$tree/DEBIAN/control"
+  (cd "$tree" && "$@")
+  dpkg-deb --root-owner-group -Znone -b "$tree" "$work/shared/$name.deb" >/dev/null
+  rm -r "$tree"
+}
+program_replace() { rm "usr/bin/$1" && printf '#!/bin/sh\n%s\n' "$2" >"usr/bin/$1" && chmod 755 "usr/bin/$1"; }
+# Both programs run and cvlan-ctrl connects, but no packet passes.
+packets_drop() {
+  mkdir usr/lib/systemd/system/cvland.service.d
+  printf '[Service]\nPrivateNetwork=yes\n' >usr/lib/systemd/system/cvland.service.d/broken.conf
+}
+version_raise() {
+  OLD=$old NEW=$new perl -0777 -pi -e 's/\Q$ENV{OLD}/$ENV{NEW}/g' usr/bin/cvland
+  ln -f usr/bin/{cvland,cvlan-ctrl} && ln -f usr/bin/{cvland,cvlancli}
+}
+# As if the controller had been upgraded to this version.
+offer() { must ctl "cd /usr/share/cvlan/install; cp /shared/$1.deb cvlan.$(uname -m).deb; echo $new >version; systemctl restart cvlan-api"; }
+
+# Two commands on the controller, and one on each machine.
+begun=$SECONDS
+must ctl 'dpkg -i /shared/cvlan-controller_1.0_*.deb'
+must ctl 'cvlan-api setup 10.99.0.1'
+line=$(grep -o 's=.(curl.*' "$work/ctl.out") || failed ctl "setup printed no line"
+at=1
+join() { computer_add "$1" "10.99.0.$((++at))/24"; must "$1" "$line"; }
+join anchor
+join good
+until_on good 'ping -c 1 -W 1 anchor.office.internal'
+echo "from nothing to a ping: $((SECONDS - begun)) s"
+for machine in dead mute hung busy fleet1 fleet2 fleet3; do join $machine; until_on $machine 'cvlancli ping anchor --count 1'; done
+
+old=$(on good 'cvland --version' | cut -d' ' -f2)
+new=9${old:1}
+package_make good version_raise
+package_make no-ctrl program_replace cvlan-ctrl 'exit 1'
+package_make no-cvland program_replace cvland 'exit 1'
+package_make hanging program_replace cvlan-ctrl 'trap "" TERM; exec sleep 100000'
+package_make dropping packets_drop
+
+step_is() { until_on "$1" "grep -q '^$2' /var/lib/cvlan-update/trial"; }
+update_start() { on "$1" "cvlancli update /shared/$2.deb" >"$work/$1.out" 2>&1 || true; }
+restart() { computer_crash "$1"; computer_start "$1"; }
+# The old version runs as the same node, and is still the way back.
+is_back() { # MACHINE CASE
+  until_on "$1" '[ ! -e /var/lib/cvlan-update/trial ] && cvlancli ping anchor --count 1'
+  echo "back after $((SECONDS - begun)) s: $2"
+  until_on "$1" 'flock -n /var/lib/cvlan-update/lock true'
+  on "$1" "dpkg-query -W cvlan | grep -q '1[.]0\$' && cmp /var/lib/cvlan-update/installed /shared/cvlan_1.0_*.deb &&
+    cvlan-ctrl status | grep -q 'connected to'" || failed "$1" "$2: the old version does not run"
+}
+
+case_good() {
+  must good 'cvlancli update /shared/good.deb'
+  said good "updated: cvlan-ctrl $new"
+  must good 'cmp /var/lib/cvlan-update/installed /shared/good.deb && cvlancli ping anchor --count 1'
+  echo "an update that works stays"
+}
+case_dead() {
+  update_start dead no-cvland
+  said dead "going back to the old version: cvland did not run"
+  is_back dead "cvland does not start"
+  update_start dead no-cvland
+  said dead "was tried before"
+}
+case_mute() {
+  update_start mute dropping &
+  step_is mute installed
+  restart mute
+  is_back mute "no packet passes, and the machine restarts"
+}
+case_hung() {
+  update_start hung hanging &
+  step_is hung installed
+  on hung '/usr/lib/cvlan/update /shared/good.deb' >"$work/second" 2>&1 || true
+  grep -q 'another update' "$work/second" || failed hung "a second update began beside the first"
+  restart hung
+  is_back hung "cvlan-ctrl hangs, and the machine restarts"
+}
+case_busy() {
+  update_start busy no-ctrl &
+  step_is busy installed
+  # dpkg waits for its input, and holds its lock.
+  on busy 'systemd-run -q sh -c "sleep 100000 | dpkg --set-selections"'
+  until grep -q 'waiting for another package manager' "$work/busy.out"; do
+    kill -0 $! 2>/dev/null || failed busy "the way back did not wait for dpkg"
+    sleep 0.3
+  done
+  restart busy
+  is_back busy "another package manager runs, and the machine restarts on the way back"
+}
+case_fleet() {
+  ! on ctl 'cvlanctl node upgrade fleet1 fleet2 fleet3' >"$work/ctl.out" 2>&1 || failed ctl "a broken version was rolled out"
+  said ctl 'it failed on fleet1, fleet2; others were not asked: 1'
+  is_back fleet2 "a rollout stops after two machines"
+  must fleet3 '[ ! -e /var/lib/cvlan-update/asked ]'
+}
+
+offer no-ctrl
+for machine in good dead mute hung busy fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --check'; done
+begun=$SECONDS cases=()
+for name in good dead mute hung busy fleet; do "case_$name" & cases+=($!); done
+result=0
+for pid in "${cases[@]}"; do wait "$pid" || result=1; done
+[ $result = 0 ] || exit 1
+
+offer good
+for machine in fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --check'; done
+must ctl "cvlanctl node upgrade --to $new --again fleet1 fleet2 fleet3"
+said ctl "runs $new (3 of 3)"
+echo "a rollout of a version that works reaches all machines"
