@@ -90,8 +90,8 @@ impl Verb {
                 status(&mut client).await?;
                 client.post("/cluster/ca/retire", Some(json!({"force": force}))).await?;
                 talk(
-                    "the former certificate authority is retired, and tokens from before the change do not work any \
-                     more; make a new backup, and copy keys/ of a voter again",
+                    "the former certificate authority is retired, and tokens from before the change are \
+                     deleted; make a new backup, and copy keys/ of a voter again",
                 );
                 Ok(())
             }

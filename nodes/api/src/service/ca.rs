@@ -11,7 +11,7 @@ use crate::base::random::bytes;
 use crate::security::ca::Ca;
 use crate::security::cluster_keys::Secrets;
 use crate::service::step_ca::Issued;
-use crate::service::{App, Caller, Output};
+use crate::service::{App, Caller, Output, token};
 use cvlan_core::ca::{CaLearner, CaReplacement, KEY_PURPOSE};
 use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
 use cvlan_core::system::SystemCommand;
@@ -66,15 +66,25 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
     Ok(app.written(&answer, ()))
 }
 
-/// Ends the trust in the former authority.
+/// Ends the trust in the former authority, and deletes the tokens that name it.
 pub async fn retire(
     app: &App,
     caller: &Caller,
     body: v1::CaRetireRequest,
 ) -> Result<Output<()>, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
+    let replaced_ms = app.log.head().machine.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
     let command = SystemCommand::CaRetire { force: body.force };
     let answer = app.write(caller, Command::System(command)).await?;
+    // The authority is retired in any case, and no machine can join with these tokens.
+    if let Some(replaced_ms) = replaced_ms
+        && let Err(problem) = token::delete_of_former_ca(app, replaced_ms).await
+    {
+        tracing::warn!(
+            "some tokens of the former certificate authority are still listed: {}",
+            problem.detail
+        );
+    }
     Ok(app.written(&answer, ()))
 }
 

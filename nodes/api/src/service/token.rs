@@ -155,22 +155,42 @@ pub async fn delete(
 /// Deletes tokens that ended long before `now_ms`; returns how many. What the log remembers of the
 /// machines that they let in goes with them.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
+    let is_over = |token: &Token| token.expires_ms.saturating_add(KEPT_MS) < now_ms;
+    delete_where(app, is_over, SWEPT_MAX, "it ended more than 30 days ago").await
+}
+
+/// Deletes the active tokens that were made until `replaced_ms`: they name a certificate authority that is retired.
+pub async fn delete_of_former_ca(app: &App, replaced_ms: u64) -> Result<(), Problem> {
+    let now_ms = now_ms();
+    let is_former = |token: &Token| {
+        token.created_ms <= replaced_ms && token.expires_ms > now_ms && token.uses < token.max_uses
+    };
+    let reason = "it names the former certificate authority, which is retired";
+    delete_where(app, is_former, usize::MAX, reason).await.map(drop)
+}
+
+/// Deletes at most `most` tokens, of all tenants; returns how many.
+async fn delete_where(
+    app: &App,
+    is_meant: impl Fn(&Token) -> bool,
+    most: usize,
+    reason: &str,
+) -> Result<usize, Problem> {
     let state = app.log.head().machine.clone();
     let tokens = state.tenants.values().flat_map(|home| home.tokens.values());
-    let over =
-        tokens.filter(|token| token.expires_ms.saturating_add(KEPT_MS) < now_ms).take(SWEPT_MAX);
-    let over: Vec<_> =
-        over.map(|token| TokenCommand::Delete { tenant: token.tenant, id: token.id }).collect();
-    let swept = over.len();
-    for delete in over {
-        let meta = Meta { reason: "it ended more than 30 days ago".to_owned(), ..Meta::default() };
+    let meant = tokens.filter(|token| is_meant(token)).take(most);
+    let deletes: Vec<_> =
+        meant.map(|token| TokenCommand::Delete { tenant: token.tenant, id: token.id }).collect();
+    let count = deletes.len();
+    for delete in deletes {
+        let meta = Meta { reason: reason.to_owned(), ..Meta::default() };
         match app.command(meta, Command::Token(delete)).await {
             // Somebody else was quicker.
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             done => drop(done?),
         }
     }
-    Ok(swept)
+    Ok(count)
 }
 
 /// Until it is dropped: sweeps now and then, where this member leads.

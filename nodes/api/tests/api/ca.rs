@@ -18,6 +18,15 @@ async fn waiting(admin: &Session<'_>) -> Vec<String> {
     names
 }
 
+/// For how many machines each token is that the list calls active.
+async fn active_tokens(admin: &Session<'_>) -> Vec<u64> {
+    let list = admin.get("/tenants/acme/tokens?status=active").await.expect(200).json();
+    let items = list["items"].as_array().unwrap().iter();
+    let mut uses: Vec<u64> = items.map(|token| token["maxUses"].as_u64().unwrap()).collect();
+    uses.sort_unstable();
+    uses
+}
+
 /// Renews, and says that the machine trusts this authority from now on.
 async fn renew(controller: &Controller, machine: &Machine, certificate: &str, ca: &Value) -> Value {
     let mut body = machine.renewal(certificate);
@@ -89,7 +98,10 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     renewal.expect(200);
     assert_eq!(waiting(&admin).await, ["b"]);
 
+    admin.token(7).await;
+    assert_eq!(active_tokens(&admin).await, [3, 7]);
     admin.post("/cluster/ca/retire", json!({"force": true})).await.expect(204);
+    assert_eq!(active_tokens(&admin).await, [7], "the other one names the former authority");
     let retired = status(&admin).await;
     assert_eq!((&retired["formerFingerprint"], &retired["waitingCount"]), (&json!(""), &json!(0)));
     let alone = || controller.running.app().security.ca.now().former().is_none();
