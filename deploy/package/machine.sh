@@ -27,16 +27,24 @@ mkdir -p /etc/cvlan
 # The mode of an older file would stay.
 rm -f /etc/cvlan/token
 (umask 077 && printf '%s\n' "$token" >/etc/cvlan/token)
-# `cvlancli update` needs it for the way back.
-[ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
+# The services do not have the variables of this shell, and need the proxy that curl has used.
+proxy=${https_proxy:-${HTTPS_PROXY-}} settings=/etc/cvlan/machine.env
+case $proxy in '' | *://*) ;; *) proxy=http://$proxy ;; esac
+if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
+  (umask 077 && printf '\nHTTPS_PROXY=%s\nNO_PROXY=%s\n' "$proxy" "${no_proxy:-${NO_PROXY-}}" >>$settings)
+  chmod go= $settings
+  echo "cvlan: the proxy of this shell is now in $settings" >&2
+fi
 case $kind in
-  deb) DEBIAN_FRONTEND=noninteractive dpkg -i "$work/$name" >/dev/null || fail "dpkg could not install the package" ;;
+  deb) DEBIAN_FRONTEND=noninteractive dpkg --force-confold -i "$work/$name" >/dev/null || fail "dpkg could not install the package" ;;
   rpm) rpm -U --replacepkgs "$work/$name" || fail "rpm could not install the package" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
     [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl"
     systemctl daemon-reload && systemctl enable -q cvland cvlan-ctrl ;;
 esac
+# `cvlancli update` needs it for the way back.
+[ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
 [ -d /run/systemd/system ] || fail "the package is installed; systemd does not run here: start cvland, then cvlan-ctrl"
 # The service is ready when the machine is registered. If it is refused, its status has the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }

@@ -6,6 +6,8 @@ cd "$(dirname "$0")/../.."
 packages=$(realpath "$1")
 debian=$(realpath -m "${CARGO_TARGET_DIR:-target}/package-checks/debian")
 work=$(mktemp -d)
+# An address for documentation.
+internet=203.0.113.9
 # shellcheck source=deploy/package/computers.sh
 . deploy/package/computers.sh
 trap 'computers_remove; rm -rf --one-file-system "$work"' EXIT
@@ -65,7 +67,15 @@ join anchor
 join good
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
-for machine in dead mute hung busy fleet1 fleet2 fleet3; do join $machine; until_on $machine 'cvlancli ping anchor --count 1'; done
+machines=(dead mute hung busy full server fleet1 fleet2 fleet3)
+for machine in "${machines[@]}"; do join "$machine"; until_on "$machine" 'cvlancli ping anchor --count 1'; done
+
+# `dead` reaches the internet, an address of ctl, through an exit. `server` may only be reached.
+must ctl "ip address add $internet dev lo && cvlanctl route add 0.0.0.0/0 --via anchor &&
+  cvlanctl policy deny node:server any all --name inbound-only"
+for machine in anchor dead; do must $machine 'ip route add default via 10.99.0.1'; done
+until_on dead "cvlancli exit anchor && ping -c 1 -W 1 $internet"
+until_on server '! cvlancli ping anchor --count 1'
 
 old=$(on good 'cvland --version' | cut -d' ' -f2)
 new=9${old:1}
@@ -80,23 +90,34 @@ update_start() { on "$1" "cvlancli update /shared/$2.deb" >"$work/$1.out" 2>&1 |
 restart() { computer_crash "$1"; computer_start "$1"; }
 # The old version runs as the same node, and is still the way back.
 is_back() { # MACHINE CASE
-  until_on "$1" '[ ! -e /var/lib/cvlan-update/trial ] && cvlancli ping anchor --count 1'
+  until_on "$1" '[ ! -e /var/lib/cvlan-update/trial ]'
+  until_on anchor "cvlancli ping $1 --count 1"
   echo "back after $((SECONDS - begun)) s: $2"
   until_on "$1" 'flock -n /var/lib/cvlan-update/lock true'
-  on "$1" "dpkg-query -W cvlan | grep -q '1[.]0\$' && cmp /var/lib/cvlan-update/installed /shared/cvlan_1.0_*.deb &&
+  on "$1" "dpkg-query -W cvlan | grep -q '1[.]0\$' && [ \$(dpkg-deb -f /var/lib/cvlan-update/installed Version) = 1.0 ] &&
     cvlan-ctrl status | grep -q 'connected to'" || failed "$1" "$2: the old version does not run"
 }
 
 case_good() {
+  ! on good 'cvlancli update /shared/cvlan-controller_1.0_*.deb' >"$work/good.out" 2>&1 || failed good "another package was taken"
+  said good "is not the package cvlan"
+  ! on good 'apt-mark hold cvlan && cvlancli update /shared/good.deb' >"$work/good.out" 2>&1 || failed good "a hold was ignored"
+  said good "is held"
+  must good 'apt-mark unhold cvlan'
   must good 'cvlancli update /shared/good.deb'
   said good "updated: cvlan-ctrl $new"
   must good 'cmp /var/lib/cvlan-update/installed /shared/good.deb && cvlancli ping anchor --count 1'
   echo "an update that works stays"
 }
 case_dead() {
+  local own
+  own=$(on dead "ip -4 -o address show eth0 | grep -o '10[.0-9]*' | head -1")
+  must ctl "nft 'table ip beside { chain in { type filter hook input priority 0; ip saddr $own ip daddr $internet counter; }; }'"
+  must dead "systemd-run -q sh -c 'for _ in \$\$(seq 1000); do ping -i 0.02 -w 1 $internet || sleep 0.02; done'"
   update_start dead no-cvland
   said dead "going back to the old version: cvland did not run"
-  is_back dead "cvland does not start"
+  is_back dead "cvland does not start, and the machine has an exit"
+  on ctl 'nft list table ip beside' | grep 'packets 0 ' >/dev/null || failed dead "packets left beside the exit"
   update_start dead no-cvland
   said dead "was tried before"
 }
@@ -126,6 +147,21 @@ case_busy() {
   restart busy
   is_back busy "another package manager runs, and the machine restarts on the way back"
 }
+case_full() {
+  # As after an installation by hand, no package is kept.
+  must full 'mount -t tmpfs -o size=200M tmpfs /var/lib/cvlan-update'
+  update_start full no-ctrl &
+  step_is full installed
+  on full 'cat /dev/zero >/var/lib/cvlan-update/filling' 2>/dev/null || true
+  wait $!
+  said full "the old version runs again"
+  is_back full "the package was installed by hand, and the disk fills"
+}
+case_server() {
+  update_start server dropping
+  said server "going back"
+  is_back server "no packet passes, and access rules forbid the machine's pings"
+}
 case_fleet() {
   ! on ctl 'cvlanctl node upgrade fleet1 fleet2 fleet3' >"$work/ctl.out" 2>&1 || failed ctl "a broken version was rolled out"
   said ctl 'it failed on fleet1, fleet2; others were not asked: 1'
@@ -134,9 +170,9 @@ case_fleet() {
 }
 
 offer no-ctrl
-for machine in good dead mute hung busy fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --check'; done
+for machine in good "${machines[@]}"; do until_on "$machine" 'cvlan-ctrl status --check'; done
 begun=$SECONDS cases=()
-for name in good dead mute hung busy fleet; do "case_$name" & cases+=($!); done
+for name in good dead mute hung busy full server fleet; do "case_$name" & cases+=($!); done
 result=0
 for pid in "${cases[@]}"; do wait "$pid" || result=1; done
 [ $result = 0 ] || exit 1

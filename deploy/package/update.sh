@@ -26,8 +26,18 @@ lock_wait=60 lock_wait_back=1800
 say() { echo "$*"; }
 is_debian() { [ "$(head -c 4 "$1")" = '!<ar' ]; }
 hash_of() { sha256sum <"$1" | cut -d' ' -f1; }
-# The installed version, and whether its installation is complete.
-installed() { if is_debian "$1"; then dpkg-query -W -f '${Status} ${Version}' cvlan; else rpm -q cvlan; fi; }
+# The name and the version of a package file; the same of the installed package, if its installation is complete.
+label_of() {
+  if is_debian "$1"; then dpkg-deb -W --showformat '${Package} ${Version}' "$1"; else rpm -qp --qf '%{NAME} %{VERSION}' "$1"; fi
+} 2>/dev/null
+label_installed() { # A FILE OF THE SAME KIND
+  if is_debian "$1"; then
+    dpkg-query -W -f '${Status}: ${Package} ${Version}' cvlan | sed -n 's/^[a-z]* ok \(installed\|triggers-[a-z]*\): //p'
+  else
+    rpm -q --qf '%{NAME} %{VERSION}' cvlan
+  fi
+} 2>/dev/null
+is_installed() { [ -s "$1" ] && label=$(label_of "$1") && [ "$label" = "$(label_installed "$1")" ]; }
 install_once() {
   if is_debian "$1"; then
     DEBIAN_FRONTEND=noninteractive timeout 60 dpkg --force-downgrade --force-confold -i "$1" >/dev/null
@@ -35,16 +45,28 @@ install_once() {
     timeout 60 rpm -U --oldpackage --replacepkgs "$1"
   fi
 }
-install_error() { grep -i -m 1 error "$folder/said" || tail -1 "$folder/said"; }
+# After a failure `error` has the reason. It is not kept in a file, because the disk may be full.
 install_package() { # FILE SECONDS
   waited=0
-  until install_once "$1" 2>"$folder/said"; do
-    install_error | grep -qwE 'lock|locked' && [ $waited -lt "$2" ] || return 1
+  until said=$(install_once "$1" 2>&1); do
+    error=$({ echo "$said" | grep -i -m 1 -A 1 error || echo "$said" | tail -1; } | tr -s '\n ' ' ')
+    echo "$error" | grep -qwE 'lock|locked' && [ $waited -lt "$2" ] || return 1
     [ $waited -gt 0 ] || say "waiting for another package manager"
     sleep 2
     waited=$((waited + 2))
   done
 }
+# Makes the package of the running version from its files: apt and dpkg do not keep the one that they have installed.
+repack() (
+  tree=$folder/tree
+  umask 022
+  rm -rf "$tree" && mkdir -p "$tree/DEBIAN" && cd "$tree" || exit
+  dpkg-query -L cvlan | sed -n 's|^/\([a-z]\)|\1|p' | tar -C / --no-recursion --ignore-failed-read -T - -cf - 2>/dev/null | tar -xpf - || exit
+  dpkg-query -s cvlan | sed '/^Status:/d; /^Config-Version:/d; /^Conffiles:/d; /^ \//d' >DEBIAN/control
+  for part in preinst postinst prerm postrm md5sums; do cp -p "$(dpkg-query --control-path cvlan $part)" DEBIAN/$part || exit; done
+  find etc -type f -printf '/%p\n' >DEBIAN/conffiles
+  dpkg-deb --root-owner-group -Zgzip -z1 -b . "$folder/repacked" >/dev/null && mv "$folder/repacked" "$folder/installed"
+)
 
 status() { timeout -s KILL $answer_max cvlan-ctrl status -o json 2>/dev/null; }
 answers() { timeout -s KILL $answer_max cvlancli ping "$1" --count 1 >/dev/null 2>&1; }
@@ -56,14 +78,20 @@ connection_fault() {
     *) echo "the machine was not connected" ;;
   esac
 }
+peers_reached() { sed -n '/^      "node_id": /h; /^      "path": "\(direct\|relayed\)"/{ g; s/.*"\(.*\)",$/\1/p; }'; }
+# The file is missing if the machine reaches no peer, and empty if no peer answers pings.
 witnesses_find() {
-  status | sed -n '/^      "node_id": /h; /^      "path": "\(direct\|relayed\)"/{ g; s/.*"\(.*\)",$/\1/p; }' |
-    head -n $witnesses_max | while read -r peer; do if answers "$peer"; then echo "$peer"; fi; done
+  rm -f "$witnesses"
+  for peer in $(status | peers_reached | head -n $witnesses_max); do
+    if answers "$peer"; then echo "$peer"; fi >>"$witnesses"
+  done
 }
 witness_answers() {
-  [ -s "$witnesses" ] || return 0
+  [ -e "$witnesses" ] || return 0
   while read -r peer; do if answers "$peer"; then return 0; fi; done <"$witnesses"
-  return 1
+  # Access rules or firewalls keep pings out. Then the tunnel's own handshakes count, with peers that are online.
+  [ ! -s "$witnesses" ] && shown=$(status) || return 1
+  [ -n "$(echo "$shown" | peers_reached)" ] || ! echo "$shown" | grep -q '"path": "unreached"'
 }
 # Waits until the machine has been connected for long enough, and reaches a peer. Otherwise `fault` has the reason.
 works() {
@@ -94,6 +122,13 @@ state_copy() {
 }
 database_hash() { cat "$1/cvlan/state.db" "$1/cvlan/state.db-wal" 2>/dev/null | sha256sum; }
 stop_units() { timeout $answer_max systemctl stop "$@" || { systemctl kill -s KILL "$@"; systemctl stop "$@"; }; }
+# With this signal an exit stays in force, as in a restart. The package's own restart comes first.
+cvland_end() {
+  timeout $answer_max systemctl start cvland 2>/dev/null
+  id=$(systemctl show --property MainPID --value cvland)
+  [ "$id" = 0 ] || { kill -USR1 "$id" && timeout $answer_max tail --pid "$id" -s 0.02 -f /dev/null; }
+  stop_units cvland cvlan-ctrl
+}
 
 # All that the step has written is on the disk before the file names the next one.
 step_set() { sync -f "$folder" /usr /var/lib/cvlan; echo "$1" >"$trial.new" && sync "$trial.new" && mv "$trial.new" "$trial" && sync "$folder"; }
@@ -101,7 +136,7 @@ trial_end() {
   sync -f "$folder" /usr /var/lib/cvlan
   rm -f "$trial"
   sync "$folder"
-  rm -rf "$trial.new" "$folder/new" "$folder/state" "$folder/download" "$folder/said"
+  rm -rf "$trial.new" "$folder/new" "$folder/state" "$folder/download" "$folder/reserve" "$folder/tree" "$folder/repacked"
 }
 # Ends before anything has changed.
 give_up() {
@@ -121,12 +156,13 @@ stuck() {
 }
 
 go_back() { # REASON
+  rm -f "$folder/reserve"
   say "going back to the old version: $1"
   step_set "back: $1"
   # The old cvlan-ctrl must not start with the state of the new one. Traffic goes on through cvland meanwhile.
   stop_units cvlan-ctrl
-  install_package "$folder/installed" $lock_wait_back || stuck "$1; the old package cannot be installed: $(install_error)"
-  stop_units cvland cvlan-ctrl
+  install_package "$folder/installed" $lock_wait_back || stuck "$1; the old package cannot be installed: $error"
+  cvland_end
   # The old version may not read what the newer one has written.
   rm -rf /var/lib/cvlan /var/lib/cvland
   cp -a "$folder/state/cvlan" "$folder/state/cvland" /var/lib || stuck "$1; the old state cannot be copied to /var/lib"
@@ -146,10 +182,13 @@ go_back() { # REASON
 }
 
 judge() {
+  is_installed "$folder/new" || go_back "the new package is not installed any more"
   if ! works; then
+    rm -f "$folder/reserve"
     hash_of "$folder/new" >>"$refused"
     go_back "$fault"
   fi
+  rm -f "$folder/reserve"
   step_set kept
   keep
 }
@@ -178,19 +217,35 @@ fi
 [ $# -gt 0 ] || exit 0
 
 new=$1
-[ -e "$folder/installed" ] || { say "$folder/installed, the package of the running version, is missing: without it there is no way back"; exit 2; }
-[ -e "$new" ] || { say "$new is gone; run the command again"; exit 2; }
-if [ -z "${AGAIN-}" ] && grep -sqxF "$(hash_of "$new")" "$refused"; then say "this version was tried before, and the machine did not work with it; delete $refused to try it again"; exit 2; fi
-[ -z "$(connection_fault)" ] || { say "this machine is not connected now, so a trial would prove nothing; see \`cvlancli status\`"; exit 2; }
-witnesses_find >"$witnesses"
+[ -e "$new" ] || give_up "$new is gone; run the command again"
+wanted=$(label_of "$new") before=$(label_installed "$new")
+[ "${wanted%% *}" = cvlan ] || give_up "$new is not the package cvlan, but ${wanted:-damaged}"
+if [ -z "${AGAIN-}" ] && [ "$wanted" = "$before" ]; then
+  is_installed "$folder/installed" || cp "$new" "$folder/installed"
+  trial_end
+  say "$wanted is installed already"
+  exit 0
+fi
+if is_debian "$new" && [ "$(dpkg-query -W -f '${db:Status-Want}' cvlan)" = hold ]; then
+  give_up "the package cvlan is held on this machine; \`apt-mark unhold cvlan\` lets it be updated"
+fi
+if [ -z "${AGAIN-}" ] && grep -sqxF "$(hash_of "$new")" "$refused"; then
+  give_up "this version was tried before, and the machine did not work with it; delete $refused to try it again"
+fi
+[ -z "$(connection_fault)" ] || give_up "this machine is not connected now, so a trial would prove nothing; see \`cvlancli status\`"
+is_installed "$folder/installed" || { is_debian "$new" && repack && is_installed "$folder/installed"; } ||
+  give_up "there is no way back without the package of the running version, $before: copy it to $folder/installed"
+witnesses_find
 state_copy || give_up "the state of this machine cannot be copied to $folder; nothing has changed"
 [ "$new" = "$folder/new" ] || cp "$new" "$folder/new" || give_up "the package cannot be copied to $folder; nothing has changed"
-step_set installing || give_up "$trial cannot be written; nothing has changed"
-before=$(installed "$new")
+# The way back has room, also if the disk fills during the trial. Random bytes are not compressed.
+head -c "$(($(wc -c <"$folder/installed") * 4))" /dev/urandom >"$folder/reserve" && step_set installing ||
+  give_up "the disk has no room for the way back; nothing has changed"
+say "$wanted takes the place of $before, on trial"
 if ! install_package "$folder/new" $lock_wait; then
   # Another package manager runs, say, or the disk is full.
-  [ "$(installed "$new")" != "$before" ] || give_up "the package cannot be installed, and nothing has changed: $(install_error)"
-  go_back "the new package could not be installed: $(install_error)"
+  [ "$(label_installed "$new")" != "$before" ] || give_up "the package cannot be installed, and nothing has changed: $error"
+  go_back "the new package could not be installed: $error"
 fi
 step_set installed
 judge

@@ -63,6 +63,15 @@ pub async fn ended() {
     }
 }
 
+/// Returns when the process is asked to end because another one follows (SIGUSR1).
+pub async fn restarted() {
+    use tokio::signal::unix::{SignalKind, signal};
+    match signal(SignalKind::user_defined1()) {
+        Ok(mut restart) => drop(restart.recv().await),
+        Err(_) => std::future::pending().await,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -117,6 +117,24 @@ impl Proxy {
         }
     }
 
+    /// The proxy of a daemon that has this environment, in the form of `/proc/PID/environ`.
+    pub fn of_process(environment: &[u8]) -> Result<Option<Self>, ProxyInvalid> {
+        let environment = String::from_utf8_lossy(environment);
+        let first = |names: &[&str]| {
+            let value = |name: &&str| {
+                let mut entries = environment.split('\0');
+                entries.find_map(|entry| entry.strip_prefix(*name)?.strip_prefix('='))
+            };
+            names.iter().filter_map(value).map(str::trim).find(|value| !value.is_empty())
+        };
+        match first(&["CVLAN_PROXY", "HTTPS_PROXY", "https_proxy"]) {
+            None | Some(NONE) => Ok(None),
+            Some(url) => {
+                Self::new(url, first(&["NO_PROXY", "no_proxy"]).unwrap_or_default()).map(Some)
+            }
+        }
+    }
+
     /// Name or address, and port.
     pub fn host(&self) -> (&str, u16) {
         (self.url.host_str().unwrap_or_default().trim_matches(['[', ']']), port(&self.url))
@@ -231,6 +249,25 @@ mod tests {
     use std::net::SocketAddr;
     use std::sync::Mutex;
     use tokio::net::TcpListener;
+
+    #[test]
+    fn the_proxy_of_another_process_is_read_from_its_environment() {
+        let controller: Url = "https://ctl.example:8444".parse().unwrap();
+        for (environment, wanted) in [
+            ("", None),
+            ("PATH=/bin\0CVLAN_PROXY_LISTEN=127.0.0.1:1080\0", None),
+            ("https_proxy=http://a:1\0", Some("a:1")),
+            ("HTTPS_PROXY=http://a:1\0CVLAN_PROXY=http://b:2\0", Some("b:2")),
+            ("HTTPS_PROXY=http://a:1\0CVLAN_PROXY=\0", Some("a:1")),
+            ("HTTPS_PROXY=http://a:1\0CVLAN_PROXY=none\0", None),
+            ("CVLAN_PROXY=http://b:2\0no_proxy=ctl.example\0", None),
+        ] {
+            let proxy = Proxy::of_process(environment.as_bytes()).unwrap();
+            let used =
+                proxy.filter(|proxy| proxy.takes(&controller)).map(|proxy| proxy.to_string());
+            assert_eq!(used.as_deref(), wanted, "{environment:?}");
+        }
+    }
 
     #[test]
     fn settings() {

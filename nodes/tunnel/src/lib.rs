@@ -340,6 +340,12 @@ pub trait Tunnel: Send {
     /// Takes the tunnel down: no device, no socket, no peer.
     fn down(&mut self) -> impl Future<Output = ()> + Send;
 
+    /// Takes the tunnel down until another process brings it up. An exit stays in force, so packets for the internet are
+    /// refused meanwhile.
+    fn hand_over(&mut self) -> impl Future<Output = ()> + Send {
+        self.down()
+    }
+
     /// Begins every session anew, each peer where it is. A handshake carries the time, and peers
     /// take none from before the last one that they took: to be called once the machine's clock was
     /// put right.

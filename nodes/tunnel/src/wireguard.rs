@@ -228,6 +228,10 @@ impl Tunnel for WireGuard {
         }
     }
 
+    async fn hand_over(&mut self) {
+        if self.stack.is_some() { self.down().await } else { self.stop().await }
+    }
+
     async fn restart(&mut self) {
         let Some(running) = &self.running else { return };
         running.plane.plane.call(running.peers.keys().copied());

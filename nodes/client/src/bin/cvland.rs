@@ -175,8 +175,12 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let mut is_network_gone = false;
     let ended = async {
         tokio::select! {
-            () = daemon::ended() => {}
-            () = container_network_gone() => is_network_gone = true,
+            () = daemon::ended() => serve::Ending::Stop,
+            () = daemon::restarted() => serve::Ending::Restart,
+            () = container_network_gone() => {
+                is_network_gone = true;
+                serve::Ending::Stop
+            }
         }
     };
     serve::serve(cvland, listener, ifname, run_mark, ended).await;

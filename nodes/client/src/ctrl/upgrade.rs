@@ -12,16 +12,23 @@ use cvlan_proto::{Timestamp, v1};
 use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The name of the file in the state folder.
 pub const WISH: &str = "upgrade";
 /// The folder of updates, which a version that is taken back does not change.
 pub const FOLDER: &str = "/var/lib/cvlan-update";
+/// The wish that was tried last.
+pub const ASKED: &str = "asked";
 /// Why the last wish was not granted: its first line is that of the wish.
 pub const FAILED: &str = "failed";
 /// What the package of a machine brings along.
 pub const SCRIPT: &str = "/usr/lib/cvlan/update";
+
+/// systemd takes a wish up within this time, also while the update before it is ending.
+const TAKEN_UP: Duration = Duration::from_secs(120);
+const NOT_TAKEN_UP: &str =
+    "systemd did not start the update; see `systemctl status cvlan-upgrade.path` on the machine";
 
 /// The version that a controller asked for last.
 pub(crate) struct UpgradeWish {
@@ -56,12 +63,22 @@ impl UpgradeWish {
         let wanted = self.wanted.borrow();
         let wanted = wanted.as_ref()?;
         let why = if Path::new(SCRIPT).exists() {
-            failure(&Path::new(FOLDER).join(FAILED), &wish_text(wanted))?
+            let (folder, wish) = (Path::new(FOLDER), wish_text(wanted));
+            let ignored = || is_ignored(&self.file, &folder.join(ASKED), &wish);
+            failure(&folder.join(FAILED), &wish)
+                .or_else(|| ignored().then(|| NOT_TAKEN_UP.into()))?
         } else {
             NOT_PACKAGED.to_owned()
         };
         Some(upgrade_failed(&format!("the upgrade to {} failed: {why}", wanted.version)))
     }
+}
+
+/// True if `wish` has been in `file` for long, and `asked` does not have it.
+fn is_ignored(file: &Path, asked: &Path, wish: &str) -> bool {
+    let age = fs::metadata(file).and_then(|found| found.modified()).map(|at| at.elapsed());
+    matches!(age, Ok(Ok(age)) if age > TAKEN_UP)
+        && !fs::read_to_string(asked).is_ok_and(|last| last == wish)
 }
 
 /// What the file says about this wish, and when that was: the next try may fail for the same reason.
@@ -93,6 +110,13 @@ mod tests {
         let written = fs::metadata(&file).unwrap().modified().unwrap();
         UpgradeWish::new(folder.path()).update(wanted("9.0.0", 7));
         assert_eq!(fs::metadata(&file).unwrap().modified().unwrap(), written);
+
+        let asked = folder.path().join(ASKED);
+        assert!(!is_ignored(&file, &asked, "7 9.0.0"), "systemd has had no time");
+        fs::File::open(&file).unwrap().set_modified(written - 2 * TAKEN_UP).unwrap();
+        assert!(is_ignored(&file, &asked, "7 9.0.0"));
+        fs::write(&asked, "7 9.0.0").unwrap();
+        assert!(!is_ignored(&file, &asked, "7 9.0.0"));
 
         let failed = folder.path().join(FAILED);
         assert_eq!(failure(&failed, "7 9.0.0"), None);

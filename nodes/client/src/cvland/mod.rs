@@ -356,9 +356,19 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Takes the tunnel down; what is saved stays for the next start.
     pub async fn stop(&mut self) {
+        self.stop_prepare().await;
+        self.tunnel.down().await;
+    }
+
+    /// The same before a restart: internet traffic does not leave beside the exit meanwhile.
+    pub async fn hand_over(&mut self) {
+        self.stop_prepare().await;
+        self.tunnel.hand_over().await;
+    }
+
+    async fn stop_prepare(&mut self) {
         self.remember_endpoints().await;
         self.save_endpoints(Instant::now());
-        self.tunnel.down().await;
         self.up = false;
     }
 

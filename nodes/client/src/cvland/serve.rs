@@ -25,6 +25,15 @@ const SLEPT: Duration = Duration::from_secs(20);
 
 type Ask = (Request, oneshot::Sender<Reply>);
 
+/// Why the daemon ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The machine is to do without its CVLAN.
+    Stop,
+    /// Another process follows.
+    Restart,
+}
+
 /// Serves `daemon` on `listener` until `ended`; then the tunnel is down. `run_mark` was read before this process wrote into
 /// its state folder.
 pub async fn serve<T: Tunnel>(
@@ -32,7 +41,7 @@ pub async fn serve<T: Tunnel>(
     listener: UnixListener,
     ifname: &str,
     mut run_mark: RunMark,
-    ended: impl Future<Output = ()>,
+    ended: impl Future<Output = Ending>,
 ) {
     let counters = daemon.counters.clone();
     let (asks_tx, mut asks) = mpsc::channel::<Ask>(CONNECTIONS_MAX);
@@ -45,9 +54,9 @@ pub async fn serve<T: Tunnel>(
     let after = daemon.tick(std::time::Instant::now()).await;
     let (mut due, mut awake_until) = (Instant::now() + after, since_boot() + after + SLEPT);
     tokio::pin!(ended);
-    loop {
+    let ending = loop {
         tokio::select! {
-            () = &mut ended => break,
+            ending = &mut ended => break ending,
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => connection_start(stream, &free, &asks_tx, &counters),
                 Err(error) => {
@@ -86,8 +95,11 @@ pub async fn serve<T: Tunnel>(
                 (due, awake_until) = (Instant::now() + after, begun + after + SLEPT);
             }
         }
+    };
+    match ending {
+        Ending::Stop => daemon.stop().await,
+        Ending::Restart => daemon.hand_over().await,
     }
-    daemon.stop().await;
 }
 
 /// The time since the start of the system, also while it slept. Zero where the kernel does not say it.

@@ -7,20 +7,19 @@
 //! `--asked` does the same for a controller: see `ctrl/upgrade.rs`.
 
 use crate::ctrl::status::DaemonLocation;
-use crate::ctrl::upgrade::{FAILED, FOLDER, SCRIPT, WISH};
+use crate::ctrl::upgrade::{ASKED, FAILED, FOLDER, SCRIPT, WISH};
 use crate::tool::release_key::ReleaseKey;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cvlan_link::https::{HttpsClient, HttpsOptions, body_read};
+use cvlan_link::proxy::{self, Proxy};
 use cvlan_link::store::Store;
-use cvlan_link::{proxy, tls};
+use cvlan_link::tls;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The wish that was tried last. A version that is taken back does not change it.
-const ASKED: &str = "asked";
 /// How the script's reason for going back begins.
 const REASON: &str = "going back to the old version: ";
 /// The longest package.
@@ -57,7 +56,7 @@ pub async fn run(daemon: &DaemonLocation, package: Option<&Path>) -> Result<bool
         }
         None => download(daemon, None).await?,
     };
-    eprintln!("The new version is on trial; this takes up to two minutes.");
+    eprintln!("The update takes up to two minutes. It goes on if this command is interrupted.");
     let mut update = Command::new("systemd-run");
     update
         .args(["--quiet", "--unit=cvlan-update-trial", "--collect", "--wait", "--pipe", SCRIPT])
@@ -141,7 +140,7 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Path
     let options =
         HttpsOptions { connect_max: ANSWER_MAX, idle_connections_max: 0, user_agent: "cvlancli" };
     let trust = tls::client_config_of(store.authorities()?, None)?;
-    let https = HttpsClient::new(&trust, options, proxy::own().cloned())?;
+    let https = HttpsClient::new(&trust, options, daemon_proxy())?;
     let key = ReleaseKey::installed()?;
     let mut fault = "this machine knows no controller".to_owned();
     for url in store.urls()? {
@@ -161,6 +160,17 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Path
         }
     }
     bail!("{fault}; name a package: cvlancli update FILE")
+}
+
+/// The proxy through which `cvlan-ctrl` reaches its controller. That service has settings which this process lacks.
+fn daemon_proxy() -> Option<Proxy> {
+    let of_service = || {
+        let ask = ["show", "--property=MainPID", "--value", "cvlan-ctrl"];
+        let said = Command::new("systemctl").args(ask).output().ok()?.stdout;
+        let id: u32 = String::from_utf8(said).ok()?.trim().parse().ok()?;
+        Proxy::of_process(&fs::read(format!("/proc/{id}/environ")).ok()?).ok()
+    };
+    of_service().unwrap_or_else(|| proxy::own().cloned())
 }
 
 /// A controller's package, if it has this version, and `key` has signed it.
