@@ -87,8 +87,10 @@ impl Verb {
             Self::Retire { force, yes } => {
                 confirm("end the trust in the former certificate authority", yes)?;
                 // It teaches this context the new authority: without that, the user's next command would fail.
-                status(&mut client).await?;
+                let before = status(&mut client).await?;
                 client.post("/cluster/ca/retire", Some(json!({"force": force}))).await?;
+                // A controller that has not followed is lost now, and is no reason to keep the former one.
+                client.trust(&json!({"fingerprint": before.get("fingerprint")}));
                 talk(
                     "the former certificate authority is retired, and tokens from before the change are \
                      deleted; make a new backup, and copy keys/ of a voter again",

@@ -172,7 +172,7 @@ impl ControllerError {
                 "ca_pin_mismatch",
                 format!(
                     "{url} does not show a certificate of the CA that is pinned here: something else answers there, or the \
-                     controller began anew, and this machine has to enrol again with a token of now"
+                     controller has another CA now; in that case this machine has to enrol again with a new token"
                 ),
             ),
             RequestError::OtherName(_) => untrusted(

@@ -22,13 +22,13 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 /// Between two looks whether it is time: a machine that sleeps does not count the hours, and its clock may be set.
 const LOOK: Duration = Duration::from_secs(20);
-/// The same after a renewal: by a clock that is far ahead it is time again.
-const LOOK_RENEWED: Duration = Duration::from_secs(3600);
+/// After a renewal only another authority leads to the next one within this: by a clock that is far ahead it is time again.
+const RENEWED_REST: Duration = Duration::from_secs(3600);
 /// After a failure, at first and at last: a 24th of what is left of the certificate's life.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
 
@@ -69,6 +69,7 @@ async fn run(
     store: &RefCell<Store>,
 ) -> Result<Infallible, StoreError> {
     let mut pins = store.borrow().authorities()?;
+    let mut rests_until = Instant::now();
     loop {
         let (identity, urls) = (store.borrow().identity()?, store.borrow().urls()?);
         let identity = identity.ok_or(StoreError::Damaged("no identity"))?;
@@ -79,15 +80,16 @@ async fn run(
         }
         let life = tls::life(&identity.certificate).ok_or(StoreError::Damaged("certificate"))?;
         let (now, untold) = (now_s(), store.borrow().authority_untold()?);
-        if let (Ok(wait @ 1..), None) = (u64::try_from(due(identity.node_id, &life) - now), untold)
-        {
-            sleep(Duration::from_secs(wait).min(LOOK)).await;
+        let due_s = u64::try_from(due(identity.node_id, &life) - now).unwrap_or_default();
+        let wait = Duration::from_secs(due_s).max(rests_until - Instant::now());
+        if !wait.is_zero() && untold.is_none() {
+            sleep(wait.min(LOOK)).await;
             continue;
         }
         match next(path, &identity, (&pins, untold), &urls).await {
             Ok(answer) => {
                 let (certificate, ca_chain) = (answer.certificate, answer.ca_chain.concat());
-                let is_told = {
+                {
                     let mut store = store.borrow_mut();
                     store.certificate_set(&certificate, &ca_chain)?;
                     if let Some(ca) = answer.ca {
@@ -97,11 +99,11 @@ async fn run(
                         store.authority_told(&pin)?;
                     }
                     pins = store.authorities()?;
-                    store.authority_untold()?.is_none()
-                };
+                }
                 tls_set(controller, &Identity { certificate, ca_chain, ..identity }, &pins);
                 tracing::info!("the certificate was renewed");
-                sleep(if is_told { LOOK_RENEWED } else { LOOK }).await;
+                rests_until = Instant::now() + RENEWED_REST;
+                sleep(LOOK).await;
             }
             Err(error) => {
                 let left = Duration::from_secs(u64::try_from(life.end - now).unwrap_or_default());

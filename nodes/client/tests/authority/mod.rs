@@ -43,7 +43,8 @@ impl People<'_> {
             body if body["waitingCount"] == count => Ok(()),
             body => Err(body.to_string()),
         };
-        until(&format!("{count} need the former authority"), PATIENCE, look).await.unwrap();
+        // A machine hears of it with the next heartbeat, and looks for it some time later.
+        until(&format!("{count} need the former authority"), 3 * PATIENCE, look).await.unwrap();
     }
 }
 
@@ -78,6 +79,10 @@ fn a_machine_follows_another_certificate_authority_and_comes_back_after_it_misse
         people.done("/cluster/ca", Value::Null).await;
         people.until_needed_by(1).await;
         let agent = Agent::start(folder.path(), None);
+        people.until_needed_by(0).await;
+        people.done("/cluster/ca/retire", json!({})).await;
+        // The next one comes right after the machine's renewal.
+        people.done("/cluster/ca", Value::Null).await;
         people.until_needed_by(0).await;
         people.done("/cluster/ca/retire", json!({})).await;
         let token = people.token.clone();

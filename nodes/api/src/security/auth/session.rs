@@ -22,6 +22,9 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+/// Members that run show a new certificate authority after this time.
+const CA_FOLLOWED_MS: u64 = 60_000;
+
 /// Sessions that were logged out and whose tokens have not expired yet; beyond, the one that
 /// expires first is forgotten.
 pub const REVOKED_MAX: usize = 65_536;
@@ -192,9 +195,11 @@ impl Auth {
             pwv: user.sessions_valid_from_ms,
             rev: Some(user.revision.0),
         };
-        // A member that is behind shows the former one still.
+        // A member that is behind shows the former one still. A member that is down does not hold the others up for long.
         let (_, waiting) = state.ca_waiting(now_ms, 1);
-        let is_shown = waiting.first().is_none_or(|first| first.kind != "member");
+        let former = state.system.ca.former.as_ref();
+        let is_shown = waiting.first().is_none_or(|first| first.kind != "member")
+            || former.is_some_and(|former| now_ms >= former.replaced_ms + CA_FOLLOWED_MS);
         let ca_fingerprint = is_shown.then(|| state.system.ca.fingerprint.clone());
         Ok(v1::LoginResponse {
             ca_fingerprint: ca_fingerprint.filter(|other| !other.is_empty()),
