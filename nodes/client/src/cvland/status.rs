@@ -5,8 +5,11 @@ use super::{Daemon, access};
 use cvlan_link::local::{
     AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
 };
+use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
+use ipnet::IpNet;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 impl<T: Tunnel> Daemon<T> {
@@ -27,13 +30,32 @@ impl<T: Tunnel> Daemon<T> {
             checkpoint,
             relay: self.relay.borrow().clone(),
             peers,
-            warnings: conflicts.iter().map(warning).chain(troubles).collect(),
+            warnings: conflicts
+                .iter()
+                .map(warning)
+                .chain(troubles)
+                .chain(self.ipv6_off())
+                .collect(),
             dropped: filter.dropped.iter().map(access::dropped).collect(),
             rules: filter.rules.iter().map(access::rule_count).collect(),
             keeps_rules: true,
             gateway: self.devices.gateway().map(|id| id.to_string()).unwrap_or_default(),
             proxy: self.proxy.as_ref().map(|(at, _)| at.to_string()).unwrap_or_default(),
         }
+    }
+
+    /// Other machines prefer the IPv6 address of a name, which this machine does not take.
+    fn ipv6_off(&self) -> Option<Warning> {
+        let config = self.config.as_ref().filter(|_| self.up)?;
+        let address = config.addresses.iter().map(IpNet::addr).find(IpAddr::is_ipv6)?;
+        is_ipv6_off(&self.ifname).then(|| Warning {
+            code: "ipv6_off".to_owned(),
+            detail: format!(
+                "IPv6 is switched off on this machine, so others do not reach it at {address}, which its name leads to; \
+                 switch IPv6 on (sysctl net.ipv6.conf.all.disable_ipv6=0), or let them use its IPv4 address"
+            ),
+            ..Warning::default()
+        })
     }
 
     async fn gateway_state(&self) -> Option<PeerState> {

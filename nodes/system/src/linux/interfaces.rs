@@ -65,6 +65,14 @@ pub fn interface_exists(name: &str) -> bool {
     socket.and_then(|socket| name_to_index(&socket, name)).is_ok()
 }
 
+/// True where IPv6 is switched off for this interface, or in the whole kernel.
+pub fn is_ipv6_off(interface: &str) -> bool {
+    match fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6")) {
+        Ok(switch) => switch.trim() != "0",
+        Err(_) => fs::exists(format!("/proc/sys/net/ipv4/conf/{interface}")).unwrap_or_default(),
+    }
+}
+
 /// False where the kernel says that an interface has no cable, or no network.
 pub fn has_carrier(interface: &str) -> bool {
     let carrier = fs::read_to_string(format!("/sys/class/net/{interface}/carrier"));
