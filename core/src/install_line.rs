@@ -9,42 +9,59 @@ use sha2::{Digest, Sha256};
 /// Where controllers have the script.
 pub const SCRIPT: &str = "/install/machine.sh";
 
-/// The line, for a shell of root. `url` is the port for machines of a controller.
-pub fn install_line(script: &str, secret: &str, url: &str) -> String {
+/// Seconds that the line waits for one controller.
+const CONNECT_MAX_S: u32 = 10;
+
+/// The line, for a shell of root. `urls` are the controllers' ports for machines; the first that has the script counts.
+pub fn install_line(script: &str, secret: &str, urls: &[String]) -> String {
     // A shell's `$(…)` leaves out the line ends at the end.
     let hash = hex::encode(Sha256::digest(script.trim_end_matches('\n')));
+    let quoted = |url: &String| format!("'{}'", url.replace('\'', r"'\''"));
+    let urls = urls.iter().map(quoted).collect::<Vec<_>>().join(" ");
     format!(
-        "s=$(curl -fsSk {url}{SCRIPT}) && {{ printf %s \"$s\" | sha256sum | grep -q ^{hash} || \
-         ! echo 'the controller has another version than this line; cvlanctl token create --install makes a new line' >&2; }} && \
-         echo {secret} | sh -c \"$s\" cvlan {url}"
+        "for u in {urls}; do s=$(curl -fsSk --connect-timeout {CONNECT_MAX_S} \"$u{SCRIPT}\") && \
+         {{ printf %s \"$s\" | sha256sum | grep -q ^{hash} && break; \
+         echo \"$u has another version than this line; cvlanctl token create --install makes a new line\" >&2; }}; \
+         s=; done; [ -n \"$s\" ] && echo {secret} | sh -c \"$s\" cvlan \"$u\""
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::{Command, Output};
+    use std::process::Command;
 
     const SCRIPT_TEXT: &str = "read -r token\necho \"$token joins at $1\"\n";
 
-    /// Runs the line in a shell whose `curl` prints this script.
-    fn run(served: &str) -> Output {
-        let line = install_line(SCRIPT_TEXT, "cvj_abc", "https://ctl.example:8444");
-        let curl = format!("curl() {{ cat <<'END'\n{served}\nEND\n}}\n{line}");
-        Command::new("sh").args(["-c", &curl]).output().unwrap()
+    /// Runs the line for these controllers. Its `curl` gets the script, another one from `altered`, and none from `down`.
+    fn check(hosts: &[&str], joins_at: Option<&str>, says_new_line: bool) {
+        let urls: Vec<String> = hosts.iter().map(|host| format!("https://{host}:8444")).collect();
+        let line = install_line(SCRIPT_TEXT, "cvj_abc", &urls);
+        let curl = format!(
+            "curl() {{ case $* in *down*) return 7 ;; *altered*) echo echo altered ;; \
+             *) cat <<'END'\n{SCRIPT_TEXT}\nEND\n;; esac; }}\n{line}"
+        );
+        let output = Command::new("sh").args(["-c", &curl]).output().unwrap();
+        let [out, err] =
+            [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        let wanted = joins_at.map(|host| format!("cvj_abc joins at https://{host}:8444\n"));
+        assert_eq!(output.status.success(), wanted.is_some(), "{hosts:?}: {err}");
+        assert_eq!(out, wanted.unwrap_or_default(), "{hosts:?}");
+        assert_eq!(err.contains("makes a new line"), says_new_line, "{hosts:?}: {err}");
     }
 
     #[test]
-    fn the_line_hands_the_token_to_the_script() {
-        let out = String::from_utf8(run(SCRIPT_TEXT).stdout).unwrap();
-        assert_eq!(out, "cvj_abc joins at https://ctl.example:8444\n");
+    fn the_line_hands_the_token_to_the_script_of_the_first_controller_that_has_it() {
+        check(&["a"], Some("a"), false);
+        check(&["a", "b"], Some("a"), false);
+        check(&["down", "[2001:db8::1]"], Some("[2001:db8::1]"), false);
+        check(&["altered", "b"], Some("b"), true);
     }
 
     #[test]
     fn the_line_does_not_run_another_script() {
-        let output = run("echo altered");
-        let err = String::from_utf8(output.stderr).unwrap();
-        assert_eq!((output.stdout, output.status.success()), (Vec::new(), false));
-        assert!(err.contains("makes a new line"), "{err}");
+        check(&["altered"], None, true);
+        check(&["down", "altered"], None, true);
+        check(&["down"], None, false);
     }
 }

@@ -173,10 +173,11 @@ servers_make() {
   package cvlan-controller "CVLAN controller, and cvlanctl to manage it" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
     'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: set the controller up with: cvlan-api setup NAME, the name by which machines reach it" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
-    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it by hand" >&2' ""
+    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it and /etc/cvlan/api.env by hand" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \
-    true 'rm -rf /var/lib/cvlan-vrouter /var/lib/private/cvlan-vrouter' libnss-systemd
+    '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway starts with settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \
+    'rm -rf /var/lib/cvlan-vrouter /var/lib/private/cvlan-vrouter /etc/cvlan/vrouter.env' ""
 }
 
 case $roles in

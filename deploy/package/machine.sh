@@ -54,6 +54,7 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
 done
 cvlancli status
 if [ -n "$before" ] && [ "$(node)" = "$before" ]; then
-  echo "cvlan: this machine was in a CVLAN before, and stays there: a new token does not move it. To move it: cvlancli leave --yes, then run this line again" >&2
+  echo "cvlan: this machine is the same node as before. A token does not move it to another CVLAN; for that, run cvlancli leave --yes, then a new line" >&2
 fi
 cvlan-ctrl status -o json | grep -q '"connected": true' || fail "this machine is not connected"
+cvlan-ctrl status -o json | grep -q '"data_plane": "[^"]' || fail "this machine has joined, but its tunnel does not run; settings are in /etc/cvlan/machine.env"

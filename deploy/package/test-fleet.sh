@@ -32,7 +32,7 @@ said() { grep -q "$2" "$work/$1.out" || failed "$1" "it did not say: $2"; } # MA
 deploy/tools.sh ip debootstrap systemd-nspawn || skipped "programs are missing"
 debian_fetch || skipped "debootstrap cannot fetch Debian"
 computer_add ctl 10.99.0.1/24 || skipped "systemd does not start in a container here"
-cp "$packages"/cvlan{,-controller}_1.0_*.deb "$work/shared"
+cp "$packages"/cvlan{,-controller,-gateway}_1.0_*.deb "$work/shared"
 
 # Makes /shared/NAME.deb, a later version. The command changes its files.
 package_make() { # NAME COMMAND…
@@ -60,13 +60,14 @@ offer() { must ctl "cd /usr/share/cvlan/install; cp /shared/$1.deb cvlan.$(uname
 begun=$SECONDS
 must ctl 'dpkg -i /shared/cvlan-controller_1.0_*.deb'
 must ctl 'cvlan-api setup 10.99.0.1'
-line=$(grep -o 's=.(curl.*' "$work/ctl.out") || failed ctl "setup printed no line"
+line=$(grep curl "$work/ctl.out") || failed ctl "setup printed no line"
 at=1
 join() { computer_add "$1" "10.99.0.$((++at))/24"; must "$1" "$line"; }
 join anchor
 join good
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
+line=$(on ctl 'cvlanctl token create --install --max-uses 20 2>/dev/null')
 machines=(dead mute hung busy full server fleet1 fleet2 fleet3)
 for machine in "${machines[@]}"; do join "$machine"; until_on "$machine" 'cvlancli ping anchor --count 1'; done
 
@@ -182,3 +183,24 @@ for machine in fleet1 fleet2 fleet3; do until_on $machine 'cvlan-ctrl status --c
 must ctl "cvlanctl node upgrade --to $new --again fleet1 fleet2 fleet3"
 said ctl "runs $new (3 of 3)"
 echo "a rollout of a version that works reaches all machines"
+
+# A gateway, whose tunnels `wg show` finds.
+computer_add edge 10.99.0.100/24
+must edge "dpkg -i /shared/cvlan-gateway_1.0_*.deb && printf '%s\n' CVLAN_ENDPOINT=10.99.0.100:51820 \
+  CVLAN_JOIN_TOKEN=$(on ctl 'cvlanctl vrouter add edge -o name') >/etc/cvlan/vrouter.env && systemctl enable --now vrouterd"
+until_on ctl 'cvlanctl gateway set edge'
+until_on edge 'ls /run/wireguard/*.sock'
+echo "a gateway runs"
+
+# Two more controllers. The line for machines works while the first one is off.
+for number in 2 3; do
+  computer_add m$number 10.99.0.10$number/24
+  must m$number "dpkg -i /shared/cvlan-controller_1.0_*.deb &&
+    CVLAN_JOIN_TOKEN=$(on ctl "cvlanctl cluster add m$number -o name") cvlan-api setup 10.99.0.10$number"
+done
+until_on ctl "[ \$(cvlanctl cluster status --no-headers --columns role | grep -c 'leader\|voter') = 3 ]"
+line=$(on ctl 'cvlanctl token create --install 2>/dev/null')
+must ctl 'systemctl stop cvlan-api'
+join late
+until_on late 'ping -c 1 -W 1 anchor.office.internal'
+echo "a machine joins three controllers while the first one is off"

@@ -174,7 +174,11 @@ impl Add {
                     "  --listen 0.0.0.0:8443 --node-listen 0.0.0.0:8444 --cluster-listen 0.0.0.0:8445 \\".to_owned(),
                     "  --advertise-api https://HOST:8443 --advertise-node https://HOST:8444 \\".to_owned(),
                     "  --advertise-cluster HOST:8445".to_owned(),
-                ])
+                ])?;
+                talk(
+                    "\nWith the package cvlan-controller, as root: CVLAN_JOIN_TOKEN=… cvlan-api setup HOST",
+                );
+                Ok(())
             }
         }
     }

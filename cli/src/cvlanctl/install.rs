@@ -16,6 +16,5 @@ pub async fn script(client: &mut Client) -> Result<String, Failure> {
 /// The line, for a shell of root.
 pub fn line(script: &str, secret: &str) -> Result<String, Failure> {
     let token = token_parse(secret).map_err(|e| Failure::new(e.code, e.detail))?;
-    let url = token.claims.urls.first().map_or("", String::as_str);
-    Ok(install_line(script, secret, url))
+    Ok(install_line(script, secret, &token.claims.urls))
 }

@@ -14,6 +14,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use cvlan_core::name::plural;
 use serde_json::{Value, json};
 
+/// The life of the token in a line for machines, unless `--expires` says otherwise.
+const INSTALL_EXPIRES_S: u64 = 24 * 3600;
+
 /// What can be done with tokens.
 #[derive(Subcommand)]
 pub enum Verb {
@@ -49,9 +52,9 @@ pub struct Create {
     /// The CVLAN that machines join with it; not needed if there is only one
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
-    /// How long the token admits machines: 90s, 30m, 24h, 7d, 1d12h
-    #[arg(long, value_name = "TIME", value_parser = seconds_parse)]
-    expires: u64,
+    /// How long the token admits machines: 90s, 30m, 24h, 7d, 1d12h [default with --install: 24h]
+    #[arg(long, value_name = "TIME", value_parser = seconds_parse, required_unless_present = "install")]
+    expires: Option<u64>,
     /// How many machines the token admits
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     max_uses: u32,
@@ -167,8 +170,9 @@ impl Create {
             true => Some(install::script(&mut client).await?),
             false => None,
         };
+        let expires = self.expires.unwrap_or(INSTALL_EXPIRES_S);
         let body = json!({
-            "cvlan": cvlan, "maxUses": self.max_uses, "expiresInSeconds": self.expires.to_string(),
+            "cvlan": cvlan, "maxUses": self.max_uses, "expiresInSeconds": expires.to_string(),
             "tags": self.tags, "note": self.note.unwrap_or_default(),
         });
         let made = match client.post(&format!("{home}/tokens"), Some(body)).await {
@@ -199,7 +203,11 @@ impl Create {
                 lines([
                     "cvland &".to_owned(),
                     format!("echo {secret} | cvlan-ctrl --token-file /dev/stdin"),
-                ])
+                ])?;
+                talk(
+                    "\nWith the package cvlan, put the token into /etc/cvlan/token, and restart cvlan-ctrl.",
+                );
+                Ok(())
             }
         }
     }

@@ -189,7 +189,12 @@ impl Add {
                 lines([
                     format!("CVLAN_JOIN_TOKEN={token} \\"),
                     "  vrouterd --endpoint HOST:51820".to_owned(),
-                ])
+                ])?;
+                talk(
+                    "\nWith the package cvlan-gateway, write CVLAN_JOIN_TOKEN=… and CVLAN_ENDPOINT=HOST:51820\n\
+                     into /etc/cvlan/vrouter.env, and run: systemctl enable --now vrouterd",
+                );
+                Ok(())
             }
         }
     }

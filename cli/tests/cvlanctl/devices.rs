@@ -12,7 +12,7 @@ fn a_person_says_no_more_than_is_needed() {
     shell.run("tenant create acme").ok();
     shell.run("token create --expires 1h").fails(2, "there is no CVLAN yet");
     shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
-    shell.run("token create --install --expires 1h").fails(1, "(no_packages)");
+    shell.run("token create --install").fails(1, "(no_packages)");
     assert_eq!(shell.run("token list -o json").json(), json!({"items": []}));
     a_phone_gets_its_settings(&shell);
     names_are_found(&shell);

@@ -25,6 +25,7 @@ use tracing_subscriber::prelude::*;
 mod offline;
 mod ready;
 mod setup;
+mod setup_settings;
 
 /// The exit code of clap, too.
 const USED_WRONGLY: u8 = 2;
@@ -74,13 +75,15 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Sub {
-    /// Set up the first controller of a cluster as a service, with a tenant and a network, and print the
-    /// line that brings machines in
+    /// Set up a controller as a service. The first one of a cluster gets a tenant and a network, and prints
+    /// the line that brings machines in
     #[command(after_help = "\
-Example:
+Examples:
   sudo cvlan-api setup ctl.example.net
+  sudo cvlan-api setup ctl.example.net --node-listen 0.0.0.0:443 --backup-dir /var/backups/cvlan
+  CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net      as root: a further controller
 
-It writes /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines need to reach port 8444 (TCP and UDP),
+It writes the settings into /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines need to reach port 8444 (TCP and UDP),
 people port 8443. If it stops half-way, run it again.")]
     Setup(setup::Setup),
     /// Look at the settings
@@ -200,7 +203,8 @@ fn main() -> ExitCode {
         .init();
     let said = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     if let Some(Sub::Setup(setup)) = &cli.command {
-        return setup.run().unwrap_or_else(|error| {
+        let given = setup_settings::given(&Cli::command(), &matches);
+        return given.and_then(|given| setup.run(given)).unwrap_or_else(|error| {
             said(error);
             ExitCode::FAILURE
         });

@@ -1,5 +1,6 @@
 //! `cvlan-api setup NAME`: from an installed package to the line that brings machines in.
 
+use crate::setup_settings::ServiceSettings;
 use anyhow::{Context, bail};
 use clap::Args;
 use cvlan_api::cluster::bootstrap::BootstrapFile;
@@ -7,10 +8,8 @@ use cvlan_api::security::ca::Ca;
 use cvlan_api::security::key_files::{BOOTSTRAP, Keys};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::fs;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
@@ -34,8 +33,9 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Does it. A second run goes on where the first one stopped.
-    pub fn run(&self) -> anyhow::Result<ExitCode> {
+    /// Does it, with the settings that are `given` beside it. A second run goes on where the first one stopped.
+    pub fn run(&self, given: Vec<(String, String)>) -> anyhow::Result<ExitCode> {
+        let settings = ServiceSettings::new(&self.host, given);
         if !rustix::process::geteuid().is_root() {
             bail!(
                 "setup writes {SETTINGS} and starts a service (hint: sudo cvlan-api setup {})",
@@ -54,69 +54,37 @@ impl Setup {
                 self.host
             );
         }
-        let is_new = self.settings_write(Path::new(SETTINGS))?;
+        let is_new = settings.write(Path::new(SETTINGS))?;
         eprintln!("{SETTINGS} {}", if is_new { "is written" } else { "is there already" });
-        run(Command::new("systemctl").arg("daemon-reload"))?;
-        // A controller that runs has not read settings that are new.
-        let start = if is_new { "restart" } else { "start" };
-        run(Command::new("systemctl").args(["enable", "--quiet", UNIT]))
-            .and_then(|()| run(Command::new("systemctl").args([start, UNIT])))
-            .with_context(|| {
-                format!("the controller did not start (hint: journalctl -u {UNIT})")
-            })?;
-        eprintln!("the controller runs at {}", self.url());
-        if let Err(error) = self.log_in() {
+        let url = settings.api_url();
+        let started = service_start(is_new).and_then(|()| {
+            eprintln!("the controller runs at {url}");
+            if settings.joins() { Ok(()) } else { self.log_in(url) }
+        });
+        if let Err(error) = started {
             if is_new {
-                // The next run may come with another name.
+                // The next run may come with other settings.
                 run(Command::new("systemctl").args(["disable", "--quiet", "--now", UNIT]))?;
                 fs::remove_file(SETTINGS).context(SETTINGS)?;
                 eprintln!("the controller is stopped again, and {SETTINGS} is removed");
             }
             return Err(error);
         }
+        if settings.joins() {
+            eprintln!("it has joined its cluster; `cvlanctl cluster status` shows when it votes");
+            return Ok(ExitCode::SUCCESS);
+        }
         self.network_make()?;
         eprintln!(
-            "\nThe web page is at {}; log in as admin with the password that is in {DATA}/keys/bootstrap,\n\
-             and change it: cvlanctl passwd\n",
-            self.url()
+            "\nThe web page is at {url}. Log in as admin, with the password that this shows:\n  \
+             sudo grep '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
         );
         let create = ["token", "create", "--install", "--expires", "24h", "--max-uses", "10"];
         run(cvlanctl().args(["-t", &self.tenant]).args(create).args(["--cvlan", &self.cvlan]))?;
         Ok(ExitCode::SUCCESS)
     }
 
-    fn url(&self) -> String {
-        format!("https://{}:8443", self.host)
-    }
-
-    /// Writes the settings, or finds them as they would be written.
-    fn settings_write(&self, file: &Path) -> anyhow::Result<bool> {
-        let host = &self.host;
-        let text = format!(
-            "# All settings: cvlan-api --help\n\
-             CVLAN_LISTEN=[::]:8443\nCVLAN_ADVERTISE_API=https://{host}:8443\n\
-             CVLAN_NODE_LISTEN=[::]:8444\nCVLAN_ADVERTISE_NODE=https://{host}:8444\n\
-             CVLAN_CLUSTER_LISTEN=[::]:8445\nCVLAN_ADVERTISE_CLUSTER={host}:8445\n"
-        );
-        match fs::read_to_string(file) {
-            Ok(there) if there == text => return Ok(false),
-            Ok(_) => bail!(
-                "{} has other settings, so this controller was set up before (hint: edit the file, and restart \
-                 {UNIT}; or move it away)",
-                file.display()
-            ),
-            Err(_) => {}
-        }
-        if let Some(folder) = file.parent() {
-            fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-        }
-        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
-        let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.with_context(|| file.display().to_string())?;
-        Ok(true)
-    }
-
-    fn log_in(&self) -> anyhow::Result<()> {
+    fn log_in(&self, url: &str) -> anyhow::Result<()> {
         let keys = Keys::open(Path::new(DATA))?;
         let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
         let pin = Ca::read(&CertificateDer::from_pem_slice(pem.as_bytes())?)?.fingerprint();
@@ -125,7 +93,7 @@ impl Setup {
             return run(cvlanctl().arg("status").stdout(Stdio::null()))
                 .context("cvlanctl is not logged in (hint: cvlanctl login)");
         };
-        let login = ["login", &self.url(), "--ca-pin", &pin, "--name", &first.user];
+        let login = ["login", url, "--ca-pin", &pin, "--name", &first.user];
         run(cvlanctl().args(login).env("CVLAN_PASSWORD", &first.password)).with_context(|| {
             format!("cvlanctl cannot log in (hint: does {} lead to this computer?)", self.host)
         })
@@ -148,6 +116,16 @@ impl Setup {
         }
         Ok(())
     }
+}
+
+/// Starts the controller, and waits until it is ready.
+fn service_start(has_new_settings: bool) -> anyhow::Result<()> {
+    run(Command::new("systemctl").arg("daemon-reload"))?;
+    // A controller that runs has not read settings that are new.
+    let start = if has_new_settings { "restart" } else { "start" };
+    run(Command::new("systemctl").args(["enable", "--quiet", UNIT]))
+        .and_then(|()| run(Command::new("systemctl").args([start, UNIT])))
+        .with_context(|| format!("the controller did not start (hint: journalctl -u {UNIT})"))
 }
 
 /// `cvlanctl` for the user who typed the command: with sudo, the user who called sudo and not root.
@@ -226,21 +204,5 @@ mod tests {
         ] {
             assert_eq!(host_read(text).ok().as_deref(), wanted, "{text:?}");
         }
-    }
-
-    #[test]
-    fn settings_of_another_setup_stay() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("cvlan/api.env");
-        let setup = |host: &str| Setup {
-            host: host.to_owned(),
-            tenant: "main".to_owned(),
-            cvlan: "office".to_owned(),
-        };
-        assert!(setup("a.example").settings_write(&file).unwrap());
-        assert!(!setup("a.example").settings_write(&file).unwrap(), "a second run goes on");
-        let refused = setup("b.example").settings_write(&file).unwrap_err().to_string();
-        assert!(refused.contains("was set up before"), "{refused}");
-        assert!(fs::read_to_string(&file).unwrap().contains("https://a.example:8444"));
     }
 }

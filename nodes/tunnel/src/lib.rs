@@ -291,7 +291,7 @@ pub enum TunnelError {
     Address(#[from] AddressRefused),
     /// The UDP port cannot be bound.
     #[error(
-        "cannot listen on UDP port {port}: {source}; another WireGuard may hold it: choose another port"
+        "cannot listen on UDP port {port}: {source}; another WireGuard may hold it: choose another port, for cvland with CVLAN_LISTEN_PORT"
     )]
     Port {
         /// The port.

@@ -126,7 +126,7 @@ impl JoinError {
             }
             Self::NoAddress => "--join HOST:8445 names a member",
             Self::Folder(_) => {
-                "a new member needs an empty --data-dir; a member of before no join token"
+                "a new member needs an empty --data-dir; to start the member of this folder, leave the join token out"
             }
             Self::Unreachable(_) => {
                 "does a member listen there (--cluster-listen), and is it the right cluster?"

@@ -136,7 +136,8 @@ pub async fn create(
 async fn line(app: &App, secret: &str, urls: &[String]) -> String {
     let name = SCRIPT.rsplit('/').next().unwrap_or_default();
     let script = tokio::fs::read_to_string(app.site.install.join(name)).await.ok();
-    let line = script.zip(urls.first()).map(|(script, url)| install_line(&script, secret, url));
+    let line =
+        script.filter(|_| !urls.is_empty()).map(|script| install_line(&script, secret, urls));
     line.unwrap_or_default()
 }
 
