@@ -115,7 +115,9 @@ case_dead() {
   own=$(on dead "ip -4 -o address show eth0 | grep -o '10[.0-9]*' | head -1")
   must ctl "nft 'table ip beside { chain in { type filter hook input priority 0; ip saddr $own ip daddr $internet counter; }; }'"
   must dead "systemd-run -q sh -c 'for _ in \$\$(seq 1000); do ping -i 0.02 -w 1 $internet || sleep 0.02; done'"
-  update_start dead no-cvland
+  update_start dead no-cvland &
+  until_on dead 'cvlan-ctrl status | grep "waits for cvland"'
+  wait $!
   said dead "going back to the old version: cvland did not run"
   is_back dead "cvland does not start, and the machine has an exit"
   on ctl 'nft list table ip beside' | grep 'packets 0 ' >/dev/null || failed dead "packets left beside the exit"

@@ -74,7 +74,7 @@ answers() { timeout -s KILL $answer_max cvlancli ping "$1" --count 1 >/dev/null 
 connection_fault() {
   case $(status) in
     *'"connected": true'*'"data_plane": "'[!\"]*) ;;
-    *'"running": true'*'"data_plane": null'*) echo "cvland did not run" ;;
+    *'"data_plane": null'*) echo "cvland did not run" ;;
     *) echo "the machine was not connected" ;;
   esac
 }

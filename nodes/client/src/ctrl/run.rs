@@ -42,6 +42,9 @@ const TOKEN_FILE_MAX: u64 = 64 << 10;
 
 /// How long the service manager waits for the registration.
 const READY_MAX: Duration = Duration::from_secs(10);
+/// The data daemon answers within this at a usual start.
+const CVLAND_LATE: Duration = Duration::from_secs(1);
+const CVLAND_AWAITED: &str = "cvlan-ctrl waits for cvland, which does not answer; see its log";
 /// A stream that lasts so long shows that the controller knows the node.
 const KNOWN_AFTER: Duration = Duration::from_secs(10);
 
@@ -266,6 +269,31 @@ fn registering(live: &Live) -> Result<Status> {
     Ok(status)
 }
 
+/// Tells tools that this daemon runs, and waits for the data daemon.
+async fn answer_without_cvland(
+    store: &Store,
+    settings: &Settings,
+    listener: &UnixListener,
+) -> Infallible {
+    // At a usual start their questions wait, and get a whole answer.
+    tokio::time::sleep(CVLAND_LATE).await;
+    let status = || -> Result<Status> {
+        Ok(Status { running: true, error: CVLAND_AWAITED.to_owned(), ..status::of_store(store)? })
+    };
+    let reply = |request: Request| async move {
+        let is_question = |text: &str| {
+            matches!(serde_json::from_str(text), Ok(Question::Status | Question::Settings))
+        };
+        match &request {
+            Request::Ask(text) if is_question(text) => {
+                answer(request, settings, status, None).await
+            }
+            _ => Reply::error("cvland_awaited", CVLAND_AWAITED),
+        }
+    };
+    local::answer(listener, reply).await
+}
+
 /// Follows until the machine is in no network any more.
 async fn follow_until_gone(
     store: Store,
@@ -274,7 +302,10 @@ async fn follow_until_gone(
     new_token: Option<Uuid>,
 ) -> Result<FollowEnd> {
     let socket = settings.cvland_socket.as_path();
-    let (_, info) = connect(socket).await;
+    let info = tokio::select! {
+        (_, info) = connect(socket) => info,
+        never = answer_without_cvland(&store, settings, listener) => match never {},
+    };
     let names = Names::new(&settings.hosts_file, &info);
     let identity = store.identity()?.context("enrolled, and yet without an identity")?;
     let (live_tx, live) = watch::channel(Live::default());
