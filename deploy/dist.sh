@@ -7,8 +7,12 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$1 own=$(uname -m)
 built=${CARGO_TARGET_DIR:-$PWD/target}
-# What is published does not tell in which folders it was built.
-flags="--remap-path-prefix=$PWD=/cvlan --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo --remap-path-prefix=$built=/target"
+# What is published does not tell in which folders it was built. Rust names its library's sources if they are installed.
+library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
+flags='' c_flags=''
+for folder in "$PWD=/cvlan" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$built=/target" "$library"; do
+  flags+=" --remap-path-prefix=$folder" c_flags+=" -ffile-prefix-map=$folder"
+done
 
 for key in ${RELEASE_KEY:+"$RELEASE_KEY"} ${NEXT_KEY:+"$NEXT_KEY"}; do
   openssl pkey -in "$key" -noout -text | grep ^ED25519 >/dev/null ||
@@ -27,7 +31,8 @@ prepare() { # ARCH
 build() { # ARCH FLAGS ARGUMENTS…
   local target=$1-unknown-linux-gnu linker=CARGO_TARGET_${1^^}_UNKNOWN_LINUX_GNU_LINKER also=$2; shift 2
   [[ $target = "$own"* ]] || export "$linker=${target/-unknown/}-gcc"
-  RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
+  # mimalloc contains the time of its compilation. The time is not the commit's, because cargo keeps mimalloc between commits.
+  SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
 }
 
 archs=() missing=()

@@ -150,4 +150,11 @@ mod tests {
         let again = serve(&Method::GET, &HeaderMap::from_iter(known), "/", None);
         assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     }
+
+    /// Two clones of one commit have to give the same program.
+    #[test]
+    fn the_times_of_the_files_are_not_built_in() {
+        let page = Files::get("index.html").unwrap().metadata;
+        assert_eq!((page.last_modified(), page.created()), (Some(0), Some(0)));
+    }
 }
