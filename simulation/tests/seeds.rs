@@ -152,12 +152,20 @@ fn clusters_keep_their_promises() {
 fn seeds_that_failed_before_do_not_fail_again() {
     let corpus = include_str!("corpus/seeds.txt");
     let lines = corpus.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    for line in lines.filter(|line| !line.is_empty()) {
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_cvlan-sim"))
-            .args(["run", "--no-shrink"])
-            .args(line.split(' '))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stdout));
-    }
+    let waiting = Mutex::new(lines.filter(|line| !line.is_empty()));
+    let next = || waiting.lock().unwrap().next();
+    std::thread::scope(|scope| {
+        for _ in 0..THREADS {
+            scope.spawn(|| std::iter::from_fn(next).for_each(play_again));
+        }
+    });
+}
+
+fn play_again(line: &str) {
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_cvlan-sim"))
+        .args(["run", "--no-shrink"])
+        .args(line.split(' '))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stdout));
 }
