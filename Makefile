@@ -9,6 +9,9 @@ CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-sim cut --seed $(SEED)
 # True where ui/dist, which git keeps, was built from the sources that are here.
 PAGE_IS_NEW = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
+BUILD_ALL = $(CARGO) build --workspace --bins
+# What the tests depend on switches features on. Programs that are built without the tests would be compiled a second time.
+test test-rust: BUILD_ALL = $(CARGO) build --workspace --bins --tests
 
 .DEFAULT_GOAL := help
 .PHONY: help build release dist demo demo-ready cluster test test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen released ui audit clean
@@ -51,7 +54,7 @@ test-tools:
 	@deploy/tools.sh cc ip nft mkfs.ext4 ping chromium go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres
 
 test-rust: test-tools ui
-	@$(CARGO) build --workspace --bins
+	@$(BUILD_ALL)
 	@$(CARGO) test --workspace --no-fail-fast
 
 test-deploy:
@@ -59,18 +62,18 @@ test-deploy:
 	@deploy/container/test.sh
 
 test-release: test-tools ui
-	@$(CARGO) build --workspace --bins
+	@$(BUILD_ALL)
 	@deploy/package/test.sh $${CARGO_TARGET_DIR:-target}/debug
 	@deploy/container/kubernetes.sh $${CARGO_TARGET_DIR:-target}/debug
 
 torture-short: test-tools ui
-	@$(CARGO) build --workspace --bins
+	@$(BUILD_ALL)
 	@$(CUT) --times 5 || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the power cuts need the right to mount file systems" || exit $$code; }
 	@$(TORTURE) --seconds 75 || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the torture needs the right to make network namespaces" || exit $$code; }
 
 torture: ui ## 100 power cuts of each log store; three real controllers under faults for 20 minutes, and a proof; TIME=seconds, SEED=42, FAILOVER=20
 	@deploy/tools.sh cc ip nft mkfs.ext4
-	@$(CARGO) build --workspace --bins
+	@$(BUILD_ALL)
 	@$(if $(FAILOVER),,$(CUT))
 	@$(TORTURE) --seconds $(TIME) $(if $(FAILOVER),--failover $(FAILOVER))
 	@$(if $(FAILOVER)$(filter-out 1200,$(TIME)),,$(MAKE) --no-print-directory same)
@@ -81,7 +84,7 @@ same: ## three seeds of the simulation have the same digests in a debug and in a
 	@$${CARGO_TARGET_DIR:-target}/debug/cvlan-sim same --other $${CARGO_TARGET_DIR:-target}/release/cvlan-sim
 
 test-ui: test-tools ui ui/node_modules/.stamp
-	@$(CARGO) build --workspace --bins
+	@$(BUILD_ALL)
 	@cd ui && $(NPM) run --silent test && $(NPM) run --silent e2e
 
 check: ui/node_modules/.stamp ## read-only: formatting, lints, licences, generated files, protocol compatibility
