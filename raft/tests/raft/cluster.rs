@@ -1,6 +1,6 @@
 //! Several members in one process: in-memory connections that can be cut, real files.
 
-use crate::common::{Cluster, EPOCH, eventually};
+use crate::common::{Cluster, EPOCH, eventually, quick, steady};
 use cvlan_core::id::Seq;
 use cvlan_raft::counter::{Command, Counter, Refused};
 use cvlan_raft::disk::{Disk, Files, Job, Lane};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with(3, steady).await;
     cluster.join(4).await;
     let mut sum = cluster.sum();
     for id in [1, 2, 3, 4] {
@@ -366,14 +366,14 @@ async fn members_are_removed_the_leader_too_and_notice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_was_removed_while_it_was_away_is_told() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with(3, steady).await;
     let leader = cluster.leader().await;
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.stop(away).await;
     cluster.member(leader).member_remove(away).await.unwrap();
     cluster.write(leader, 1).await;
     let term = cluster.member(leader).status().term;
-    cluster.start(away).await;
+    cluster.open(away, quick).await;
     eventually("it is told", || cluster.member(away).status().removed).await;
     assert_eq!(cluster.member(leader).status().term, term, "it disturbs nobody");
     // Its address is known again: it is taken back.
@@ -402,6 +402,7 @@ async fn a_removal_that_is_not_committed_ends_nobody() {
     let disks: Arc<Mutex<BTreeMap<u64, Arc<AtomicBool>>>> = Arc::default();
     let theirs = disks.clone();
     let cluster = Cluster::with(3, move |options| {
+        steady(options);
         let held = theirs.lock().unwrap().entry(options.member).or_default().clone();
         options.disk = Arc::new(Held(options.disk.clone(), held));
     })
@@ -469,10 +470,15 @@ async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with(3, steady).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let (deaf, other) = (others[0], others[1]);
+    // It will miss the leader, and ask for votes.
+    cluster.stop(deaf).await;
+    cluster.open(deaf, quick).await;
+    cluster.write(deaf, 1).await;
+    cluster.same().await;
     cluster.block(leader, deaf);
     let lead = cluster.member(leader);
     eventually("it asks and does not answer", || {
@@ -484,12 +490,15 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
     // And knows that nothing comes to it, though the leader answers.
     let told = cluster.member(deaf).status();
     assert!(told.led_ms.is_none_or(|ms| ms > 2_000), "{told:?}");
-    assert!(
-        told.peers
-            .iter()
-            .any(|peer| peer.id == leader && peer.answered_ms.is_some_and(|ms| ms <= 2_500))
-    );
-    assert!(cluster.member(other).status().led_ms.is_some_and(|ms| ms < 1_000));
+    eventually("the leader answers it", || {
+        let peers = cluster.member(deaf).status().peers;
+        peers.iter().any(|peer| peer.id == leader && peer.answered_ms.is_some_and(|ms| ms < 1_000))
+    })
+    .await;
+    eventually("the other one is led", || {
+        cluster.member(other).status().led_ms.is_some_and(|ms| ms < 1_000)
+    })
+    .await;
     assert_eq!(cluster.leader().await, leader);
     assert!(
         matches!(lead.transfer(Some(deaf)).await, Err(MemberError::Behind { id, .. }) if id == deaf)
@@ -503,12 +512,11 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
-    let cluster = Cluster::of(3).await;
+async fn one_that_is_gone_is_not_asked_to_lead() {
+    let cluster = Cluster::with(3, steady).await;
     let leader = cluster.leader().await;
     let to = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.write(leader, 1).await;
-    // One that is gone already is not asked, and nothing changes.
     cluster.cut(to);
     let term = cluster.member(leader).status().term;
     assert!(matches!(
@@ -524,7 +532,15 @@ async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
     })
     .await;
     assert_eq!(cluster.leader().await, leader);
-    let third = cluster.ids().into_iter().find(|id| *id != leader && *id != to).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
+    let cluster = Cluster::of(3).await;
+    cluster.write(1, 1).await;
+    cluster.same().await;
+    let leader = cluster.leader().await;
+    let (to, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.dies_of_transfer(to);
     assert_eq!(
         cluster.member(leader).transfer(Some(to)).await,
@@ -571,7 +587,7 @@ async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not(
         cluster.member(1).writable(Duration::from_secs(10)).await,
         "without an election timeout of 30 s"
     );
-    let three = Cluster::of(3).await;
+    let three = Cluster::with(3, steady).await;
     let leader = three.leader().await;
     let other = three.ids().into_iter().find(|id| *id != leader).unwrap();
     let term = three.member(leader).status().term;

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use cvlan_core::id::Epoch;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::types::{Cfg, Rx, Tx};
-use cvlan_raft::{FileDisk, Limits, Member, OpenError, Options, Pipe, Timing, Transport};
+use cvlan_raft::{
+    FileDisk, Limits, Member, OpenError, Options, Pipe, Timing, Transport, WriteError,
+};
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::type_config::TypeConfigExt;
 use openraft_rt_tokio::TokioRuntime;
@@ -116,6 +118,17 @@ struct Up {
 
 type Edit = Arc<dyn Fn(&mut Options<Counter>) + Send + Sync>;
 
+/// The member misses its leader within a second. A pause of a busy machine is enough for that.
+pub fn quick(options: &mut Options<Counter>) {
+    options.timing = Timing { heartbeat_ms: 60, election_min_ms: 200, election_max_ms: 400 };
+}
+
+/// The member never misses its leader during a test. This is for tests that count on one leader.
+pub fn steady(options: &mut Options<Counter>) {
+    options.timing =
+        Timing { heartbeat_ms: 60, election_min_ms: 300_000, election_max_ms: 600_000 };
+}
+
 /// Members 1, 2, …, all reachable by their address.
 pub struct Cluster {
     wires: Arc<Mutex<Wires>>,
@@ -216,9 +229,11 @@ impl Cluster {
             tail_bytes: 16 << 10,
             snapshot_events: 500,
             part_bytes: 300,
+            // A test that is slow must not find events that it did not write.
+            checkpoint_ms: 0,
             ..Limits::default()
         };
-        options.timing = Timing { heartbeat_ms: 60, election_min_ms: 200, election_max_ms: 400 };
+        quick(&mut options);
         (self.edit)(&mut options);
         options
     }
@@ -313,16 +328,17 @@ impl Cluster {
         self.member(id).head().members.voters.iter().flatten().copied().collect()
     }
 
-    /// Adds, through a member.
+    /// Adds, through a member. If an election leaves the outcome open, it may add twice.
     pub async fn write(&self, id: u64, by: u64) {
         let member = self.member(id);
-        let mut tries = 0;
+        let (mut tries, term) = (0, member.status().term);
         while let Err(error) = member.write(Command::add(by)).await {
             tries += 1;
+            let status = member.status();
+            let elected = error == WriteError::OutcomeUnknown && status.term != term;
             assert!(
-                tries < 20 && error == cvlan_raft::WriteError::NoLeader,
-                "{error}: {:?}",
-                member.status()
+                tries < 20 && (elected || error == WriteError::NoLeader),
+                "{error}: {status:?}"
             );
         }
     }

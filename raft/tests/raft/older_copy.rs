@@ -1,7 +1,7 @@
 //! A member that starts on an older copy of its folder, as a snapshot of a virtual machine gives it
 //! back: it has forgotten entries that it had acknowledged.
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, eventually, quick, steady};
 use cvlan_raft::counter::Command;
 use cvlan_raft::{NoTransport, Role, WriteError};
 use std::fs;
@@ -21,7 +21,8 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
-    let cluster = Cluster::of(3).await;
+    // Only the leader that the entries were acknowledged to notices their loss.
+    let cluster = Cluster::with(3, steady).await;
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop(old).await;
@@ -31,13 +32,16 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     for _ in 0..20 {
         cluster.write(leader, 1).await;
     }
-    cluster.same().await;
+    eventually("all is acknowledged", || {
+        cluster.member(leader).status().peers.iter().all(|peer| peer.behind == Some(0))
+    })
+    .await;
     cluster.stop(old).await;
     for name in ["log", "snapshots"] {
         let _ = fs::remove_dir_all(folder.join(name));
     }
     copy(kept.path(), &folder);
-    cluster.start(old).await;
+    cluster.open(old, quick).await;
 
     eventually("it knows", || cluster.member(old).status().regressed).await;
     eventually("the leader knows", || {
@@ -49,6 +53,8 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     assert!(cluster.member(old).head().machine.sum < cluster.sum(), "it takes no entries");
     // With the leader alone there is no majority, and the others never make one without it.
     cluster.kill(leader).await;
+    cluster.stop(other).await;
+    cluster.open(other, quick).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     for id in [old, other] {
         assert_ne!(cluster.member(id).status().role, Role::Leader);
@@ -61,7 +67,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     let again = cvlan_raft::Member::open(cluster.options(old).await, NoTransport).await;
     let again: Result<crate::common::Counting, _> = again;
     assert_eq!(again.err().unwrap().code(), "data_folder_older_copy");
-    cluster.start(leader).await;
+    cluster.open(leader, quick).await;
     cluster.write(other, 1).await;
 }
 

@@ -17,9 +17,10 @@ type Counting = Member<Counter, TokioRuntime>;
 const FILE: u64 = 1 << 16;
 
 async fn open(folder: &Path) -> Counting {
-    let member = Counting::open(Options::single(FileDisk::open(folder).unwrap()), NoTransport)
-        .await
-        .unwrap();
+    let mut options = Options::single(FileDisk::open(folder).unwrap());
+    // A checkpoint after a minute would add leaves that the test does not know.
+    options.limits.checkpoint_ms = 0;
+    let member = Counting::open(options, NoTransport).await.unwrap();
     assert!(member.writable(Duration::from_secs(10)).await);
     member
 }
