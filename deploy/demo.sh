@@ -240,11 +240,15 @@ took=$(($(now_ms) - at))
 one_ping a "$v4_c" >/dev/null 2>&1 && fail "c still answers"
 ok "a and b forgot it $took ms after the command; its traffic stopped"
 
+# The summary of ping counts a ping that is still on its way as lost. So a loss is a gap in the numbers of the answers.
+answered() { sed -n 's/.* icmp_seq=\([0-9]*\) ttl=.*/\1/p' "$work/ab.ping" | sort -un; }
+more_than() { [ "$(answered | wc -l)" -gt "$1" ]; }
+until_true 5 "b still answers a" more_than "$(answered | wc -l)"
 signal a ping INT
 until_true 5 "the ping from a to b ends" gone a ping
-line=$(grep -o '[0-9]* packets transmitted, [0-9]* received' "$work/ab.ping") || fail "no summary of a ↔ b: $(tail -n 3 "$work/ab.ping")"
-read -r sent _ _ received _ <<<"$line"
-[ "$sent" = "$received" ] || fail "a ↔ b lost pings: $line"
+sent=$(answered | tail -n 1)
+lost=$(seq "$sent" | grep -vxFf <(answered) | xargs)
+[ -z "$lost" ] || fail "a ↔ b lost these of $sent pings: $lost"
 ok "a ↔ b: $sent pings from beginning to end, 0 lost"
 
 # ---- what remains -------------------------------------------------------------------------------------------------
