@@ -32,6 +32,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     for _ in 0..20 {
         cluster.write(leader, 1).await;
     }
+    cluster.same().await;
     eventually("all is acknowledged", || {
         cluster.member(leader).status().peers.iter().all(|peer| peer.behind == Some(0))
     })
