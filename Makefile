@@ -4,14 +4,12 @@ CARGO ?= cargo
 NPM ?= npm
 SEED ?= 1
 TIME ?= 1200
-TORTURE = $${CARGO_TARGET_DIR:-target}/debug/cvlan-sim torture --seed $(SEED)
-CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-sim cut --seed $(SEED)
+TORTURE = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab torture --seed $(SEED)
+CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab cut --seed $(SEED)
 # True where ui/dist, which git keeps, was built from the sources that are here.
 PAGE_IS_NEW = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 BUILD_ALL = $(CARGO) build --workspace --bins
-# What the tests depend on switches features on. Programs that are built without the tests would be compiled a second time.
-test test-rust: BUILD_ALL = $(CARGO) build --workspace --bins --tests
 
 .DEFAULT_GOAL := help
 .PHONY: help build release dist demo demo-ready cluster test test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen released ui audit clean
@@ -23,7 +21,7 @@ help: ## list the verbs
 
 build: ui ## build every program into target/debug
 	@deploy/tools.sh cc
-	@$(CARGO) build $(BINS) --bins
+	@$(CARGO) build --workspace $(addprefix --bin ,cvlan-api cvlanctl cvland cvlan-ctrl cvlancli cvlan-machine vrouterd vrouterctl)
 
 release: ui ## one archive for this computer's system: dist/cvlan-VERSION-linux-ARCH.tar.gz, to be unpacked in /usr/local
 	@deploy/tools.sh cc help2man
@@ -112,9 +110,9 @@ bench: ui/node_modules/.stamp ## figures, one CVLAN_BENCH line each; ONLY=name f
 	@$(if $(filter-out postgres_view,$(ONLY)),,deploy/tools.sh cc postgres)
 	@$(if $(filter-out postgres_view,$(ONLY)),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --release -p cvlan-projections --lib \
 		figures -- --nocapture --test-threads=1 | grep -E 'CVLAN_BENCH|SKIPPED')
-	@$(if $(filter postgres_view,$(ONLY)),,$(CARGO) build --release -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-sim --bins)
+	@$(if $(filter postgres_view,$(ONLY)),,$(CARGO) build --release -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-lab --bins)
 	@$(if $(filter-out page,$(ONLY)),,cd ui && PROFILE=release node e2e/figures.mjs)
-	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/release/cvlan-sim bench $(if $(ONLY),--only $(ONLY)))
+	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/release/cvlan-lab bench $(if $(ONLY),--only $(ONLY)))
 
 sim: ## one simulated history: make sim SEED=42
 	@$(CARGO) run -q -p cvlan-sim --bin cvlan-sim -- run --seed $(SEED)

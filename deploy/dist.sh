@@ -32,7 +32,8 @@ build() { # ARCH FLAGS ARGUMENTS…
   local target=$1-unknown-linux-gnu linker=CARGO_TARGET_${1^^}_UNKNOWN_LINUX_GNU_LINKER also=$2; shift 2
   [[ $target = "$own"* ]] || export "$linker=${target/-unknown/}-gcc"
   # mimalloc contains the time of its compilation. The time is not the commit's, because cargo keeps mimalloc between commits.
-  SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
+  # Cargo hashes the path of a compiler wrapper into the symbols, and that path differs between clones.
+  RUSTC_WORKSPACE_WRAPPER= SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
 }
 
 archs=() missing=()

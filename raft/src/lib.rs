@@ -46,6 +46,7 @@ mod force;
 mod forward;
 pub mod head;
 mod history_pins;
+pub mod liveness;
 mod log_store;
 mod maintenance;
 pub mod member;

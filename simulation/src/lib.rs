@@ -1,5 +1,4 @@
-//! Deterministic simulation of the real log and the real rules, torture of real processes, and the
-//! benchmarks.
+//! Deterministic simulation of the real log and the real rules.
 //!
 //! ```text
 //!  seed ─► cluster: machines boot processes ─► raft/ + core/ on NodeRt (virtual time, one thread) and SimDisk
@@ -10,19 +9,16 @@
 //! Invariants: the same seed gives the same trace in any process. Nothing reads a clock, a random
 //! number or an address of the real machine.
 //!
-//! Where to start reading: [`cluster`]. [`bench`] measures the same code on real files and threads;
-//! [`torture`] breaks real processes and networks under a real load.
+//! Where to start reading: [`cluster`]. The crate in `lab/` tests and measures real processes.
 
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
-pub mod bench;
 pub mod clock;
 pub mod cluster;
 pub mod disk;
-pub mod https;
 pub mod ledger;
 pub mod net;
 pub mod picture;
@@ -32,7 +28,6 @@ pub mod runner;
 pub mod runtime;
 pub mod setup;
 pub mod shrink;
-pub mod torture;
 pub mod trace;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! `cvlan-sim`: runs seeds of the simulation, the benchmarks, or the torture of real processes.
+//! `cvlan-sim`: runs seeds of the simulation.
 
 use anyhow::{Context, bail};
 use clap::builder::PossibleValuesParser;
@@ -9,7 +9,7 @@ use cvlan_sim::progress::Progress;
 use cvlan_sim::report::Report;
 use cvlan_sim::runner::{Summary, seeds};
 use cvlan_sim::setup::{PLANTS, Setup, reproduce};
-use cvlan_sim::{bench, ledger::short, picture, shrink, torture};
+use cvlan_sim::{ledger::short, picture, shrink};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
@@ -27,12 +27,12 @@ macro_rules! say {
     }};
 }
 
-// The controller uses the same allocator, and its log is measured here.
+// Seeds allocate heavily, and run faster with the controller's allocator.
 use mimalloc as _;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// Deterministic simulation and benchmarks of CVLAN.
+/// Deterministic simulation of CVLAN.
 #[derive(Parser)]
 #[command(version = VERSION, max_term_width = 100)]
 struct Cli {
@@ -48,22 +48,6 @@ enum Verb {
     Seeds(Seeds),
     /// Run seeds here and in another build of this program, and compare their digests.
     Same(Same),
-    /// Measure the real log on real files: prints a table and one CVLAN_BENCH line per figure.
-    Bench(bench::Options),
-    /// Break three real controllers and the network between them while others write, and prove that
-    /// nothing was lost.
-    Torture(torture::Options),
-    /// Cut the power of a log's disk during writes, and check that no acknowledged entry is lost.
-    Cut(torture::cut::Options),
-    /// The process that writes, for `cut`.
-    #[command(hide = true)]
-    CutWriter(torture::cut::Writer),
-    /// The door with an empty handler, for `bench`.
-    #[command(hide = true)]
-    Floor {
-        /// Where it says its port.
-        folder: PathBuf,
-    },
 }
 
 #[derive(Args)]
@@ -167,11 +151,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Verb::Run(args) => one_by_one(&args),
         Verb::Seeds(args) => many(&args),
         Verb::Same(args) => same(&args).map(|()| ExitCode::SUCCESS),
-        Verb::Bench(options) => bench::main(&options).map(|()| ExitCode::SUCCESS),
-        Verb::Torture(options) => torture::main(&options),
-        Verb::Cut(options) => torture::cut::main(&options),
-        Verb::CutWriter(writer) => torture::cut::write(&writer),
-        Verb::Floor { folder } => bench::floor_serve(&folder).map(|()| ExitCode::SUCCESS),
     }
 }
 

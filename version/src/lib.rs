@@ -98,13 +98,15 @@ mod tests {
 
     /// `files`: paths and contents. `wanted`: the id, and how many files are noted.
     fn check(files: &[(&str, &str)], wanted: (&str, usize)) {
-        let root = tempfile::tempdir().unwrap();
+        let root = std::env::temp_dir().join(format!("cvlan-version-{}", std::process::id()));
+        std::fs::create_dir_all(&root).unwrap();
         for (path, text) in files {
-            let path = root.path().join(path);
+            let path = root.join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        let found = Commit::find(&root.path().join("here"));
+        let found = Commit::find(&root.join("here"));
+        std::fs::remove_dir_all(&root).unwrap();
         assert_eq!((found.id.as_str(), found.files.len()), wanted, "{files:?}");
     }
 

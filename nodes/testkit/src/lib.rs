@@ -20,16 +20,22 @@ mod member;
 mod process;
 mod step_ca;
 mod vrouter;
+mod wait;
 
 pub use machine::{
     AgentListener, Machine, Sync, http_client, random, tls_connect, wg_key, wg_key_of,
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
-pub use process::{Process, free_ports, program, until};
+pub use process::{Process, free_ports, program};
 pub use step_ca::{StepCa, page_certificate};
 pub use vrouter::{VRouter, ask_as, vrouter_joins};
+pub use wait::{PATIENCE, poll, until, until_blocking, until_true};
 
-use std::time::Duration;
+use std::io::Write;
 
-/// A controller or a cluster must reach the state that a test waits for within this.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Reports that a test cannot run on this machine. `make test` lists these lines at its end.
+/// A timeout is a failure, never a reason to skip.
+pub fn skip(why: &str) {
+    // The test harness captures `eprintln!`, and shows it only after a failure.
+    writeln!(std::io::stderr(), "\nSKIPPED: {why}").unwrap();
+}

@@ -1,23 +1,19 @@
 //! Child processes that end with their owner, their ports, and waiting for them.
 
-use anyhow::{Context, bail, ensure};
+use crate::wait::poll;
+use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
-
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(20);
+use std::time::Duration;
 
 /// A program of this workspace, beside the one that runs. Tests run one folder deeper.
 pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe()?;
     let found =
         own.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|p| p.exists());
-    found.with_context(|| {
-        format!("{name} is missing beside {}: run `cargo build --workspace --bins`", own.display())
-    })
+    found.with_context(|| format!("{name} is missing beside {}: run `make build`", own.display()))
 }
 
 /// Ports of loopback that are free now; another process may take them before they are used.
@@ -25,24 +21,6 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
     // Held together, so that they differ.
     let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     listeners.map(|listener| listener.local_addr().unwrap().port())
-}
-
-/// Looks until it finds what a test waits for. `Err` of a look says what is there instead.
-pub async fn until<T>(
-    what: &str,
-    limit: Duration,
-    mut look: impl AsyncFnMut() -> Result<T, String>,
-) -> anyhow::Result<T> {
-    let end = Instant::now() + limit;
-    loop {
-        match look().await {
-            Ok(found) => return Ok(found),
-            Err(instead) if Instant::now() > end => {
-                bail!("not within {limit:?}: {what}: {instead}")
-            }
-            Err(_) => tokio::time::sleep(LOOK).await,
-        }
-    }
 }
 
 /// A child process. It is killed when this value is dropped.
@@ -76,7 +54,7 @@ impl Process {
             Ok(None) => Err("it runs".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        until("the process ends", limit, look).await
+        poll("the process ends", limit, look).await
     }
 
     /// Its resident memory, MiB.

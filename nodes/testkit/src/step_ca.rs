@@ -2,13 +2,13 @@
 
 use crate::PATIENCE;
 use crate::machine::http_client;
-use crate::process::{Process, free_ports, until};
+use crate::process::{Process, free_ports};
+use crate::wait::poll;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use serde_json::{Value, json};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -43,10 +43,7 @@ impl StepCa {
     /// Its files in `dir`, and ports; it does not run yet. `None`, and a word on stderr, if step-ca is not installed.
     pub fn new(dir: &Path, provisioners: Value) -> Option<Self> {
         let Some(program) = program() else {
-            // Not through println: the harness would keep it to itself.
-            let said = "SKIPPED: step-ca is missing: CGO_ENABLED=0 go install github.com/smallstep/certificates/cmd/step-ca@v0.30.0, or set STEP_CA_BIN";
-            let mut stderr = std::io::stderr();
-            writeln!(stderr, "\n*** {said} ***\n").unwrap();
+            crate::skip("step-ca is missing: `make test` installs it, or set STEP_CA_BIN");
             return None;
         };
         let (root, root_key) = authority("Company Root", 1);
@@ -100,7 +97,7 @@ impl StepCa {
         self.process = Some(Process::start(command.stderr(log)).unwrap());
         let (http, url) = (http_client(&self.root_pem), format!("{}/health", self.url()));
         let look = async || http.get(&url).send().await.map(drop).map_err(|e| e.to_string());
-        if let Err(error) = until("step-ca answers", PATIENCE, look).await {
+        if let Err(error) = poll("step-ca answers", PATIENCE, look).await {
             panic!("{error}: {}", self.log());
         }
     }

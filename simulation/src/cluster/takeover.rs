@@ -12,7 +12,6 @@ use super::client::person;
 use super::machine::Up;
 use crate::lock;
 use crate::runtime::{now_us, sleep_us};
-use cvlan_api::service::partition;
 use cvlan_core::gateway::{CONNECTED_MS, Due, GatewayCommand, MoveReason, SILENCE_MS, played};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CommandId, CvlanId, VRouterId};
@@ -21,6 +20,7 @@ use cvlan_core::vrouter_memory::VRouterMemory;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, State};
 use cvlan_proto::v1::{VRouterAliveRequest, VRouterAliveResponse};
 use cvlan_raft::Clock as _;
+use cvlan_raft::liveness;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -135,7 +135,7 @@ impl Cluster {
 
     /// True if the member decides what gets into the log.
     fn decides(&self, up: &Up) -> bool {
-        let has_majority = || partition::decides(&up.member.status(), &up.member.head().members);
+        let has_majority = || liveness::decides(&up.member.status(), &up.member.head().members);
         up.member.leads() && (self.setup.gateways.cut_off_leader || has_majority())
     }
 

@@ -6,11 +6,12 @@ use crate::http::admin::routes::ROUTES;
 use crate::http::gateway_metrics::{GatewayNumbers, SiteNumber, gateways, sites};
 use crate::http::health_metrics::health;
 use crate::security::ca::Validity;
-use crate::service::{App, partition, warnings};
+use crate::service::{App, warnings};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
 use cvlan_core::rules::timestamp_ms;
 use cvlan_projections::PostgresStatus;
+use cvlan_raft::liveness;
 use cvlan_raft::{Counts, Head, PeerStatus, Status};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -86,7 +87,7 @@ impl Snapshot {
 
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         let (raft, head) = (&self.raft, &self.head);
-        let writable = partition::decides(raft, &head.members);
+        let writable = liveness::decides(raft, &head.members);
         let voters = head.members.voters.first().map_or(0, BTreeSet::len);
         let one = |holds: bool| u64::from(holds);
         vec![
@@ -120,7 +121,7 @@ impl Snapshot {
             (
                 "cvlan_voters_silent",
                 "Members that vote, and do not answer this one.",
-                partition::silent_voters(raft, &head.members) as u64,
+                liveness::silent_voters(raft, &head.members) as u64,
             ),
             ("cvlan_write_queue", "Commands that wait.", raft.queue as u64),
             (

@@ -4,11 +4,12 @@
 use crate::base::disk::DISK_FULL;
 use crate::cluster::membership_reconciler::DIVERGED;
 use crate::http::exposition::{Snapshot, render};
-use crate::service::{App, partition};
+use crate::service::App;
 use axum::Router;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use cvlan_raft::liveness;
 use http::{StatusCode, header};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,7 +60,7 @@ pub fn not_ready(app: &App) -> Option<&'static str> {
         Some(DIVERGED)
     } else if app.disk_full() {
         Some(DISK_FULL)
-    } else if let Some(why) = partition::why(&raft, &app.log.head().members) {
+    } else if let Some(why) = liveness::why(&raft, &app.log.head().members) {
         Some(why)
     } else if raft.behind > BEHIND {
         Some("this member is behind")

@@ -5,12 +5,13 @@ use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::cluster::membership_reconciler;
 use crate::service::list::Params;
-use crate::service::{App, Caller, Output, maker, partition, warnings};
+use crate::service::{App, Caller, Output, maker, warnings};
 use cvlan_core::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::member::{Member, MemberCommand, join_token_make, member_unknown, secret_hash};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
+use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, Status};
 use http::StatusCode;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ pub fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Membe
 /// A member with what Raft knows of it here.
 pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> v1::Member {
     let id = member.id.0;
-    let leads = status.leader == Some(id) && partition::not_led(status, &head.members).is_none();
+    let leads = status.leader == Some(id) && liveness::not_led(status, &head.members).is_none();
     let votes = head.members.voters.iter().any(|set| set.contains(&id));
     let role = match head.members.addresses.contains_key(&id) {
         _ if leads => Role::Leader.name(),
@@ -76,7 +77,7 @@ pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> 
         voter: votes,
         heard_ms: if own { Some(0) } else { peer.and_then(|p| p.answered_ms) },
         skew_ms: if own { Some(0) } else { peer.and_then(|p| p.skew_ms) },
-        waits: if regressed { partition::REGRESSED.to_owned() } else { app.peers.waiting.why(id) },
+        waits: if regressed { liveness::REGRESSED.to_owned() } else { app.peers.waiting.why(id) },
         behind: if own && leads { Some(0) } else { peer.and_then(|p| p.behind) },
         ..member.to_proto()
     }

@@ -1,13 +1,14 @@
 //! The cluster and its log: status, checkpoints, verification.
 
 use crate::base::problem::Problem;
-use crate::service::{App, Caller, Output, partition, warnings};
+use crate::service::{App, Caller, Output, warnings};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::origin;
 use cvlan_core::machine::SystemFact;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, State, version};
 use cvlan_proto::v1;
+use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, VerifyError};
 use http::StatusCode;
 use std::time::Instant;
@@ -21,7 +22,7 @@ pub fn status(app: &App, head: &Head<State>) -> Output<v1::ClusterStatus> {
     let last = state.system.checkpoints.last();
     // Raft's own word lasts for as long as nobody says another one.
     let in_name_alone =
-        raft.role == Role::Leader && partition::not_led(&raft, &head.members).is_some();
+        raft.role == Role::Leader && liveness::not_led(&raft, &head.members).is_some();
     let role = if in_name_alone { Role::Candidate } else { raft.role };
     let body = v1::ClusterStatus {
         version: version::get().to_owned(),

@@ -8,13 +8,14 @@
 //! the other vrouter may have taken over.
 
 use crate::base::problem::Problem;
-use crate::service::{App, partition};
+use crate::service::App;
 use cvlan_core::gateway::{Due, GatewayCommand};
 use cvlan_core::id::VRouterId;
 use cvlan_core::rules::HEALTH_LEVEL;
 use cvlan_core::{Command, Meta};
 use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{VRouterAlive, VRouterAliveRequest};
+use cvlan_raft::liveness;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use std::net::IpAddr;
@@ -40,7 +41,7 @@ pub async fn alive(
     request: VRouterAliveRequest,
 ) -> Result<Vec<u8>, Problem> {
     let head = app.log.head();
-    if partition::decides(&app.log.status(), &head.members) {
+    if liveness::decides(&app.log.status(), &head.members) {
         let answer = app.streams.vrouters.hear(&head.machine, vrouter, &request, Instant::now());
         return serde_json::to_vec(&answer).map_err(Problem::internal);
     }
@@ -60,7 +61,7 @@ pub async fn keep(app: Arc<App>) {
     loop {
         sleep(LOOK).await;
         let head = app.log.head();
-        let leads = partition::decides(&app.log.status(), &head.members);
+        let leads = liveness::decides(&app.log.status(), &head.members);
         let due = app.streams.vrouters.due(&head.machine, leads, Instant::now());
         drop(head);
         let moves = due.into_iter().map(|(due, addresses)| gateway_move(&app, due, addresses));

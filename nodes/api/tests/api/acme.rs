@@ -3,7 +3,7 @@
 use crate::common::{Controller, options};
 use cvlan_api::process::start::Options;
 use cvlan_api::security::acme::AcmeSettings;
-use cvlan_testkit::{PATIENCE, StepCa, free_ports, http_client, page_certificate, until};
+use cvlan_testkit::{StepCa, free_ports, http_client, page_certificate, until};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -51,12 +51,12 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
         });
         if names_it { Ok(()) } else { Err(format!("{said:?}")) }
     };
-    until("the failure is said", PATIENCE, look).await.unwrap();
+    until("the failure is said", look).await;
     shown(&controller, controller.running.ca_pem()).await.expect("the cluster's own certificate");
 
     ca.start().await;
     let is_shown = async || shown(&controller, &ca.root_pem).await;
-    let first = until("the certificate is there", PATIENCE, is_shown).await.unwrap();
+    let first = until("the certificate is there", is_shown).await;
     assert_eq!(warnings(&controller).await, Vec::<String>::new());
     // Clients that trust the cluster's CA ask by address, or name that CA.
     let url = controller.url("/");
@@ -73,12 +73,12 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     std::fs::remove_file(controller.dir.path().join("keys/page")).unwrap();
     let controller = controller.restart_with(with).await;
     let is_shown = async || shown(&controller, &ca.root_pem).await;
-    let short = until("a short one is there", PATIENCE, is_shown).await.unwrap();
+    let short = until("a short one is there", is_shown).await;
     let is_renewed = async || match shown(&controller, &ca.root_pem).await? {
         same if same == short => Err("the same".to_owned()),
         _ => Ok(()),
     };
-    until("it is renewed", PATIENCE, is_renewed).await.unwrap();
+    until("it is renewed", is_renewed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,7 +106,7 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
         let is_said = said.iter().any(|said| said.starts_with("--acme-listen 127.0.0.1"));
         if is_said { Ok(()) } else { Err(format!("{said:?}")) }
     };
-    until("the port that is in use is said", PATIENCE, look).await.unwrap();
+    until("the port that is in use is said", look).await;
     drop(taken);
 
     let policy = reqwest::redirect::Policy::none();
@@ -118,8 +118,8 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
         Ok::<_, String>((answer.status().as_u16(), to, answer.text().await.unwrap()))
     };
     let challenge = "/.well-known/acme-challenge/a-token_1";
-    let answer = until("the port is taken up", PATIENCE, async || ask(challenge).await).await;
-    let (status, _, text) = answer.unwrap();
+    let answer = until("the port is taken up", async || ask(challenge).await).await;
+    let (status, _, text) = answer;
     assert!(status == 200 && text.starts_with("a-token_1."), "{status}: {text}");
     // A proxy may lead port 80 to the port of the page.
     let same = controller.request(reqwest::Method::GET, challenge).send().await.unwrap();

@@ -309,5 +309,5 @@ impl Session<'_> {
 /// Waits until something holds.
 pub async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let look = async || if holds() { Ok(()) } else { Err("not yet".to_owned()) };
-    until(what, Duration::from_secs(5), look).await.unwrap();
+    until(what, look).await;
 }

@@ -101,7 +101,7 @@ async fn rules_on_trial_are_taken_back_after_a_restart_too() {
         policy if policy["rules"][0]["name"] == "a" => Ok(()),
         policy => Err(policy.to_string()),
     };
-    until("the earlier rules are back", Duration::from_secs(20), look).await.unwrap();
+    until("the earlier rules are back", look).await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;
     let last: Value = serde_json::from_str(events.lines().last().unwrap()).unwrap();
     assert_eq!(last["policy"]["changed"]["trialEnd"], "taken_back");
@@ -262,7 +262,7 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
         let warning = policy["warnings"][0].as_str().unwrap_or_default().to_owned();
         if warning.contains("not enforced on db: ") { Ok(()) } else { Err(policy.to_string()) }
     };
-    until("the policy names db", Duration::from_secs(10), named).await.unwrap();
+    until("the policy names db", named).await;
     let question = |to: &str| format!("{POLICY}/explain?from=ci&to={to}");
     let warnings = async |to: &str| {
         let found = admin.get(&question(to)).await.expect(200).json();

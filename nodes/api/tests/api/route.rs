@@ -162,7 +162,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
         let code = node["faults"][0]["code"].clone();
         if code == "agent_old" { Ok(()) } else { Err(code.to_string()) }
     };
-    until("the log has it", Duration::from_secs(5), is_old).await.unwrap();
+    until("the log has it", is_old).await;
     let other = json!({"prefix": "192.168.2.0/24", "via": "nas-2"});
     let made = admin.post(ROUTES, other).await.expect(201).json();
     assert_eq!((&made["state"], &made["fault"]["code"]), (&json!("offline"), &json!("agent_old")));

@@ -1,7 +1,7 @@
 //! Each controller gets a certificate for browsers, and any of them answers the ACME server.
 
 use crate::common::Cluster;
-use cvlan_testkit::{PATIENCE, StepCa, page_certificate, until};
+use cvlan_testkit::{StepCa, page_certificate, until};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +25,7 @@ async fn one_controller_answers_the_acme_server_for_all() {
     let mut seen = Vec::new();
     for member in &cluster.members {
         let look = async || page_certificate(member.ports[0], &ca.root_pem).await;
-        seen.push(until("browsers trust the page", PATIENCE, look).await.unwrap());
+        seen.push(until("browsers trust the page", look).await);
     }
     seen.dedup();
     assert_eq!(seen.len(), 3, "each has a certificate of its own");

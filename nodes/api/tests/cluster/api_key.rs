@@ -43,6 +43,6 @@ async fn a_key_opens_every_member_until_it_is_deleted() {
             }
             Ok(())
         };
-        until("every member refuses the key", Duration::from_secs(1), refused).await.unwrap();
+        until("every member refuses the key", refused).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, Member, free_ports, voters};
 use crate::life::prod;
-use cvlan_testkit::{AgentListener as _, Machine, PATIENCE, http_client, until};
+use cvlan_testkit::{AgentListener as _, Machine, http_client, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ impl Cluster {
             let names: Vec<_> = names.filter_map(|item| item["name"].as_str()).collect();
             if names == wanted { Ok(body.clone()) } else { Err(body.to_string()) }
         };
-        until(&format!("{wanted:?} need the former one"), PATIENCE, look).await.unwrap()
+        until(&format!("{wanted:?} need the former one"), look).await
     }
 }
 

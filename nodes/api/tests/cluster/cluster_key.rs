@@ -3,7 +3,7 @@
 use crate::common::Cluster;
 use crate::keys::{login, password};
 use crate::life::prod;
-use cvlan_testkit::{Machine, PATIENCE, until};
+use cvlan_testkit::{Machine, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -56,14 +56,14 @@ async fn all_voters_seal_with_a_new_cluster_key() {
             status => Err(format!("status {status}")),
         }
     };
-    until("the cluster key is replaced", PATIENCE, replaced).await.unwrap();
+    until("the cluster key is replaced", replaced).await;
     assert_eq!(cluster.get(1, "/tenants/acme").await.status, 401, "all sessions have ended");
     let new = async || {
         let names: Vec<Vec<String>> = (0..3).map(|at| cluster.key_names(at)).collect();
         let is_new = |each: &Vec<String>| each[0] == names[0][0] && each[0] != first;
         if names.iter().all(is_new) { Ok(()) } else { Err(format!("{names:?}")) }
     };
-    until("all seal with the new key", PATIENCE, new).await.unwrap();
+    until("all seal with the new key", new).await;
     assert!(cluster.key_names(0).contains(&first), "earlier backups need the former key");
 
     // The tenant's secrets open everywhere, also after a restart: tokens are signed with one of them.

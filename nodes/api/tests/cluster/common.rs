@@ -2,7 +2,7 @@
 
 pub use cvlan_testkit::{Member, free_ports};
 
-use cvlan_testkit::{AgentListener as _, PATIENCE, announced, http_client, until};
+use cvlan_testkit::{AgentListener as _, announced, http_client, until};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ impl Cluster {
             }
             Err(last.to_string())
         };
-        until(what, PATIENCE, look).await.unwrap()
+        until(what, look).await
     }
 
     /// Waits until every member that runs says that these nodes are online, and these are not.
@@ -138,7 +138,7 @@ impl Cluster {
                         Err(answer.body.to_string())
                     }
                 };
-                until(&format!("member {at} says online: {wanted}"), PATIENCE, look).await.unwrap();
+                until(&format!("member {at} says online: {wanted}"), look).await;
             }
         }
     }

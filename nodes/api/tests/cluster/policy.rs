@@ -2,7 +2,7 @@
 
 use crate::common::Cluster;
 use crate::life::prod;
-use cvlan_testkit::{PATIENCE, until};
+use cvlan_testkit::until;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -34,6 +34,6 @@ async fn another_leader_takes_rules_on_trial_back() {
             let is_back = names(&policy) == ["within-cvlan"] && policy["confirmBy"].is_null();
             if is_back { Ok(()) } else { Err(policy.to_string()) }
         };
-        until("the earlier rules are back", PATIENCE, look).await.unwrap();
+        until("the earlier rules are back", look).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{Agent, plane, run, status};
 use cvlan_client::ctrl::status::Status;
-use cvlan_testkit::{AgentListener as _, Member, PATIENCE, announced, http_client, until};
+use cvlan_testkit::{AgentListener as _, Member, announced, http_client, until};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -44,7 +44,7 @@ impl People<'_> {
             body => Err(body.to_string()),
         };
         // A machine hears of it with the next heartbeat, and looks for it some time later.
-        until(&format!("{count} need the former authority"), 3 * PATIENCE, look).await.unwrap();
+        until(&format!("{count} need the former authority"), look).await;
     }
 }
 
@@ -53,7 +53,7 @@ async fn until_connected(folder: &Path) -> Status {
         let shown = status(folder).await;
         if shown.connected { Ok(shown) } else { Err(shown.to_string()) }
     };
-    until("the machine is connected", PATIENCE, look).await.unwrap()
+    until("the machine is connected", look).await
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_machine_follows_another_certificate_authority_and_comes_back_after_it_misse
             let error = format!("{} {:?}", shown.error, shown.warnings);
             if error.contains("CA that is pinned") { Ok(()) } else { Err(error) }
         };
-        until("the machine says what is wrong", PATIENCE, look).await.unwrap();
+        until("the machine says what is wrong", look).await;
         drop(agent);
         let _agent = Agent::start(folder.path(), Some(&people.machine_token().await));
         assert_eq!(until_connected(folder.path()).await.node_id, node, "the same node");

@@ -27,7 +27,6 @@ use crate::http::server::Client;
 use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
-use crate::service::partition;
 use axum::Router;
 use axum::body::Body;
 use cvlan_core::State;
@@ -38,6 +37,7 @@ use cvlan_proto::v1::{
     VoterQuestion,
 };
 use cvlan_raft::Head;
+use cvlan_raft::liveness;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -207,7 +207,7 @@ impl Answers<'_> {
         let PeerContext { log, streams, .. } = self.context;
         let head = log.head();
         voter_check(&head, peer)?;
-        if !partition::decides(&log.status(), &head.members) {
+        if !liveness::decides(&log.status(), &head.members) {
             let detail = "this member does not lead; ask again";
             return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "leads_not", detail, 1));
         }

@@ -3,7 +3,7 @@
 use super::load::Doors;
 use super::net::{CLUSTER_PORT, MEMBERS, Net, run};
 use anyhow::{Context, bail};
-use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, Process, announced, program, until};
+use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, Process, announced, poll, program};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -109,7 +109,7 @@ impl Members {
             let lines: Vec<String> = text.lines().map(str::to_owned).collect();
             announced(&lines, "superadmin     admin").ok_or(text)
         };
-        until("the founder prints a password", PATIENCE, look).await
+        poll("the founder prints a password", PATIENCE, look).await
     }
 
     /// Starts the process of a place; its folder says who it is, or a token.
@@ -189,7 +189,7 @@ impl Members {
             let is_ready = text.starts_with("HTTP/1.0 200") || text.starts_with("HTTP/1.1 200");
             if is_ready { Ok(()) } else { Err(text.lines().last().unwrap_or_default().to_owned()) }
         };
-        let ready = until(&format!("{} is ready", self.name(at)), PATIENCE, look).await;
+        let ready = poll(&format!("{} is ready", self.name(at)), PATIENCE, look).await;
         self.alive()?;
         ready
     }
@@ -245,7 +245,7 @@ impl Members {
             Ok(answer) => answer.success().map_err(|error| error.to_string()),
             Err(error) => Err(format!("{error:#}")),
         };
-        until(&format!("{method} {path} is done"), PATIENCE, look).await
+        poll(&format!("{method} {path} is done"), PATIENCE, look).await
     }
 
     /// The slot of the leader, as the leader itself reports it.
@@ -269,7 +269,7 @@ impl Members {
             }
             Err(said)
         };
-        until("a member leads", PATIENCE, look).await
+        poll("a member leads", PATIENCE, look).await
     }
 
     /// Hands over to a member.
@@ -288,7 +288,7 @@ impl Members {
                 let leads = roles(&list).any(|(_, role)| role == "leader");
                 if votes == MEMBERS && leads { Ok(()) } else { Err(list.to_string()) }
             };
-            let vote = until(&format!("three vote, says {}", self.name(at)), PATIENCE, look).await;
+            let vote = poll(&format!("three vote, says {}", self.name(at)), PATIENCE, look).await;
             self.alive()?;
             vote?;
         }

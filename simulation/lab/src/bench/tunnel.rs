@@ -11,7 +11,7 @@ use super::hub::{WireGuard, key_new, transfer};
 use super::process::{Controller, START, headers};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
-use cvlan_testkit::{Process, until};
+use cvlan_testkit::{Process, poll};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -181,7 +181,7 @@ impl Pair {
         let costs = |to: &str, programs: [&Process; 2]| -> anyhow::Result<(f64, f64)> {
             let used =
                 || -> anyhow::Result<Duration> { Ok(programs[0].cpu()? + programs[1].cpu()?) };
-            on_one_thread(until("a connection", START, async || {
+            on_one_thread(poll("a connection", START, async || {
                 transfer(ends, to, Duration::ZERO).map_err(|error| format!("{error:#}"))
             }))?;
             let before = used()?;

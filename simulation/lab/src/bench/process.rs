@@ -5,7 +5,7 @@ use super::wire::Target;
 use super::{Bench, on_one_thread, on_tokio};
 use anyhow::Context;
 use cvlan_proto::v1;
-use cvlan_testkit::{LISTEN_FLAGS, Process, announced, command, free_ports, start, until};
+use cvlan_testkit::{LISTEN_FLAGS, Process, announced, command, free_ports, poll, start};
 use rustix::process::Signal;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ pub(super) fn wait<T>(
     mut look: impl FnMut() -> Option<T>,
 ) -> anyhow::Result<T> {
     let look = async || look().ok_or_else(|| "not yet".to_owned());
-    on_one_thread(until(what, limit, look))
+    on_one_thread(poll(what, limit, look))
 }
 
 /// The text of a file, once it ends with a line's end.
@@ -213,7 +213,7 @@ impl Cluster {
             let count = members.map_or(0, |members| members.iter().filter(is).count());
             if count == voters { Ok(()) } else { Err(list.to_string()) }
         };
-        until("all members vote", START, vote).await
+        poll("all members vote", START, vote).await
     }
 
     /// The founder, which takes the writes.

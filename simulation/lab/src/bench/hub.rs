@@ -12,7 +12,7 @@ use super::process::{Controller, START, headers, post};
 use super::wire::Target;
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
-use cvlan_testkit::{Process, program, until};
+use cvlan_testkit::{Process, poll, program};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -135,7 +135,7 @@ async fn reads(target: &Target, bearer: &str, path: &str, field: &str) -> anyhow
         let found = answer.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
         found.map(str::to_owned).ok_or_else(|| answer.to_string())
     };
-    until(&format!("{field} of {path}"), START, look).await
+    poll(&format!("{field} of {path}"), START, look).await
 }
 
 /// wireguard-go with a device in a namespace. The variable `WIREGUARD_GO` names another build of it than that
@@ -162,7 +162,7 @@ impl WireGuard {
             let up = format!("link set {} mtu 1420 up", device.name);
             device.at.ip(&up).map_err(|error| format!("{error:#}"))
         };
-        on_one_thread(until("wireguard-go makes its device", START, look))?;
+        on_one_thread(poll("wireguard-go makes its device", START, look))?;
         Ok(device)
     }
 

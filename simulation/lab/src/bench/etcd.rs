@@ -7,7 +7,7 @@ use super::process::START;
 use super::wire::Target;
 use super::{Bench, Skipped, on_one_thread, on_tokio};
 use anyhow::Context;
-use cvlan_testkit::{Process, free_ports, until};
+use cvlan_testkit::{Process, free_ports, poll};
 use prost::Message;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -235,7 +235,7 @@ async fn leader(ports: &[u16], files: &Files) -> anyhow::Result<(Target, String)
         }
         Err(last)
     };
-    until("a member leads", START, look).await
+    poll("a member leads", START, look).await
 }
 
 /// One certificate serves servers, members and callers.

@@ -14,7 +14,7 @@ use super::process::{Controller, START, post};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, anyhow, bail};
 use cvlan_proto::v1;
-use cvlan_testkit::{Process, program, until};
+use cvlan_testkit::{Process, poll, program};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use std::fs::File;
@@ -199,7 +199,7 @@ impl Machine {
             let error = String::from_utf8_lossy(&output.stderr);
             if holds(&said) { Ok(said) } else { Err(format!("{said} {}", error.trim())) }
         };
-        on_one_thread(until(what, START, look))
+        on_one_thread(poll(what, START, look))
     }
 }
 

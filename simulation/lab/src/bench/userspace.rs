@@ -10,7 +10,7 @@ use super::hub::sent;
 use super::process::{Controller, START};
 use super::{Bench, Sample, on_one_thread};
 use anyhow::{Context, ensure};
-use cvlan_testkit::until;
+use cvlan_testkit::poll;
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -30,7 +30,7 @@ pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
         program.until("it knows the other", |status| status.pointer("/peers/0/ipv4").is_some())?;
     let to = other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("no address")?;
     let to: Ipv4Addr = to.parse()?;
-    on_one_thread(until("a connection", START, async || {
+    on_one_thread(poll("a connection", START, async || {
         let (client, server) = connected(&a, &b, to).map_err(|error| format!("{error:#}"))?;
         sent(client, server, Duration::ZERO).map_err(|error| format!("{error:#}"))
     }))?;

@@ -17,7 +17,7 @@ use cvlan_core::network_map::{LABELS, POLICY};
 use cvlan_core::token::token_parse;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
-use cvlan_testkit::{Machine, Sync, until};
+use cvlan_testkit::{Machine, Sync, poll};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rustls::HandshakeKind;
 use rustls::pki_types::pem::PemObject;
@@ -59,7 +59,7 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
         let crashed = Instant::now();
         tokio::task::block_in_place(|| controller.crash_and_start())?;
         let ready = async || controller.ready().then_some(()).ok_or_else(|| "not yet".to_owned());
-        until("it is ready", PATIENCE, ready).await?;
+        poll("it is ready", PATIENCE, ready).await?;
         let ready = crashed.elapsed();
         let fleet = &crowd.fleet;
         fleet.all(&fleet.opened, 2 * COUNT).await?;

@@ -1,0 +1,1 @@
+//! Empty: the manifest explains what this crate is for.

@@ -1,0 +1,53 @@
+//! How tests wait: for a state, with one generous limit. A test never asserts how long that took.
+
+use anyhow::bail;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The limit of every wait in a test. Only a broken product reaches it, also on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Repeats `check` until it returns `Ok`, and panics after [`PATIENCE`]. An `Err` describes the
+/// current state. Under tokio's paused clock the limit is simulated time.
+pub async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T, String>) -> T {
+    poll(what, PATIENCE, check).await.unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// [`until`] for a condition that has nothing to report.
+pub async fn until_true(what: &str, mut holds: impl FnMut() -> bool) {
+    until(what, async || if holds() { Ok(()) } else { Err("false".to_owned()) }).await;
+}
+
+/// [`until`] for tests without a runtime.
+#[track_caller]
+pub fn until_blocking<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = std::time::Instant::now() + PATIENCE;
+    loop {
+        let is_last = std::time::Instant::now() > deadline;
+        match check() {
+            Ok(found) => return found,
+            Err(state) if is_last => panic!("not within {PATIENCE:?}: {what}: {state}"),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+/// [`until`] with its own limit and an error instead of a panic, for benchmarks and torture.
+pub async fn poll<T>(
+    what: &str,
+    limit: Duration,
+    mut check: impl AsyncFnMut() -> Result<T, String>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + limit;
+    loop {
+        // The last check starts after the deadline, so a pause during a check cannot end the wait.
+        let is_last = Instant::now() > deadline;
+        match check().await {
+            Ok(found) => return Ok(found),
+            Err(state) if is_last => bail!("not within {limit:?}: {what}: {state}"),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! `cvlan-lab`: runs the benchmarks, the torture and the power cuts.
+
+use clap::{Parser, Subcommand};
+use cvlan_core::version;
+use cvlan_lab::{bench, torture};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+// The controller uses the same allocator, and its log is measured here.
+use mimalloc as _;
+
+const VERSION: &str = cvlan_version::version!();
+
+/// Benchmarks and fault injection for CVLAN, with real processes, disks and networks.
+#[derive(Parser)]
+#[command(version = VERSION, max_term_width = 100)]
+struct Cli {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// Measure the real log on real files: prints a table and one CVLAN_BENCH line per figure.
+    Bench(bench::Options),
+    /// Break three real controllers and the network between them while others write, and prove that
+    /// nothing was lost.
+    Torture(torture::Options),
+    /// Cut the power of a log's disk during writes, and check that no acknowledged entry is lost.
+    Cut(torture::cut::Options),
+    /// The process that writes, for `cut`.
+    #[command(hide = true)]
+    CutWriter(torture::cut::Writer),
+    /// An HTTPS listener with an empty handler, for `bench`.
+    #[command(hide = true)]
+    Floor {
+        /// The directory into which it writes its port.
+        folder: PathBuf,
+    },
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    version::set(VERSION);
+    match Cli::parse().verb {
+        Verb::Bench(options) => bench::main(&options).map(|()| ExitCode::SUCCESS),
+        Verb::Torture(options) => torture::main(&options),
+        Verb::Cut(options) => torture::cut::main(&options),
+        Verb::CutWriter(writer) => torture::cut::write(&writer),
+        Verb::Floor { folder } => bench::floor_serve(&folder).map(|()| ExitCode::SUCCESS),
+    }
+}
