@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Runs the chart and the sidecar in a real Kubernetes of one node: deploy/container/kubernetes.sh PROGRAMS
-# PROGRAMS is a folder with built programs, such as target/debug. All of it runs in namespaces that go with this script.
-# It says SKIPPED where Kubernetes itself does not run.
+# Tests the chart and the sidecar in a single-node Kubernetes cluster: deploy/container/kubernetes.sh PROGRAMS
+# PROGRAMS is a directory with built programs, such as target/debug. Everything runs in namespaces that end with the script.
+# The test is skipped without root, without its tools, or if this machine cannot run containers.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 programs=$(realpath "$1")
-tools=$PWD/target/container-checks/kubernetes
-[ -z "${CARGO_TARGET_DIR:-}" ] || tools=$CARGO_TARGET_DIR/container-checks/kubernetes
+. deploy/test/lib.sh
+tools=$TOOLS/kubernetes
 
-skipped() { echo "SKIPPED: the chart was not tried in Kubernetes: $1"; exit 0; }
+skipped() { skip "the chart was not tested in Kubernetes: $1"; exit 0; }
 
 if [ -z "${INSIDE-}" ]; then
   [ "$(id -u)" = 0 ] || skipped "only root can run a node"
+  unshare --net --mount --pid --fork --mount-proc true || skipped "this machine does not allow namespaces"
   deploy/tools.sh ip iptables containerd runc buildah conntrack busybox /usr/lib/cni/bridge || skipped "programs are missing"
   [ -x "$tools/bin/kubelet" ] || { command -v micromamba >/dev/null && micromamba create -q -y -p "$tools" -c conda-forge \
     kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd coredns >&2; } ||
@@ -25,19 +26,28 @@ fi
 
 # Images, sockets and names of networks stay in here.
 dir=$INSIDE
-for folder in /run /var/lib/containers /var/lib/cni; do [ ! -d $folder ] || mount -t tmpfs tmpfs $folder; done
+for folder in /run /var/log /var/lib/containers /var/lib/cni; do [ ! -d $folder ] || mount -t tmpfs tmpfs $folder; done
 export PATH=$tools/bin:$PATH KUBECONFIG=$dir/config CVLAN_CONTEXT_DIR=$dir/context
 start() { local name=$1; shift; "$@" >"$dir/$name.log" 2>&1 & }
-until_true() { # SECONDS COMMAND…
-  local end=$((SECONDS + $1)); shift
-  until "$@" >"$dir/last" 2>&1; do [ $SECONDS -lt $end ] || return 1; sleep 0.5; done
-}
 failed() {
-  echo "FAILED: $1" >&2; cat "$dir/last" >&2
-  kubectl get pods -o wide >&2; kubectl get events --sort-by=.lastTimestamp | tail -20 >&2
-  for pod in cvlan-0 cvlan-1 web-0 web-1; do kubectl logs "$pod" --all-containers --tail=20 >&2 || true; done
+  echo "FAILED: $1" >&2
+  {
+    cat "$dir/last"
+    tail -n 3 "$dir"/*.log
+    kubectl get pods -o wide
+    kubectl get events --sort-by=.lastTimestamp | tail -20
+    for pod in cvlan-0 cvlan-1 cvlan-2 web-0 web-1; do kubectl logs "$pod" --all-containers --prefix --tail=20; done
+  } >&2 || true
   exit 1
 }
+wait_for() { # WHAT COMMAND…
+  local what=$1 end=$((SECONDS + PATIENCE)); shift
+  until "$@" >"$dir/last" 2>&1; do
+    [ $SECONDS -lt $end ] || failed "not within $PATIENCE s: $what"
+    sleep 0.5
+  done
+}
+is_ready() { kubectl wait --for condition=Ready "$1" --timeout 0; }
 
 ip link set lo up
 ip link add node0 type veth peer name other0
@@ -76,10 +86,17 @@ COPY . /
 CMD ["$(command -v busybox)", "sh", "-c", "trap exit TERM; busybox sleep 1000000 & wait"]
 END
 buildah build -q -t localhost/pause:test "$dir/pause" >/dev/null
+# A machine that cannot run containers returns an error here. Every later problem is a failure.
+mkdir "$dir/probe"
+runc spec --bundle "$dir/probe"
+cp -a "$dir/pause" "$dir/probe/rootfs"
+sed -i 's#"terminal": true#"terminal": false#; s#"sh"#"busybox", "true"#; /"rlimits"/,/\],/d' "$dir/probe/config.json"
+runc run --bundle "$dir/probe" "cvlan-probe-${dir##*.}" </dev/null >"$dir/last" 2>&1 || skipped "runc: $(tail -1 "$dir/last")"
+wait_for "containerd starts" ctr version
 TOOL=buildah deploy/container/build.sh "$programs" test >/dev/null
 for image in pause cvlan-controller cvlan-machine; do
   buildah push -q "localhost/$image:test" "docker-archive:$dir/image.tar:localhost/$image:test"
-  until_true 20 ctr -n k8s.io images import "$dir/image.tar" || skipped "containerd: $(tail -1 "$dir/containerd.log")"
+  ctr -n k8s.io images import "$dir/image.tar" >"$dir/last" 2>&1 || failed "containerd does not import $image"
   rm "$dir/image.tar"
 done
 
@@ -122,7 +139,7 @@ start apiserver kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir "
   --service-cluster-ip-range 10.92.0.0/16 --service-account-issuer https://kubernetes.default --token-auth-file "$dir/tokens" \
   --service-account-key-file "$dir/account.key" --service-account-signing-key-file "$dir/account.key" --allow-privileged \
   --authorization-mode AlwaysAllow --disable-admission-plugins ServiceAccount --kubelet-preferred-address-types InternalIP
-until_true 60 kubectl get --raw /readyz || skipped "its API does not start: $(tail -1 "$dir/apiserver.log")"
+wait_for "the API server is ready" kubectl get --raw /readyz
 start manager kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false
 start scheduler kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false
 start kubelet kubelet --config "$dir/kubelet.yaml" --kubeconfig "$KUBECONFIG" --root-dir "$dir/kubelet" \
@@ -130,7 +147,7 @@ start kubelet kubelet --config "$dir/kubelet.yaml" --kubeconfig "$KUBECONFIG" --
 start proxy kube-proxy --kubeconfig "$KUBECONFIG" --hostname-override node --oom-score-adj 0 --conntrack-max-per-core 0 \
   --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 start dns coredns -conf "$dir/dns"
-until_true 60 kubectl wait --for condition=Ready node/node --timeout 1s || skipped "$(tail -1 "$dir/kubelet.log")"
+wait_for "the Kubernetes node is ready" is_ready node/node
 kubectl apply -f - >/dev/null <<END
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -146,7 +163,7 @@ spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], storageClassName
 END
 done
 kubectl run try --image localhost/pause:test >/dev/null
-until_true 60 kubectl wait --for condition=Ready pod/try --timeout 1s || skipped "$(kubectl get events | tail -1)"
+wait_for "a pod starts" is_ready pod/try
 kubectl delete pod try --now >/dev/null
 echo "Kubernetes runs"
 
@@ -154,7 +171,7 @@ echo "Kubernetes runs"
 chart=(deploy/container/helm --set "people.url=https://vpn.example:8443,spread=preferred,machines.urls={https://node.example:30444}"
   --set image.repository=localhost/cvlan-controller,image.tag=test)
 helm install cvlan "${chart[@]}" >/dev/null
-until_true 60 kubectl wait --for condition=Ready pod/cvlan-0 --timeout 1s || failed "the first controller"
+wait_for "the first controller is ready" is_ready pod/cvlan-0
 kubectl logs cvlan-0 >"$dir/first"
 cp /etc/hosts "$dir/hosts"
 echo "$(kubectl get service cvlan-people -o jsonpath='{.spec.clusterIP}') vpn.example" >>"$dir/hosts"
@@ -162,15 +179,20 @@ mount --bind "$dir/hosts" /etc/hosts
 cvlanctl() { "$programs/cvlanctl" "$@"; }
 # shellcheck disable=SC2046 # the line has several words
 login() { sed -n 's/^ *superadmin *admin *//p' "$dir/first" | cvlanctl $(sed -n 's/^ *log in with *cvlanctl //p' "$dir/first") --password-stdin; }
-until_true 20 login || failed "the line to log in with"
+wait_for "the printed login command works" login
 # As the notes of the chart say.
 helm get notes cvlan | sed -n '/^  cvlanctl cluster add/,/kubectl apply/p' >"$dir/join"
 (cd "$dir" && . ./join) >/dev/null
 vote() { [ "$(cvlanctl cluster status --no-headers --columns role | grep -c 'leader\|voter')" = 3 ]; }
-until_true 120 vote || failed "three controllers"
-for pod in cvlan-0 cvlan-1 cvlan-2; do
-  ! kubectl logs $pod | grep 'no setting has that name\|names_refused' >"$dir/last" || failed "warnings of $pod"
-done
+check_no_warning() {
+  for pod in cvlan-0 cvlan-1 cvlan-2; do
+    wait_for "$pod is ready" is_ready pod/$pod
+    kubectl logs $pod >"$dir/output"
+    ! grep 'WARN\|ERROR' "$dir/output" >"$dir/last" || failed "$pod logged a warning $1"
+  done
+}
+wait_for "three controllers vote" vote
+check_no_warning "while the cluster formed"
 echo "three controllers vote"
 
 # A machine in a pod comes back as the same node, and has the names of others although the kubelet writes the hosts file.
@@ -181,37 +203,38 @@ kubectl create secret generic web-cvlan --from-file="$dir/token" >/dev/null
 sed 's#image: cvlan-machine:latest#image: localhost/cvlan-machine:test#; s#image: docker.io/.*#image: localhost/pause:test#' \
   deploy/container/sidecar.yaml | kubectl apply -f - >/dev/null
 kubectl scale statefulset web --replicas 2 >/dev/null
-until_true 120 kubectl rollout status statefulset/web --watch=false --timeout 1s
+for pod in web-0 web-1; do wait_for "$pod is ready" is_ready pod/$pod; done
 reach() { kubectl exec "$1" -c web -- busybox ping -c 1 -W 1 "$2.office.internal"; }
-until_true 60 reach web-1 web-0 || failed "a machine in a pod does not reach another"
+wait_for "a machine in a pod reaches another" reach web-1 web-0
 kubectl delete pod web-0 >/dev/null
-until_true 60 reach web-0 web-1 || failed "a machine in a new pod does not reach another"
+wait_for "a machine in a new pod reaches another" reach web-0 web-1
 [ "$(cvlanctl node list -o name | sort | xargs)" = "web-0 web-1" ] || failed "other nodes than web-0 and web-1"
 echo "machines in pods reach each other"
 
 # The first controller loses its volume, and starts no second cluster beside the others.
 node=$(kubectl get pvc data-cvlan-0 -o jsonpath='{.spec.volumeName}')
-kubectl exec cvlan-1 -- cvlan-api ready >/dev/null || failed "cvlan-1 is not ready"
+wait_for "cvlan-api ready succeeds in cvlan-1" kubectl exec cvlan-1 -- cvlan-api ready
 rm -rf "$dir/volumes/${node#volume-}"/*
 kubectl delete pod cvlan-0 >/dev/null
 refused() { kubectl logs cvlan-0 | grep 'no new cluster is started'; }
-until_true 60 refused || failed "cvlan-0 does not say that there is a cluster"
+wait_for "cvlan-0 refuses to start a second cluster" refused
 cvlanctl cluster remove cvlan-0 --yes >/dev/null
 cvlanctl cluster add cvlan-0 -o name >"$dir/cvlan-0"
 kubectl create secret generic cvlan-join --from-file="$dir/cvlan-0" --dry-run=client -o yaml | kubectl apply -f - >/dev/null
 kubectl delete pod cvlan-0 >/dev/null
-until_true 120 vote || failed "three controllers after a loss"
+wait_for "three controllers vote after the loss" vote
 echo "a controller that lost its volume joined again"
 
-# An upgrade takes one controller at a time. Changes are taken meanwhile, and each one that was acknowledged is kept.
+# An upgrade restarts one controller at a time. Every change succeeds meanwhile, and is kept.
 helm upgrade cvlan "${chart[@]}" --set founded=true >/dev/null
 updated() { kubectl rollout status statefulset/cvlan --watch=false | grep 'complete'; }
-tried=0 taken=0 end=$((SECONDS + 300))
+changes=0 end=$((SECONDS + PATIENCE))
 until updated >/dev/null; do
-  [ $SECONDS -lt $end ] || failed "an upgrade of three controllers"
-  tried=$((tried + 1))
-  if cvlanctl cvlan create "c$tried" >"$dir/last" 2>&1; then taken=$((taken + 1)); else tail -2 "$dir/last" >&2; fi
+  [ $SECONDS -lt $end ] || failed "not within $PATIENCE s: the upgrade of three controllers ends"
+  changes=$((changes + 1))
+  cvlanctl cvlan create "c$changes" >"$dir/last" 2>&1 || failed "change $changes during the upgrade"
 done
-there=$(cvlanctl cvlan list -o name | grep -c '^c')
-echo "$taken of $tried changes were taken during an upgrade of the controllers"
-[ $taken -gt $((tried * 9 / 10)) ] && [ "$there" -ge $taken ] || failed "changes during an upgrade: $there are there"
+kept=$(cvlanctl cvlan list -o name | grep -c '^c' || true)
+[ "$changes" -gt 0 ] && [ "$kept" = "$changes" ] || failed "$kept of $changes changes were kept"
+check_no_warning "after the upgrade"
+echo "all $changes changes succeeded during an upgrade of the controllers"

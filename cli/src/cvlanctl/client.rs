@@ -7,9 +7,9 @@
 //!                       └──────────── context ◄── the answer's checkpoint, new tokens
 //! ```
 //! Invariants: nothing is sent to a server whose chain does not lead to the pinned CA; a write has
-//! an `Idempotency-Key` of its own, so that it has one effect however often it is sent; where the
-//! controller says "later" it is sent again; what a context has seen or written, its later reads
-//! see too.
+//! an `Idempotency-Key` of its own, so that it has one effect however often it is sent; a request
+//! is sent again after `Retry-After`, and after a refused or broken connection; what a context has
+//! seen or written, its later reads see too.
 
 use crate::Global;
 use crate::clock::now_s;
@@ -44,7 +44,7 @@ const CONNECT_TIME_OTHERS: Duration = Duration::from_secs(5);
 /// A stream that says nothing for so long is dead; before it says the first thing a controller may
 /// read its log.
 const STREAM_SILENCE: Duration = Duration::from_secs(300);
-/// How often a request is repeated where the controller says "later".
+/// Maximum number of retries after `Retry-After` or a failed connection.
 const REPEATS: u32 = 3;
 /// The longest it waits in between.
 const REPEAT_WAIT_S: u64 = 5;
@@ -245,12 +245,9 @@ impl Client {
                     continue;
                 }
                 // A read, or a write that the key makes one.
-                _ if repeats < REPEATS && (method == Method::GET || !key.is_empty()) => {
-                    let Some(wait) = failure.retry_after else {
-                        return Err(self.explained(failure).await);
-                    };
-                    tokio::time::sleep(Duration::from_secs(wait.clamp(1, REPEAT_WAIT_S))).await;
-                    repeats += 1;
+                _ if (method == Method::GET || !key.is_empty())
+                    && wait_for_retry(&failure, &mut repeats).await =>
+                {
                     continue;
                 }
                 _ => return Err(self.explained(failure).await),
@@ -434,7 +431,14 @@ impl Client {
     pub async fn refresh(&mut self) -> Result<(), Failure> {
         self.context.access_token.clear();
         let body = json!({"refreshToken": self.context.refresh_token});
-        let body = self.once(&Method::POST, "/auth/refresh", Some(&body), "").await?.body;
+        let mut repeats = 0;
+        // A refresh changes nothing at the controller, so it needs no idempotency key.
+        let body = loop {
+            match self.once(&Method::POST, "/auth/refresh", Some(&body), "").await {
+                Err(failure) if wait_for_retry(&failure, &mut repeats).await => {}
+                answer => break answer?.body,
+            }
+        };
         let (before, session) = (self.context.refresh_token.clone(), self.session_of(&body)?);
         // Somebody else may have logged in there meanwhile.
         self.remember_if_possible(|c| {
@@ -556,6 +560,19 @@ impl Client {
             Ok(_) => Err(Failure::answered(&self.context.url, StatusCode::OK, b"", None)),
         }
     }
+}
+
+/// Pauses before the next attempt. Returns false if the failure is final or no retry is left.
+async fn wait_for_retry(failure: &Failure, repeats: &mut u32) -> bool {
+    // Behind a load balancer one URL leads to several controllers. While one of them restarts, a
+    // connection may be refused or reset, and the next connection reaches another controller.
+    let reconnect = (failure.code == "unreachable").then_some(1);
+    let Some(wait_s) = failure.retry_after.or(reconnect).filter(|_| *repeats < REPEATS) else {
+        return false;
+    };
+    *repeats += 1;
+    tokio::time::sleep(Duration::from_secs(wait_s.clamp(1, REPEAT_WAIT_S))).await;
+    true
 }
 
 /// What a login or a refresh gives.

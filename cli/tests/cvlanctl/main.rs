@@ -12,6 +12,7 @@ mod import;
 mod nouns;
 mod policy;
 mod proof;
+mod restart;
 mod route;
 mod session;
 mod support_bundle;

@@ -219,7 +219,8 @@ pub(super) async fn ask(
 
 fn note<'a>(said: &mut BTreeMap<&'a str, String>, address: &'a str, why: String) {
     if said.get(address) != Some(&why) {
-        tracing::warn!("{address}: {why}");
+        // Controllers that start together are not all up yet. `ask` fails if none ever responds.
+        tracing::info!("{address}: {why}");
         said.insert(address, why);
     }
 }

@@ -482,7 +482,13 @@ impl Here {
     async fn say_until_heard(self, app: Arc<App>) {
         let mut rest = *ANNOUNCE.start();
         while let Err(problem) = self.say(&app).await {
-            tracing::warn!(code = problem.code, detail = %problem.detail, "the others were not told where this member is");
+            let (code, detail) = (problem.code, &problem.detail);
+            // The first attempts fail in a normal start, until the leader has found this controller.
+            if rest < *ANNOUNCE.end() {
+                tracing::info!(code, %detail, "waiting to announce this controller's addresses");
+            } else {
+                tracing::warn!(code, %detail, "cannot announce this controller's addresses");
+            }
             tokio::time::sleep(rest).await;
             rest = (rest * 2).min(*ANNOUNCE.end());
         }

@@ -1,0 +1,133 @@
+//! Controllers start and restart behind a load balancer, as in Kubernetes. `cvlanctl` knows one URL,
+//! no command fails, and a normal start logs no warning.
+
+use crate::common::{Controller, Shell};
+use cvlan_testkit::{Member, free_ports, start, until_blocking, until_true};
+use rustix::process::Signal;
+use serde_json::json;
+use std::fs::File;
+use std::process::Child;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+
+struct Balancer {
+    listener: TcpListener,
+    backend_port: u16,
+}
+
+impl Balancer {
+    /// Becomes the only URL of `shell`.
+    async fn start(controller: &Controller, shell: &Shell) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        shell.tamper("url", json!(format!("https://{}", listener.local_addr().unwrap())));
+        shell.tamper("urls", json!([]));
+        Self { listener, backend_port: controller.ports[0] }
+    }
+
+    /// The next client, and a new connection to the controller.
+    async fn accept(&self) -> (TcpStream, TcpStream) {
+        let (client, _) = self.listener.accept().await.unwrap();
+        (client, TcpStream::connect(("127.0.0.1", self.backend_port)).await.unwrap())
+    }
+
+    /// Forwards all further connections until `command` ends, which must succeed.
+    async fn forward_until_done(&self, mut command: Child) {
+        let forward = async {
+            loop {
+                let (mut client, mut backend) = self.accept().await;
+                tokio::spawn(async move { copy_bidirectional(&mut client, &mut backend).await });
+            }
+        };
+        tokio::select! {
+            () = forward => {}
+            () = until_true("cvlanctl ends", || command.try_wait().unwrap().is_some()) => {}
+        }
+        let output = command.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_is_closed_at_once_is_made_again() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    let balancer = Balancer::start(&controller, &shell).await;
+    // A write, a read, and the refresh of an expired access token.
+    for (line, is_expired) in
+        [("tenant create acme", false), ("tenant list", false), ("tenant create beta", true)]
+    {
+        if is_expired {
+            shell.tamper("access_expires_s", json!(0));
+        }
+        let command = shell.command(&line.split(' ').collect::<Vec<_>>()).spawn().unwrap();
+        drop(balancer.accept().await);
+        balancer.forward_until_done(command).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_without_a_response_is_repeated_at_the_same_url_and_has_one_effect() {
+    let controller = Controller::start();
+    let (shell, observer) = (Shell::admin(&controller), Shell::admin(&controller));
+    let balancer = Balancer::start(&controller, &shell).await;
+    let command = shell.command(&["tenant", "create", "acme"]).spawn().unwrap();
+    let (mut client, mut backend) = balancer.accept().await;
+    // The client's second flight ends the TLS handshake. No response is forwarded after it.
+    let lossy = tokio::spawn(async move {
+        let (mut up, mut down) = ([0; 16_384], [0; 16_384]);
+        let (mut has_replied, mut is_lossy) = (false, false);
+        loop {
+            tokio::select! {
+                Ok(length @ 1..) = client.read(&mut up) => {
+                    is_lossy = has_replied;
+                    backend.write_all(&up[..length]).await.unwrap();
+                }
+                Ok(length @ 1..) = backend.read(&mut down), if !is_lossy => {
+                    has_replied = true;
+                    client.write_all(&down[..length]).await.unwrap();
+                }
+                else => return,
+            }
+        }
+    });
+    until_blocking("the write has arrived", || {
+        match observer.run("tenant list -o name").ok().out {
+            tenants if tenants == "acme\n" => Ok(()),
+            tenants => Err(tenants),
+        }
+    });
+    lossy.abort();
+    balancer.forward_until_done(command).await;
+    let events = observer.run("events --columns what --no-headers").ok().out;
+    assert_eq!(events.matches("tenant acme created").count(), 1, "{events}");
+}
+
+#[test]
+fn waiting_for_other_controllers_at_the_start_is_no_warning() {
+    let mut first = Controller::start();
+    let shell = Shell::admin(&first);
+    let token = shell.run("cluster add m2 -o name").ok().out;
+    let (data, log) = (shell.dir.path().join("m2"), shell.dir.path().join("m2.log"));
+    let (ports, [closed]) = (free_ports(), free_ports());
+    let join = format!("127.0.0.1:{closed},127.0.0.1:{}", first.ports[3]);
+    let start_second = || {
+        let mut command = Member::command(&data, ports, Some(token.trim()));
+        command.args(["--join", &join]).env("RUST_LOG", "cvlan_api=info");
+        start(command.stderr(File::create(&log).unwrap())).unwrap()
+    };
+    let check_is_info = |words: &str| {
+        let line = until_blocking(words, || {
+            let text = std::fs::read_to_string(&log).unwrap();
+            text.lines().find(|line| line.contains(words)).map(str::to_owned).ok_or(text)
+        });
+        assert!(line.contains(" INFO "), "{line}");
+    };
+
+    let (mut second, _) = start_second();
+    check_is_info(&format!("127.0.0.1:{closed}: "));
+    first.kill();
+    second.signal(Signal::TERM).unwrap();
+    second.0.wait().unwrap();
+    let _second = start_second();
+    check_is_info("announce this controller's addresses");
+}
