@@ -18,5 +18,15 @@ export default defineConfig({
     // A controller of this machine; its certificate is from its own CA.
     proxy: { "/api": { target: process.env.CVLAN_URL ?? "https://127.0.0.1:8443", secure: false } },
   },
-  test: { include: ["src/**/*.test.ts"], environment: "node", setupFiles: ["src/lib/testing.ts"] },
+  test: {
+    include: ["src/**/*.test.ts"],
+    environment: "node",
+    setupFiles: ["src/lib/testing.ts"],
+    // Test files share their modules: loading them again for each file takes most of the time.
+    isolate: false,
+    pool: "threads",
+    // Only a broken test reaches these limits, also on a busy machine.
+    testTimeout: 60_000,
+    hookTimeout: 60_000,
+  },
 });

@@ -5,17 +5,18 @@ import {
   complaints,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
   run,
   said,
   shot,
-  sideways,
   step,
   title,
   wgKey,
 } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `access-${run}`;
 const rule = (text) => page.getByRole("listitem").filter({ hasText: text }).first();
@@ -54,8 +55,8 @@ step("a new rule is typed, and a fault stands beside its field", async () => {
   const machines = add.getByLabel("Machines", { exact: true });
   await machines.fill("group:nightly");
   await add.getByText('There is no group "nightly"').waitFor();
-  assert.equal(await machines.getAttribute("aria-invalid"), "true");
-  assert(await add.getByRole("button", { name: "Add rule" }).isDisabled());
+  await until(async () => assert.equal(await machines.getAttribute("aria-invalid"), "true"));
+  await until(async () => assert(await add.getByRole("button", { name: "Add rule" }).isDisabled()));
   await shot("access-fault");
 });
 
@@ -74,15 +75,15 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await effect(add).getByText("ci loses access to db on all ports").waitFor();
   await axeCheck(page, "access-preview", shot);
   await page.keyboard.press("Control+Enter");
-  await rule("tag ci 1 machine never reach tag db 1 machine").waitFor({ timeout: LIVE_MS });
+  await live(rule("tag ci 1 machine never reach tag db 1 machine"));
   await add.waitFor({ state: "detached" });
-  await said("db-closed, on trial").waitFor({ timeout: LIVE_MS });
+  await live(said("db-closed, on trial"));
   const trial = page.getByRole("region", { name: "Change on trial" });
   await trial.getByText("unless somebody confirms it").waitFor();
   await axeCheck(page, "access-trial", shot);
   await trial.getByRole("button", { name: "Keep it" }).click();
   await trial.waitFor({ state: "detached" });
-  await said("confirmed the access rules").waitFor({ timeout: LIVE_MS });
+  await live(said("confirmed the access rules"));
   const goTo = await ask("can ci reach db", "No. Rule db-closed closes it.");
   await page.keyboard.press("Enter");
   await goTo.waitFor({ state: "detached" });
@@ -103,7 +104,7 @@ step("a machine's page says who may reach it, and by which rule", async () => {
     .filter({ hasText: "web on all ports" })
     .getByRole("link", { name: "within-cvlan" })
     .waitFor();
-  assert.equal(await reached.getByRole("listitem").count(), 1);
+  await until(async () => assert.equal(await reached.getByRole("listitem").count(), 1));
   await page.getByRole("region", { name: "It may reach" }).getByRole("link", { name: "ci" }).waitFor();
   await axeCheck(page, "access-machine", shot);
 });
@@ -119,7 +120,7 @@ step("a test keeps a rule from being deleted", async () => {
   await add.getByLabel("on", { exact: true }).fill("tcp/5432");
   await effect(add).getByText("The test passes.").waitFor();
   await add.getByRole("button", { name: "Add test" }).click();
-  await tab("Tests").getByText("all pass").waitFor({ timeout: LIVE_MS });
+  await live(tab("Tests").getByText("all pass"));
   await tab("Rules").click();
   await page.getByRole("button", { name: "Delete within-cvlan" }).click();
   const remove = form("Delete within-cvlan");
@@ -140,10 +141,10 @@ step("a rule that somebody else changes meanwhile says so", async () => {
   await page.getByRole("button", { name: "Edit db-closed" }).click();
   const edit = form("Save");
   await edit.getByLabel("on", { exact: true }).waitFor();
-  const until = new Date(Date.now() + 8 * 3_600_000).toISOString();
-  const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until };
+  const end = new Date(Date.now() + 7.5 * 3_600_000).toISOString();
+  const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until: end };
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
-  await edit.getByText("Somebody else has changed this meanwhile").waitFor({ timeout: LIVE_MS });
+  await live(edit.getByText("Somebody else has changed this meanwhile"));
   await page.keyboard.press("Escape");
   await rule("tag ci 1 machine never reach tag db 1 machine on tcp/22")
     .getByText(/ends .*, in 7h/)
@@ -160,7 +161,7 @@ step("a service gives ports a name", async () => {
   await add.getByText("say its protocol: tcp/5432 or udp/5432").waitFor();
   await add.getByLabel("Ports").fill("tcp/5432");
   await add.getByRole("button", { name: "Add service" }).click();
-  await rule("postgres is tcp/5432").waitFor({ timeout: LIVE_MS });
+  await live(rule("postgres is tcp/5432"));
   complaints.length = 0;
 });
 
@@ -169,7 +170,7 @@ step("the page is for everybody, on desks and phones", async () => {
     await tab(name).click();
     await axeCheck(page, `access-${name.toLowerCase()}`, shot);
     await page.setViewportSize({ width: 390, height: 844 });
-    assert.deepEqual(await sideways(), [], name);
+    await fitsWidth(name);
     await page.setViewportSize({ width: 1440, height: 900 });
   }
 });

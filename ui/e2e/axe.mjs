@@ -2,41 +2,48 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
 
-const SIZES = [
-  [1440, 900],
-  [390, 844],
+const DESK = { width: 1440, height: 900 };
+const PHONE = { width: 390, height: 844 };
+
+/** Each colour scheme and each size once. `make soak` checks all four combinations. */
+const VARIANTS = [
+  ["light", DESK],
+  ["dark", PHONE],
+  ...(process.env.CVLAN_SOAK
+    ? [
+        ["light", PHONE],
+        ["dark", DESK],
+      ]
+    : []),
 ];
 
-/** In light and dark, on a desk and on a phone. `shot` gets a name for each picture. */
+async function axeRun(page, options = {}) {
+  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(axe.source);
+  return (await page.evaluate((each) => globalThis.axe.run(each), options)).violations;
+}
+
+/** Checks the page in each variant. `shot` gets a name for each picture. */
 export async function axeCheck(page, name, shot) {
-  for (const colorScheme of ["light", "dark"]) {
+  for (const [colorScheme, size] of VARIANTS) {
     await page.emulateMedia({ colorScheme });
-    for (const [width, height] of SIZES) {
-      await page.setViewportSize({ width, height });
-      // Colours that are on their way to others have no contrast to measure.
-      await page.evaluate(() =>
-        Promise.allSettled(document.getAnimations().map((each) => each instanceof CSSTransition && each.finished)).then(
-          () => undefined,
-        ),
-      );
-      await page.evaluate(axe.source);
-      const { violations } = await page.evaluate(() => globalThis.axe.run());
-      await shot(`${name}-${width}-${colorScheme}`);
-      const found = violations.map(
-        ({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html.slice(0, 200)).join("\n")}`,
-      );
-      assert.deepEqual(found, [], `${name}, ${colorScheme}, ${width} pixels`);
-    }
+    await page.setViewportSize(size);
+    // Colours have no contrast to measure during a transition, which starts with the next frame.
+    await page.evaluate(async () => {
+      await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+      await Promise.allSettled(document.getAnimations().map((each) => each instanceof CSSTransition && each.finished));
+    });
+    const violations = await axeRun(page);
+    await shot(`${name}-${size.width}-${colorScheme}`);
+    const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html.slice(0, 200)).join("\n")}`);
+    assert.deepEqual(found, [], `${name}, ${colorScheme}, ${size.width} pixels`);
   }
   await page.emulateMedia({ colorScheme: "dark" });
-  await page.setViewportSize({ width: 1440, height: 900 });
+  await page.setViewportSize(DESK);
 }
 
 /** A page has a title, and no heading is more than one level below the one before it. */
 export async function headingsCheck(page, name) {
-  await page.evaluate(axe.source);
-  const rules = ["heading-order", "page-has-heading-one", "empty-heading"];
-  const { violations } = await page.evaluate((runOnly) => globalThis.axe.run({ runOnly }), rules);
+  const violations = await axeRun(page, { runOnly: ["heading-order", "page-has-heading-one", "empty-heading"] });
   assert.deepEqual(
     violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`)),
     [],

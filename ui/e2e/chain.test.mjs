@@ -5,16 +5,18 @@ import {
   complaints,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
   run,
+  settled,
   shot,
-  sideways,
   step,
   title,
   wgKey,
 } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `chain-${run}`;
 const question = () => page.getByRole("region", { name: "Can another machine reach it?" });
@@ -27,6 +29,7 @@ async function open(machine, query = "") {
   await page.goto("about:blank");
   await page.goto(`${controller.url}#/${slug}/prod/${machine}${query}`);
   await title(machine).waitFor();
+  await settled();
 }
 
 /** Presses Tab until the focus is on an element with this name. */
@@ -75,13 +78,17 @@ step("the picture goes down on a phone, and to the right on a desk", async () =>
     return boxes.map(({ x, y }) => ({ x: Math.round(x), y: Math.round(y) }));
   };
   const rises = (values) => values.every((value, at) => at === 0 || value > values[at - 1]);
-  const wide = await places();
-  assert.equal(wide.length, 5);
-  assert(rises(wide.map(({ x }) => x)) && new Set(wide.map(({ y }) => y)).size === 1, JSON.stringify(wide));
+  await until(async () => {
+    const wide = await places();
+    assert.equal(wide.length, 5);
+    assert(rises(wide.map(({ x }) => x)) && new Set(wide.map(({ y }) => y)).size === 1, JSON.stringify(wide));
+  });
   await page.setViewportSize({ width: 390, height: 844 });
-  const narrow = await places();
-  assert(rises(narrow.map(({ y }) => y)) && new Set(narrow.map(({ x }) => x)).size === 1, JSON.stringify(narrow));
-  assert.deepEqual(await sideways(), []);
+  await until(async () => {
+    const narrow = await places();
+    assert(rises(narrow.map(({ y }) => y)) && new Set(narrow.map(({ x }) => x)).size === 1, JSON.stringify(narrow));
+  });
+  await fitsWidth();
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
@@ -91,17 +98,17 @@ step("one click turns the question round, and the address has it", async () => {
   await page.waitForURL(/\/prod\/db\?to=ci&port=tcp%2F5432$/);
   await page.reload();
   await link(chain("db", "ci"), "Rules").getByText("OK").waitFor();
-  assert.equal(await other().inputValue(), "ci");
+  await until(async () => assert.equal(await other().inputValue(), "ci"));
 });
 
 step("the chain mends while it is looked at", async () => {
   await open("db", "?from=ci&port=tcp/5432");
   await link(chain("ci", "db"), "Rules").getByText("Broken").waitFor();
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { removeRules: ["db-closed"] });
-  await link(chain("ci", "db"), "Rules").getByText("OK").waitFor({ timeout: LIVE_MS });
+  await live(link(chain("ci", "db"), "Rules").getByText("OK"));
   await elsewhere("PATCH", `/tenants/${slug}/nodes/db`, { status: "disabled" });
   const receiver = link(chain("ci", "db"), "db");
-  await receiver.getByText("db is disabled").waitFor({ timeout: LIVE_MS });
+  await live(receiver.getByText("db is disabled"));
   await receiver.getByRole("button", { name: "Copy cvlanctl node enable db" }).waitFor();
   await axeCheck(page, "chain-disabled", shot);
 });

@@ -1,22 +1,34 @@
 /** The controller that the test runs against: the one of CVLAN_URL, or one of its own in a temporary folder. */
+import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, linkSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { get } from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { setTimeout as pause } from "node:timers/promises";
+import { PATIENCE, until } from "./wait.mjs";
 
-const READY_MS = 60_000;
-const STOP_MS = 15_000;
+/** Below the kernel's ephemeral range, so that no outgoing connection takes a port while its program restarts. */
+const [PORT_MIN, PORT_COUNT] = [20_000, 10_000];
 
+/** Returns a listening server, or undefined if the address is taken. */
+const listen = (...address) =>
+  new Promise((resolve) => {
+    const server = createServer().once("error", () => resolve(undefined));
+    server.listen(...address, () => resolve(server.unref()));
+  });
+
+/** A port of loopback. An abstract socket reserves it against the other test files until this process ends. */
 export async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  server.close();
-  return port;
+  for (let tries = 0; tries < 100; tries += 1) {
+    const port = PORT_MIN + Math.floor(Math.random() * PORT_COUNT);
+    const server = (await listen(`\0cvlan-e2e-port-${port}`)) && (await listen(port, "127.0.0.1"));
+    if (!server) continue;
+    await once(server.close(), "close");
+    return port;
+  }
+  throw new Error("no free port on 127.0.0.1");
 }
 
 /** Does the page answer, under a certificate of the controller's own CA? */
@@ -43,12 +55,15 @@ async function controllerSpawn(program, args, ready, env = {}) {
   const ended = once(child, "exit");
   const end = async (signal) => {
     child.kill(signal);
-    const forced = setTimeout(() => child.kill("SIGKILL"), STOP_MS);
+    const forced = setTimeout(() => child.kill("SIGKILL"), PATIENCE);
     if (running()) await ended;
     clearTimeout(forced);
   };
-  for (const until = Date.now() + READY_MS; !(await ready()); await pause(100)) {
-    if (running() && Date.now() < until) continue;
+  const isUp = await until(async () => {
+    assert(!running() || (await ready()));
+    return running();
+  }).catch(() => false);
+  if (!isUp) {
     await end("SIGTERM");
     throw new Error(`cvlan-api did not come up:\n${output}`);
   }
@@ -67,17 +82,25 @@ export function programPath(name) {
 const PORTS = ["listen", "node-listen", "cluster-listen", "metrics-listen"];
 
 /** The settings of a controller of its own on free ports, in a temporary folder. */
-async function settings(program) {
+async function settings(built) {
+  // A controller serves install scripts from a directory beside its program. A hard link gives each one its own.
+  const prefix = mkdtempSync(join(built, "../../e2e-"));
+  const program = join(prefix, "bin/cvlan-api");
+  mkdirSync(join(prefix, "bin"));
+  linkSync(built, program);
   const data = mkdtempSync(join(tmpdir(), "cvlan-e2e-"));
   const ports = await Promise.all(PORTS.map(freePort));
   const url = `https://127.0.0.1:${ports[0]}/`;
-  const listen = PORTS.map((name, at) => `--${name}=127.0.0.1:${ports[at]}`);
-  const args = [`--data-dir=${data}`, ...listen];
+  const flags = PORTS.map((name, at) => `--${name}=127.0.0.1:${ports[at]}`);
+  const args = [`--data-dir=${data}`, ...flags];
   const start = (env) => controllerSpawn(program, args, () => answers(url, join(data, "ca.pem")), env);
-  return { data, url, start, remove: () => rmSync(data, { recursive: true, force: true }) };
+  const remove = () => {
+    for (const directory of [data, prefix]) rmSync(directory, { recursive: true, force: true });
+  };
+  return { data, url, installDir: join(prefix, "share/cvlan/install"), start, remove };
 }
 
-/** `kill`, `start` and `join` are there if the controller is the test's own. */
+/** `installDir`, `kill`, `start` and `join` exist only if the test started the controller. */
 export async function controllerStart() {
   const { CVLAN_URL, CVLAN_USER = "admin", CVLAN_PASSWORD } = process.env;
   if (CVLAN_URL) {
@@ -85,7 +108,7 @@ export async function controllerStart() {
     return { url: CVLAN_URL, user: CVLAN_USER, password: CVLAN_PASSWORD, stop: async () => {} };
   }
   const program = programPath("cvlan-api");
-  const { data, url, start, remove } = await settings(program);
+  const { data, url, installDir, start, remove } = await settings(program);
   let running = await start().catch((error) => {
     remove();
     throw error;
@@ -96,6 +119,7 @@ export async function controllerStart() {
     url,
     user,
     password,
+    installDir,
     kill: () => running.kill(),
     start: async () => {
       running = await start();

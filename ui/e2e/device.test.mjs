@@ -3,22 +3,22 @@ import assert from "node:assert/strict";
 import { createPrivateKey, createPublicKey } from "node:crypto";
 import { readFileSync } from "node:fs";
 import {
-  browser,
   complaints,
+  contextNew,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
-  pageFrom,
   run,
   said,
   shot,
-  sideways,
   step,
   title,
   wgKey,
 } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `dev-${run}`;
 const dialog = (name) => page.getByRole("dialog", { name });
@@ -82,8 +82,8 @@ step("a node gets another name, other tags and a description in a single request
   await details("relay").getByText("Backups of Europe").waitFor();
   page.off("request", note);
   assert.deepEqual(sent, [["PATCH", { name: "relay", description: "Backups of Europe", tags: ["db", "eu"] }]]);
-  await said("renamed a machine to relay and changed its description").waitFor({ timeout: LIVE_MS });
-  await said("tagged relay with db, eu").waitFor({ timeout: LIVE_MS });
+  await live(said("renamed a machine to relay and changed its description"));
+  await live(said("tagged relay with db, eu"));
 });
 
 step("an edit does not overwrite that of somebody else: the form says what changed, and keeps the input", async () => {
@@ -95,8 +95,8 @@ step("an edit does not overwrite that of somebody else: the form says what chang
   await edit.getByText("Tags changed to “⁨db eu nightly⁩”.").waitFor();
   await shot("node-clash");
   assert.equal(await refused(edit, "412"), "revision_mismatch");
-  assert.equal(await edit.getByLabel("Description").inputValue(), "Backups of the world");
-  assert.equal(await edit.getByLabel("Tags").inputValue(), "db eu nightly");
+  await until(async () => assert.equal(await edit.getByLabel("Description").inputValue(), "Backups of the world"));
+  await until(async () => assert.equal(await edit.getByLabel("Tags").inputValue(), "db eu nightly"));
   await page.keyboard.press("Enter");
   await edit.waitFor({ state: "detached" });
   await details("relay").getByText("Backups of the world").waitFor();
@@ -136,12 +136,12 @@ step("a node is disabled and enabled again", async () => {
   await shot("node-disable");
   await page.keyboard.press("Enter");
   await details("relay").getByRole("status").getByText("Disabled", { exact: true }).waitFor();
-  await said("disabled relay").getByText("“lost”").waitFor({ timeout: LIVE_MS });
+  await live(said("disabled relay").getByText("“lost”"));
   await shot("node-disabled");
   await details("relay").getByRole("button", { name: "Enable" }).click();
   await dialog("Enable relay?").getByRole("button", { name: "Enable machine" }).click();
   await details("relay").getByRole("status").getByText("Not known: no agent").waitFor();
-  await said("enabled relay").waitFor({ timeout: LIVE_MS });
+  await live(said("enabled relay"));
 });
 
 step("a phone is added: its settings as a QR code, a text and a file, its private key nowhere else", async () => {
@@ -182,7 +182,7 @@ Address = ${ipv4}/24, ${ipv6}/64`,
   page.off("request", note);
   assert(bodies.some((body) => body.includes(wgPublicKey)) && !bodies.some((body) => body.includes(privateKey)));
   await settings.getByRole("button", { name: "Done" }).click();
-  await said("added device phone to prod").waitFor({ timeout: LIVE_MS });
+  await live(said("added device phone to prod"));
 });
 
 step("a device's settings are there again later, without its key", async () => {
@@ -200,8 +200,7 @@ step("a device's settings are there again later, without its key", async () => {
 async function somebody(role) {
   const password = "correct horse battery";
   await elsewhere("POST", `/tenants/${slug}/users`, { name: role, role, password });
-  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
-  await pageFrom(context);
+  const context = await contextNew();
   const theirs = await context.newPage();
   await login(theirs, role, password, slug);
   return theirs;
@@ -214,7 +213,7 @@ step("a user who may not read events sees own changes at once", async () => {
   await theirs.getByRole("dialog").getByLabel("Name").fill("plotter");
   await theirs.keyboard.press("Enter");
   await theirs.getByRole("dialog").waitFor({ state: "detached" });
-  await details("plotter", theirs).waitFor({ timeout: LIVE_MS });
+  await live(details("plotter", theirs));
   await theirs.context().close();
 });
 
@@ -245,7 +244,9 @@ step("a browser that makes no keys asks for one; with many peers there is a file
   const add = dialog("Add a device to prod");
   await add.getByText("This browser cannot make keys for WireGuard").waitFor();
   await add.getByLabel("Name").fill("router");
-  assert(await add.getByRole("button", { name: "Add device" }).isDisabled(), "not without a key");
+  await until(async () =>
+    assert(await add.getByRole("button", { name: "Add device" }).isDisabled(), "not without a key"),
+  );
   await add.getByLabel("Public key").fill("abc");
   await page.keyboard.press("Enter");
   assert.equal(await refused(add, "400"), "wg_key_invalid");
@@ -268,15 +269,15 @@ step("in light, and on a phone, where nothing scrolls sideways", async () => {
     await page.setViewportSize({ width, height });
     await page.goto(`${controller.url}#/${slug}/prod/relay`);
     await details("relay").getByRole("button", { name: "Edit" }).waitFor();
-    assert.deepEqual(await sideways(), [], "the node");
+    await fitsWidth("the node");
     await shot(`node-${scheme}-${width}`);
     await details("relay").getByRole("button", { name: "Edit" }).click();
-    assert.deepEqual(await sideways(), [], "its form");
+    await fitsWidth("its form");
     await shot(`node-edit-${scheme}-${width}`);
     await page.keyboard.press("Escape");
     await page.goto(`${controller.url}#/${slug}/prod`);
     await page.getByRole("button", { name: "Add device" }).click();
-    assert.deepEqual(await sideways(), [], "a new device");
+    await fitsWidth("a new device");
     await shot(`device-add-${scheme}-${width}`);
     await page.keyboard.press("Escape");
   }

@@ -1,14 +1,9 @@
 /** The controller that served the page dies, and the page leads on to another one. As page.test.mjs. */
 import assert from "node:assert/strict";
-import { controller, elsewhere, logIn, page, run, shot, sideways, step, title } from "./stage.mjs";
+import { controller, elsewhere, fitsWidth, logIn, page, run, shot, step, title } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `failover-${run}`;
-
-/** A member is in the cluster, and has told its address, a moment after it answers. */
-const JOIN_MS = 30_000;
-
-/** An alert needs the next reading of the cluster, which comes every 15 seconds. */
-const ALERT_MS = 20_000;
 
 /** The other controller. */
 let other;
@@ -23,13 +18,13 @@ step("a second controller joins while the page is open", async () => {
   await title("prod").waitFor();
   const { joinToken } = await elsewhere("POST", "/cluster/members", { name: "m2", expiresInSeconds: "600" });
   other = await controller.join(joinToken);
-  const known = async () => {
+  await until(async () => {
     const { members } = await elsewhere("GET", "/cluster");
-    return members.some(({ name, apiUrls = [] }) => name === "m2" && apiUrls.length > 0);
-  };
-  for (const until = Date.now() + JOIN_MS; !(await known()); await page.waitForTimeout(250)) {
-    assert(Date.now() < until, "m2 has not told its address");
-  }
+    assert(
+      members.some(({ name, apiUrls = [] }) => name === "m2" && apiUrls.length > 0),
+      "m2 has no address yet",
+    );
+  });
 });
 
 step("the second controller dies: a phone says so on the first page, until it is back", async () => {
@@ -39,11 +34,11 @@ step("the second controller dies: a phone says so on the first page, until it is
   const alerts = page.getByRole("region", { name: "Cluster alerts" });
   await title("Machines").waitFor();
   await other.kill();
-  await alerts.getByText("m2 is not reachable.").waitFor({ timeout: ALERT_MS });
-  assert.deepEqual(await sideways(), []);
+  await alerts.getByText("m2 is not reachable.").waitFor();
+  await fitsWidth();
   await shot("phone-member-lost");
   await other.start();
-  await alerts.getByText("m2 is not reachable.").waitFor({ state: "detached", timeout: ALERT_MS });
+  await alerts.getByText("m2 is not reachable.").waitFor({ state: "detached" });
   await page.setViewportSize({ width: 1440, height: 900 });
   await page.goto(`${controller.url}#/${slug}/prod`);
 });

@@ -2,10 +2,10 @@
  * The figures of the page with many machines, as `make bench ONLY=page` prints them: medians of five rounds in headless
  * Chromium, which shares the processors with the controller. MACHINES says how many there are (100000).
  */
-import { chromium } from "playwright-core";
+import { browserStart } from "./browser.mjs";
 import { controllerStart } from "./controller.mjs";
 
-const { CHROMIUM = "/usr/bin/chromium", MACHINES = "100000" } = process.env;
+const { MACHINES = "100000" } = process.env;
 const ROUNDS = 5;
 /** Machines of one request. */
 const AT_ONCE = 1_000;
@@ -13,7 +13,7 @@ const TAGS = ["db", "web", "eu", "lab", "shop"];
 const FILTERS = ["m-1", "tag db", "not tag lab", "m-2z", "off"];
 
 const controller = await controllerStart();
-const browser = await chromium.launch({ executablePath: CHROMIUM, args: ["--no-sandbox", "--disable-dev-shm-usage"] });
+const browser = await browserStart();
 const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
 const page = await context.newPage();
 page.setDefaultTimeout(60_000);

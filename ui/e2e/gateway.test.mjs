@@ -6,13 +6,13 @@ import {
   complaints,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
   run,
   said,
   shot,
-  sideways,
   step,
   wgKey,
 } from "./stage.mjs";
@@ -23,8 +23,6 @@ const edge = `edge-${run}`;
 const dialog = (name) => page.getByRole("dialog", { name });
 const about = () => page.getByRole("region", { name: "About office" });
 const line = () => page.getByRole("list", { name: "Vrouters" }).getByRole("listitem").filter({ hasText: edge }).first();
-/** A vrouter needs a moment to join and to make a key. */
-const JOIN_MS = 20_000;
 
 let vrouter;
 let endpoint;
@@ -47,10 +45,10 @@ step("a vrouter is added, and the page shows its token with the commands for its
   const [, token] = /CVLAN_JOIN_TOKEN=(\S+)/.exec(await start.locator("code").textContent());
   await shot("vrouter-token");
   vrouter = vrouterStart(token, endpoint);
-  await start.getByText(`${edge} has joined.`).waitFor({ timeout: JOIN_MS });
+  await start.getByText(`${edge} has joined.`).waitFor();
   await start.getByRole("button", { name: "Done" }).click();
   await line().getByText(endpoint).waitFor();
-  await said(`Vrouter ${edge} joined at ${endpoint}`).waitFor({ timeout: LIVE_MS });
+  await live(said(`Vrouter ${edge} joined at ${endpoint}`));
 });
 
 step("it plays the gateway of a CVLAN", async () => {
@@ -62,8 +60,8 @@ step("it plays the gateway of a CVLAN", async () => {
   await dialog("Gateway of office").getByLabel("Vrouter").selectOption(edge);
   await shot("gateway-set");
   await dialog("Gateway of office").getByRole("button", { name: "Set gateway" }).click();
-  await about().getByText(endpoint).first().waitFor({ timeout: LIVE_MS });
-  await about().getByText("0 devices behind it").waitFor({ timeout: JOIN_MS });
+  await live(about().getByText(endpoint).first());
+  await about().getByText("0 devices behind it").waitFor();
 });
 
 step("a phone has the gateway as its only peer, and counts at once", async () => {
@@ -74,8 +72,8 @@ step("a phone has the gateway as its only peer, and counts at once", async () =>
   assert.deepEqual(text.match(/^Endpoint = .*$/gm), [`Endpoint = ${endpoint}`]);
   assert.match(text, /^DNS = 10\.77\.0\.254, office\.internal$/m);
   await dialog("Settings of phone").getByRole("button", { name: "Done" }).click();
-  await about().getByText("1 device behind it").waitFor({ timeout: LIVE_MS });
-  await about().getByRole("region", { name: "Ways in" }).getByText("carries 1 device").waitFor({ timeout: LIVE_MS });
+  await live(about().getByText("1 device behind it"));
+  await live(about().getByRole("region", { name: "Ways in" }).getByText("carries 1 device"));
 });
 
 step("a site takes a gateway with VPP, which the dialog says", async () => {
@@ -107,7 +105,7 @@ step("an older device changes to the gateway, and back", async () => {
     await details.getByRole("button", { name: action }).click();
     await shot("gateway-use");
     await page.getByRole("dialog").getByRole("button", { name: action }).click();
-    await details.getByRole("button", { name: back }).waitFor({ timeout: LIVE_MS });
+    await live(details.getByRole("button", { name: back }));
   }
   await page.keyboard.press("Escape");
 });
@@ -122,7 +120,7 @@ step("a vrouter is drained, and may play gateways again", async () => {
     await line().getByRole("button", { name: open, exact: true }).click();
     await shot("vrouter-drain");
     await page.getByRole("dialog").getByRole("button", { name: action }).click();
-    await line().getByText(then).waitFor({ timeout: LIVE_MS });
+    await live(line().getByText(then));
   }
   await line().getByRole("button", { name: edge, expanded: true }).click();
 });
@@ -139,11 +137,11 @@ step("nothing scrolls sideways in windows of any width", async () => {
     await line()
       .getByRole("link", { name: `${slug} / office` })
       .waitFor();
-    assert.deepEqual(await sideways(), [], `the vrouters at ${width}`);
+    await fitsWidth(`the vrouters at ${width}`);
     await shot(`vrouters-${width}`);
     await page.goto(`${controller.url}#/${slug}/office`);
     await about().getByText(endpoint).first().waitFor();
-    assert.deepEqual(await sideways(), [], `the gateway at ${width}`);
+    await fitsWidth(`the gateway at ${width}`);
     await shot(`gateway-${width}`);
   }
   await page.setViewportSize({ width: 1440, height: 900 });
@@ -155,14 +153,14 @@ step("taking the gateway away names the devices that lose their way", async () =
   await unset.getByText("This device has no other way into office: phone.").waitFor();
   await shot("gateway-unset");
   await unset.getByRole("button", { name: "Take it away" }).click();
-  await about().getByRole("button", { name: "Set a gateway" }).waitFor({ timeout: LIVE_MS });
-  await said("took the gateway of office away").waitFor({ timeout: LIVE_MS });
+  await live(about().getByRole("button", { name: "Set a gateway" }));
+  await live(said("took the gateway of office away"));
 });
 
 step("removing a vrouter names the CVLANs that lose their gateway", async () => {
   await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [edge] });
   await page.goto(`${controller.url}#/~vrouters`);
-  await line().getByText("1 gateway").waitFor({ timeout: LIVE_MS });
+  await live(line().getByText("1 gateway"));
   await line()
     .getByRole("button", { name: `Remove ${edge}` })
     .click();
@@ -171,8 +169,8 @@ step("removing a vrouter names the CVLANs that lose their gateway", async () => 
   await remove.getByLabel(`Type ${edge} to confirm`).fill(edge);
   await shot("vrouter-remove");
   await page.keyboard.press("Enter");
-  await line().waitFor({ state: "detached", timeout: LIVE_MS });
-  await said(`removed vrouter ${edge}`).waitFor({ timeout: LIVE_MS });
+  await live(line(), { state: "detached" });
+  await live(said(`removed vrouter ${edge}`));
 });
 
 step("nothing was blocked, and there were no errors", () => {

@@ -4,16 +4,17 @@ import {
   complaints,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
   run,
   said,
   shot,
-  sideways,
   step,
   wgKey,
 } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `groups-${run}`;
 const groups = () => page.getByRole("region", { name: "Groups" });
@@ -41,11 +42,11 @@ step("a group is made of nodes and users that exist", async () => {
   await create.getByRole("searchbox", { name: "Find a user" }).fill("bo");
   await create.getByRole("checkbox", { name: "bob" }).waitFor();
   await page.keyboard.press("Enter");
-  assert(await create.getByRole("checkbox", { name: "bob" }).isChecked());
+  await until(async () => assert(await create.getByRole("checkbox", { name: "bob" }).isChecked()));
   await shot("group-create");
   await create.getByRole("button", { name: "Create group" }).click();
-  await group("eu").getByText("1 machine and 1 user").waitFor({ timeout: LIVE_MS });
-  await said("created group eu with web and bob").waitFor({ timeout: LIVE_MS });
+  await live(group("eu").getByText("1 machine and 1 user"));
+  await live(said("created group eu with web and bob"));
 });
 
 step("members come and go, also by somebody else meanwhile", async () => {
@@ -56,8 +57,8 @@ step("members come and go, also by somebody else meanwhile", async () => {
   await elsewhere("PATCH", `/tenants/${slug}/groups/eu`, { addNodes: ["printer"] });
   await edit.getByRole("button", { name: "Save" }).click();
   await edit.waitFor({ state: "detached" });
-  await group("eu").getByText("3 machines").waitFor({ timeout: LIVE_MS });
-  await said("added db to group eu and removed bob from it").waitFor({ timeout: LIVE_MS });
+  await live(group("eu").getByText("3 machines"));
+  await live(said("added db to group eu and removed bob from it"));
   // The browser itself reports the refused write, which the form repeated.
   assert(
     complaints.every((complaint) => complaint.includes("412")),
@@ -79,7 +80,7 @@ step("groups are found by name and description", async () => {
   for (let number = 1; number <= 10; number += 1) {
     await elsewhere("POST", `/tenants/${slug}/groups`, { name: `us-${number}`, description: "Virginia" });
   }
-  await group("us-10").waitFor({ timeout: LIVE_MS });
+  await live(group("us-10"));
   await groups().getByRole("searchbox").fill("paris");
   await group("us-10").waitFor({ state: "detached" });
   await group("eu").waitFor();
@@ -88,9 +89,9 @@ step("groups are found by name and description", async () => {
 
 step("on a phone nothing scrolls sideways", async () => {
   await page.setViewportSize({ width: 390, height: 844 });
-  assert.deepEqual(await sideways(), [], "the list");
+  await fitsWidth("the list");
   await page.getByRole("button", { name: "Group", exact: true }).click();
-  assert.deepEqual(await sideways(), [], "its form");
+  await fitsWidth("its form");
   await shot("group-phone");
   await page.keyboard.press("Escape");
   await page.setViewportSize({ width: 1440, height: 900 });
@@ -100,8 +101,8 @@ step("a group is deleted, and its members stay", async () => {
   await group("eu").getByRole("button", { name: "Delete group eu" }).click();
   await dialog("Delete group eu?").getByText("Its 3 machines stay").waitFor();
   await dialog("Delete group eu?").getByRole("button", { name: "Delete group" }).click();
-  await group("eu").waitFor({ state: "detached", timeout: LIVE_MS });
-  await said("deleted group eu").waitFor({ timeout: LIVE_MS });
+  await live(group("eu"), { state: "detached" });
+  await live(said("deleted group eu"));
   const { items } = await elsewhere("GET", `/tenants/${slug}/nodes`);
   assert.equal(items.length, 3);
 });

@@ -1,15 +1,13 @@
 /** The headings of all pages, by which people with a screen reader walk through them. As page.test.mjs. */
 import { headingsCheck } from "./axe.mjs";
-import { controller, elsewhere, logIn, page, run, step, title } from "./stage.mjs";
+import { controller, elsewhere, logIn, page, run, settled, step, title } from "./stage.mjs";
 
 const [full, empty, bare] = ["full", "empty", "bare"].map((name) => `${name}-${run}`);
 const PAGES = ["", "/~networks", "/~access", "/~access?show=groups", "/~people", "/~changes", "/nowhere"];
 
 async function check(path) {
   await page.goto(`${controller.url}#/${path}`);
-  // The page before has a heading, too: the new one is drawn after a frame.
-  await page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
-  await page.waitForFunction(() => document.querySelector("h1") && !document.querySelector("[aria-label=Loading]"));
+  await settled();
   await headingsCheck(page, path);
 }
 

@@ -1,6 +1,19 @@
 /** The page with the keyboard alone: each stop of the Tab key can be seen, and no dialog loses the focus. As page.test.mjs. */
 import assert from "node:assert/strict";
-import { complaints, controller, elsewhere, LIVE_MS, logIn, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import {
+  complaints,
+  controller,
+  elsewhere,
+  live,
+  logIn,
+  page,
+  run,
+  settled,
+  shot,
+  step,
+  title,
+  wgKey,
+} from "./stage.mjs";
 
 const slug = `keys-${run}`;
 const PAGES = ["", "/prod", "/prod/db", "/~networks", "/~access", "/~access?show=groups", "/~people", "/~changes"];
@@ -10,7 +23,8 @@ const STOPS_MAX = 150;
 async function open(path) {
   await page.goto("about:blank");
   await page.goto(`${controller.url}#/${path}`);
-  await page.waitForFunction(() => document.querySelector("h1") && !document.querySelector("[aria-label=Loading]"));
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
+  await settled();
 }
 
 /** What has the focus, in words, and whether a ring shows that. */
@@ -70,21 +84,15 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
   let dialogs = 0;
   for (const path of PAGES) {
     await open(slug + path);
-    const buttons = page.locator("main button:enabled:visible");
+    const buttons = page.locator("main button:enabled:visible:not(th *, [aria-expanded])");
     for (const button of await buttons.all()) {
       const name = ((await button.getAttribute("aria-label")) ?? (await button.textContent())).trim();
-      // These open a form in their place, or none.
-      if (/^(Copy|Raw record|Machine|State|Network|Address|Rule$|(Edit|Delete) within)/.test(name)) continue;
+      // These open a form in their place, or none. Column headers only sort, and list items expand.
+      if (/^(Copy|Raw record|Rule$|(Edit|Delete) within)/.test(name)) continue;
       await button.focus();
       await page.keyboard.press("Enter");
       const dialog = page.locator("dialog:modal");
-      if (
-        !(await dialog.waitFor({ timeout: 1_000 }).then(
-          () => true,
-          () => false,
-        ))
-      )
-        continue;
+      await dialog.waitFor().catch(() => assert.fail(`${path}: ${name} opens no dialog`));
       dialogs += 1;
       const isInside = () => document.querySelector("dialog:modal")?.contains(document.activeElement);
       await page.waitForFunction(isInside).catch(() => assert.fail(`${path}: ${name}: the dialog has no focus`));
@@ -127,7 +135,7 @@ step("the way back from a machine leads to its row, and the next row follows a d
   await page.keyboard.press("Delete");
   await page.getByRole("dialog", { name: "Delete nas?" }).waitFor();
   await page.keyboard.press("Enter");
-  await page.getByRole("link", { name: "nas", exact: true }).waitFor({ state: "detached", timeout: LIVE_MS });
+  await live(page.getByRole("link", { name: "nas", exact: true }), { state: "detached" });
   await hasFocus("web");
   await shot("keyboard-row");
 });

@@ -1,19 +1,7 @@
 /** The machines of all networks: filtered by words, walked by keyboard, changed together. As page.test.mjs. */
 import assert from "node:assert/strict";
-import {
-  complaints,
-  controller,
-  elsewhere,
-  LIVE_MS,
-  logIn,
-  page,
-  run,
-  said,
-  shot,
-  step,
-  title,
-  wgKey,
-} from "./stage.mjs";
+import { complaints, controller, elsewhere, live, logIn, page, run, said, shot, step, title, wgKey } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `many-${run}`;
 const row = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
@@ -42,7 +30,7 @@ step("machines of two networks are in a single list", async () => {
   await title("Machines").waitFor();
   await row("printer").getByText("office", { exact: true }).waitFor();
   await listed("db-1", "printer", "web-2", "web-10");
-  assert.equal(await page.title(), `Machines · ${slug} · CVLAN`);
+  await until(async () => assert.equal(await page.title(), `Machines · ${slug} · CVLAN`));
   await shot("machines");
 });
 
@@ -52,12 +40,13 @@ step("words filter them, and stand in the address, as does the order", async () 
   await listed("web-2", "web-10");
   await page.waitForURL(/\?q=network\+prod\+not\+tag\+lab$/);
   await page.getByRole("button", { name: "Address" }).click();
+  await page.locator("[aria-sort=ascending]").filter({ hasText: "Address" }).waitFor();
   await page.getByRole("button", { name: "Address" }).click();
   await page.waitForURL(/&sort=-address$/);
   await listed("web-2", "web-10");
   await page.reload();
   await listed("web-2", "web-10");
-  assert.equal(await field().inputValue(), "network prod not tag lab");
+  await until(async () => assert.equal(await field().inputValue(), "network prod not tag lab"));
 });
 
 step("a word that lacks its value says what to write", async () => {
@@ -78,7 +67,7 @@ step("a view is an address with a name, until it is forgotten", async () => {
   await row("printer").waitFor();
   await views().getByRole("link", { name: "Shops 2" }).click();
   await row("printer").waitFor({ state: "detached" });
-  assert.equal(await field().inputValue(), "tag shop");
+  await until(async () => assert.equal(await field().inputValue(), "tag shop"));
   await shot("machines-view");
   await views().getByRole("button", { name: "Forget the view Shops" }).click();
   await views().getByRole("link", { name: "Shops 2" }).waitFor({ state: "detached" });
@@ -103,8 +92,8 @@ step("arrows walk, X selects, and the selected machines are changed together", a
   await page.keyboard.press("Enter");
   await tags.waitFor({ state: "detached" });
   for (const name of ["db-1", "printer"]) {
-    await row(name).getByText("eu", { exact: true }).waitFor({ timeout: LIVE_MS });
-    await said(`tagged ${name} with eu`).waitFor({ timeout: LIVE_MS });
+    await live(row(name).getByText("eu", { exact: true }));
+    await live(said(`tagged ${name} with eu`));
   }
   await selected.waitFor({ state: "detached" });
 });
@@ -129,7 +118,7 @@ step("Escape selects none; many are deleted only after their number was typed", 
   await page.keyboard.press("Delete");
   const remove = page.getByRole("dialog", { name: "Delete 4 machines?" });
   const action = remove.getByRole("button", { name: "Delete", exact: true });
-  assert(await action.isDisabled());
+  await until(async () => assert(await action.isDisabled()));
   await remove.getByLabel("Type 4 to confirm").fill("4");
   await action.click();
   await page.getByText(`No machine is in ${slug} yet`).waitFor();

@@ -7,26 +7,22 @@ import {
   complaints,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   page,
   run,
   shot,
-  sideways,
   step,
   title,
   wgKey,
 } from "./stage.mjs";
 import { vrouterStart } from "./vrouter.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `net-${run}`;
 const [one, two] = [`one-${run}`, `two-${run}`];
 const vrouters = new Map();
-
-/** A vrouter needs a moment to join, to make a key and to pass it on. */
-const JOIN_MS = 20_000;
-/** The controllers say that a vrouter is off after 5 seconds of silence. */
-const SILENT_MS = 12_000;
 
 const picture = () => page.getByRole("figure");
 /** The box of a vrouter or a machine, with what it does. */
@@ -47,26 +43,23 @@ step("a network has a gateway that two vrouters play", async () => {
     const { joinToken } = await elsewhere("POST", "/vrouters", { name, expiresInSeconds: "600" });
     vrouters.set(name, vrouterStart(joinToken, `127.0.0.1:${await freePort()}`));
   }
-  const joined = async () => {
+  await until(async () => {
     const { items } = await elsewhere("GET", "/vrouters");
-    return items.filter(({ name, state }) => vrouters.has(name) && state === "joined").length === 2;
-  };
-  for (const until = Date.now() + JOIN_MS; !(await joined()); await page.waitForTimeout(250)) {
-    assert(Date.now() < until, "the vrouters have not joined");
-  }
+    assert.equal(items.filter(({ name, state }) => vrouters.has(name) && state === "joined").length, 2);
+  });
   await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
   await logIn(page, controller.user, controller.password);
   await title("office").waitFor();
-  await box(two, "stands by").waitFor({ timeout: JOIN_MS });
+  await box(two, "stands by").waitFor();
   await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "phone", wgPublicKey: wgKey() });
-  await box(one, "carries 1 device").waitFor({ timeout: LIVE_MS });
+  await live(box(one, "carries 1 device"));
   await shot("network-gateway");
 });
 
 step("would the second gateway take over? One click says so, and its answer has an address", async () => {
   await box(one).click();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
-  assert.equal(new URL(page.url()).hash, `#/${slug}/office?fails=vrouter.${one}`);
+  await page.waitForURL(({ hash }) => hash === `#/${slug}/office?fails=vrouter.${one}`);
   await shot("network-fails");
   await page.reload();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
@@ -95,21 +88,21 @@ step("the second vrouter dies, and the page says that it could not take over", a
   await box(one).click();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
   await vrouters.get(two).kill();
-  await box(two, "could not take over").waitFor({ timeout: SILENT_MS });
+  await box(two, "could not take over").waitFor();
   await ifFails(one).getByText("1 device is cut off").waitFor();
   await waysIn().getByText(`Works. If ${one} fails now, 1 device is cut off.`).waitFor();
   await shot("network-standby-dead");
   vrouters.get(two).start();
-  await ifFails(one).getByText(`${two} takes over`).waitFor({ timeout: JOIN_MS });
+  await ifFails(one).getByText(`${two} takes over`).waitFor();
 });
 
 step("the first vrouter dies, and what the page has said comes true", async () => {
   await vrouters.get(one).kill();
-  await box(two, "carries 1 device").waitFor({ timeout: SILENT_MS });
+  await box(two, "carries 1 device").waitFor();
   await waysIn().getByText(`Works, but devices behind NAT wait for ${one}.`).waitFor();
-  await ifFails(one).getByText(`Nothing changes: ${one} could not take over`).waitFor({ timeout: SILENT_MS });
+  await ifFails(one).getByText(`Nothing changes: ${one} could not take over`).waitFor();
   await vrouters.get(two).kill();
-  await waysIn().getByText("It does not work: 1 device is cut off.").waitFor({ timeout: SILENT_MS });
+  await waysIn().getByText("It does not work: 1 device is cut off.").waitFor();
   await shot("network-dead");
 });
 
@@ -179,16 +172,16 @@ step("a large network stays readable, and a phone has only the list", async () =
   await picture().getByText("The list below has 195 more networks").waitFor();
   await box("router-7", "1 of 5 cut off").waitFor();
   await box("exit-fra", "carries it").waitFor();
-  assert.equal(await waysOut().getByText("172.16.").count(), 200);
+  await until(async () => assert.equal(await waysOut().getByText("172.16.").count(), 200));
   const { height } = await picture().boundingBox();
   assert(height < 450, `the picture is ${height} pixels high`);
   await shot("network-large");
   for (const width of [1100, 800, 390]) {
     await page.setViewportSize({ width, height: 844 });
-    assert.deepEqual(await sideways(), [], `at ${width}`);
+    await fitsWidth(`at ${width}`);
     await shot(`network-large-${width}`);
   }
-  assert.equal(await picture().count(), 0, "a phone has no picture");
+  await until(async () => assert.equal(await picture().count(), 0, "a phone has no picture"));
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 

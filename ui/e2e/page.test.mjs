@@ -1,26 +1,25 @@
 /** The page in a real browser, against a real controller: `npm run e2e`. */
 import assert from "node:assert/strict";
-import { join } from "node:path";
 import { axeCheck } from "./axe.mjs";
 import {
-  browser,
   complaints,
+  contextNew,
   controller,
   elsewhere,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   menu,
   page,
-  pageFrom,
   run,
-  SHOTS,
   said,
+  settled,
   shot,
-  sideways,
   step,
   tenantNew,
   title,
 } from "./stage.mjs";
+import { until } from "./wait.mjs";
 
 /** What the page may load: nothing but itself. */
 const POLICY = {
@@ -88,12 +87,9 @@ step("a tenant created on the page is chosen at the top, and its first page says
   await dialog.getByLabel("Slug").fill(slug);
   await dialog.getByLabel("Name").fill("End to end");
   await page.keyboard.press("Enter");
-  await page
-    .getByRole("banner")
-    .getByRole("button", { name: `Tenant: ${slug}` })
-    .waitFor({ timeout: LIVE_MS });
+  await live(page.getByRole("banner").getByRole("button", { name: `Tenant: ${slug}` }));
   await page.getByRole("heading", { name: `${slug} has no network yet` }).waitFor();
-  await said(`created tenant ${slug}`).waitFor({ timeout: LIVE_MS });
+  await live(said(`created tenant ${slug}`));
 });
 
 step("a CVLAN created on the page is among the networks and the changes", async () => {
@@ -104,7 +100,7 @@ step("a CVLAN created on the page is among the networks and the changes", async 
   await dialog.getByRole("button", { name: "Create network" }).click();
   await title("prod").waitFor();
   await page.getByText("No machine is in prod yet").waitFor();
-  await said("created network prod, 10.77.0.0/24").waitFor({ timeout: LIVE_MS });
+  await live(said("created network prod, 10.77.0.0/24"));
   await menu("Networks").click();
   const line = page.getByRole("region", { name: "Networks" }).getByRole("listitem").filter({ hasText: "prod" });
   await line.getByText("10.77.0.0/24").waitFor();
@@ -137,7 +133,7 @@ step("a token's text is shown once, with the machine's command", async () => {
   await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} \| cvlan-ctrl --token-file/).waitFor();
   await shot("token");
   await dialog.getByRole("button", { name: "Done" }).click();
-  await said("made a token for one machine in prod (end to end)").waitFor({ timeout: LIVE_MS });
+  await live(said("made a token for one machine in prod (end to end)"));
   await page.getByRole("region", { name: "About prod" }).getByText("end to end").waitFor();
 });
 
@@ -163,10 +159,10 @@ step("a name that runs from right to left does not turn the words beside it", as
   await elsewhere("POST", `/tenants/${slug}/tokens`, { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, note });
   await page.goto(`${controller.url}#/${slug}/~networks`);
   const row = page.getByRole("region", { name: "Tokens" }).getByRole("listitem").filter({ hasText: note });
-  await row.waitFor({ timeout: LIVE_MS });
+  await live(row);
   assert(await runsRight(row, "for"), "the list");
   const line = said(note);
-  await line.waitFor({ timeout: LIVE_MS });
+  await live(line);
   assert(await runsRight(line, " made a token for"), "the changes");
   await network("prod");
 });
@@ -180,13 +176,15 @@ step("a machine that was refused is listed above the tokens", async () => {
   assert.equal(answer.status(), 400, await answer.text());
   const about = page.getByRole("region", { name: "About prod" });
   // The log does not tell of it: the page asks every ten seconds.
-  await about.getByRole("listitem").filter({ hasText: "lost" }).waitFor({ timeout: 15_000 });
+  await about.getByRole("listitem").filter({ hasText: "lost" }).waitFor();
   await shot("refused");
   await menu("Machines").click();
   const needs = page.getByRole("row").filter({ hasText: "lost" });
   await needs.getByText("Refused").waitFor();
   await page.getByRole("rowheader", { name: "Need you 1" }).waitFor();
-  assert.equal(await menu("Machines").getByRole("img", { name: "1 need you" }).count(), 1, "the menu says so");
+  await until(async () =>
+    assert.equal(await menu("Machines").getByRole("img", { name: "1 need you" }).count(), 1, "the menu says so"),
+  );
   await shot("machines-refused");
 });
 
@@ -194,11 +192,11 @@ step("a node made elsewhere appears by itself", async () => {
   const wgPublicKey = Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64");
   await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey });
   const row = page.getByRole("row").filter({ hasText: "printer" });
-  await row.waitFor({ timeout: LIVE_MS });
-  await said("added device printer to prod").waitFor({ timeout: LIVE_MS });
+  await live(row);
+  await live(said("added device printer to prod"));
   // It has no agent, so nothing is said of its state.
   await row.getByText("Not known: no agent").waitFor();
-  await menu("Machines").getByText("1", { exact: true }).waitFor({ timeout: LIVE_MS });
+  await live(menu("Machines").getByText("1", { exact: true }));
 });
 
 step(
@@ -247,12 +245,12 @@ step("the changes are filtered by words, which stand in the address", async () =
   await page.keyboard.press("/");
   await page.keyboard.type("printer");
   await lines.nth(1).waitFor({ state: "detached" });
-  assert.equal(await lines.count(), 1);
+  await until(async () => assert.equal(await lines.count(), 1));
   await page.waitForURL(/~changes\?q=printer$/);
   await shot("changes");
   await page.reload();
   await said("printer", page).waitFor();
-  assert.equal(await lines.count(), 1);
+  await until(async () => assert.equal(await lines.count(), 1));
   await page.keyboard.press("/");
   await page.keyboard.press("Escape");
   await lines.nth(1).waitFor();
@@ -263,7 +261,7 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   await page.getByRole("row").getByRole("link", { name: "printer" }).focus();
   await page.keyboard.press("Enter");
   await page.getByRole("region", { name: "Machine printer" }).waitFor();
-  assert.equal(await page.title(), `printer · prod · ${slug} · CVLAN`);
+  await until(async () => assert.equal(await page.title(), `printer · prod · ${slug} · CVLAN`));
   await shot("node");
   await page.keyboard.press("Escape");
   await page.getByRole("row").getByRole("link", { name: "printer" }).focus();
@@ -271,10 +269,10 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   const dialog = page.getByRole("dialog", { name: "Delete printer?" });
   await dialog.getByLabel("Reason").fill("retired: e2e – ä");
   await dialog.getByRole("button", { name: "Delete machine" }).click();
-  await page.getByRole("row").filter({ hasText: "printer" }).waitFor({ state: "detached", timeout: LIVE_MS });
-  await said("deleted machine printer").waitFor({ timeout: LIVE_MS });
-  await said("“retired: e2e – ä”").waitFor({ timeout: LIVE_MS });
-  await menu("Machines").getByText("1", { exact: true }).waitFor({ state: "detached", timeout: LIVE_MS });
+  await live(page.getByRole("row").filter({ hasText: "printer" }), { state: "detached" });
+  await live(said("deleted machine printer"));
+  await live(said("“retired: e2e – ä”"));
+  await live(menu("Machines").getByText("1", { exact: true }), { state: "detached" });
 });
 
 /** A member's row in the table of the cluster's page. */
@@ -290,7 +288,9 @@ step("the cluster of one says what three would bring", async () => {
   await page.getByRole("img", { name: /^A single member.* founder leader\.$/ }).waitFor();
   await memberRow("founder").getByText("leader", { exact: true }).waitFor();
   await page.getByRole("heading", { name: "What three members bring" }).waitFor();
-  assert(await page.getByRole("button", { name: "Hand over leadership" }).isDisabled(), "there is no other voter");
+  await until(async () =>
+    assert(await page.getByRole("button", { name: "Hand over leadership" }).isDisabled(), "there is no other voter"),
+  );
   await shot("cluster");
 });
 
@@ -315,7 +315,8 @@ step("a member is added: its join token is shown once, with the line that starts
 });
 
 step("who is admitted and has not joined is listed, drawn and said aloud", async () => {
-  await memberRow("m2").getByText("expected", { exact: true }).waitFor({ timeout: LIVE_MS });
+  // The log does not contain the state of Raft, so this page polls.
+  await memberRow("m2").getByText("expected", { exact: true }).waitFor();
   await memberRow("m2")
     .getByText(/^its join token is valid for 2[34]h$/)
     .waitFor();
@@ -325,7 +326,7 @@ step("who is admitted and has not joined is listed, drawn and said aloud", async
     .getByRole("listitem")
     .getByText("m2 is admitted and has not joined yet")
     .waitFor();
-  await said("admitted member m2").waitFor({ timeout: LIVE_MS });
+  await live(said("admitted member m2"));
   await shot("cluster-admitted");
 });
 
@@ -346,8 +347,8 @@ step("a member is removed by keyboard, after its name was typed", async () => {
   await page.keyboard.type("m2");
   await page.keyboard.press("Enter");
   await dialog.waitFor({ state: "detached" });
-  await memberRow("m2").waitFor({ state: "detached", timeout: LIVE_MS });
-  await said("removed member m2").waitFor({ timeout: LIVE_MS });
+  await memberRow("m2").waitFor({ state: "detached" });
+  await live(said("removed member m2"));
 });
 
 step("the cluster's page in light and dark, and in a small window, does not scroll sideways", async () => {
@@ -359,12 +360,11 @@ step("the cluster's page in light and dark, and in a small window, does not scro
     await page.emulateMedia({ colorScheme: scheme });
     await page.setViewportSize({ width, height });
     await shot(`cluster-${scheme}-${width}`);
-    const wide = await page.evaluate(() =>
-      [document.documentElement, ...document.querySelectorAll("main, main > * > *")].some(
-        (element) => element.scrollWidth > element.clientWidth,
+    await page.waitForFunction(() =>
+      [document.documentElement, ...document.querySelectorAll("main, main > * > *")].every(
+        (element) => element.scrollWidth <= element.clientWidth,
       ),
     );
-    assert(!wide, `no sideways scrolling at ${width}`);
   }
   await page.emulateMedia({ colorScheme: "dark" });
   await page.setViewportSize({ width: 1440, height: 900 });
@@ -379,7 +379,7 @@ step("the controller dies and comes back; the page says so, and goes on where it
   await shot("reconnecting");
   await title("prod").waitFor();
   await controller.start();
-  await banner.getByText("Live", { exact: true }).waitFor({ timeout: 15_000 });
+  await banner.getByText("Live", { exact: true }).waitFor();
   // The browser itself reports requests without an answer.
   assert(
     complaints.every((complaint) => /ERR_(CONNECTION|INCOMPLETE|HTTP2|NETWORK|EMPTY)/.test(complaint)),
@@ -388,16 +388,14 @@ step("the controller dies and comes back; the page says so, and goes on where it
   complaints.length = 0;
   await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "afterwards" });
   await menu("Networks").click();
-  await page.getByRole("main").getByRole("link", { name: "afterwards" }).waitFor({ timeout: LIVE_MS });
-  // The tab with the changes has its own pause before it tries again.
-  await said("created network afterwards").waitFor({ timeout: 15_000 });
+  await live(page.getByRole("main").getByRole("link", { name: "afterwards" }));
+  await live(said("created network afterwards"));
 });
 
 step("a user who may only look is offered nothing else", async () => {
   const password = "correct horse battery";
   await elsewhere("POST", `/tenants/${slug}/users`, { name: "eve", role: "readonly", password });
-  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
-  await pageFrom(context);
+  const context = await contextNew();
   const looking = await context.newPage();
   await looking.goto(controller.url);
   await logIn(looking, "eve", password, slug);
@@ -413,15 +411,14 @@ step("a user who may only look is offered nothing else", async () => {
   await looking.getByText("Your role may not read the log").waitFor();
   await looking.goto(`${controller.url}#/~cluster`);
   await looking.getByText("Your role may not see the cluster").waitFor();
-  await looking.screenshot({ path: join(SHOTS, "readonly.png") });
+  await shot("readonly", looking);
   await context.close();
 });
 
 step("an auditor of the whole cluster sees its members and changes nothing", async () => {
   const [name, password] = [`aud-${run}`, "correct horse battery"];
   await elsewhere("POST", "/users", { name, role: "auditor", password });
-  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
-  await pageFrom(context);
+  const context = await contextNew();
   const looking = await context.newPage();
   await looking.goto(`${controller.url}#/~cluster`);
   await logIn(looking, name, password);
@@ -446,8 +443,7 @@ step("light, and a small window", async () => {
     await page.emulateMedia({ colorScheme: scheme });
     await page.setViewportSize({ width, height });
     await shot(`cvlan-${scheme}-${width}`);
-    const wide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
-    assert(!wide, `no sideways scrolling at ${width}`);
+    await page.waitForFunction(() => document.documentElement.scrollWidth <= innerWidth);
   }
 });
 
@@ -465,6 +461,7 @@ step("in a small window all details of a node are in sight, however long they ar
   await page.goto(`${controller.url}#/${slug}/prod/${name}`);
   const details = page.getByRole("region", { name: `Machine ${name}` });
   await details.waitFor();
+  await settled();
   const cut = await details.evaluate((region) => {
     const elements = [region, ...region.querySelectorAll("*:not(svg, svg *)")];
     const { top, bottom } = region.getBoundingClientRect();
@@ -494,6 +491,7 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
   await page.goto(`${controller.url}#/${slug}`);
   const link = page.getByRole("row").getByRole("link", { name });
   await link.waitFor();
+  await settled();
   const whole = await link.evaluate((element) =>
     [element, ...element.querySelectorAll("*")].every(
       ({ clientWidth, scrollWidth }) => clientWidth > 0 && scrollWidth <= clientWidth,
@@ -503,7 +501,7 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
   assert(whole && x >= 0 && x + width <= 375, "the name is whole, and on the screen");
   await link.click();
   await page.getByRole("region", { name: `Machine ${name}` }).waitFor();
-  assert.deepEqual(await sideways(), [], "the node");
+  await fitsWidth("the node");
   await shot("phone-node");
 
   for (const [what, path] of Object.entries({
@@ -512,8 +510,8 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
     cluster: "~cluster",
   })) {
     await page.goto(`${controller.url}#/${path}`);
-    await page.getByRole("main").getByRole("heading", { level: 1 }).waitFor();
-    assert.deepEqual(await sideways(), [], what);
+    await settled();
+    await fitsWidth(what);
     await shot(`phone-${what}`);
   }
   // The five pages are tabs at the bottom.
@@ -521,7 +519,7 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
   for (const name of ["Networks", "Access", "People", "Changes", "Machines"]) {
     await menu(name).click();
     await title(name).waitFor();
-    assert.deepEqual(await sideways(), [], name);
+    await fitsWidth(name);
     await shot(`phone-${name.toLowerCase()}`);
   }
 });

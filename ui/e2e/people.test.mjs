@@ -1,26 +1,23 @@
 /** People in a real browser: made, changed and deleted on one page, and what that does on theirs. As page.test.mjs. */
 import assert from "node:assert/strict";
 import {
-  browser,
   changes,
   complaints,
+  contextNew,
   controller,
-  LIVE_MS,
+  fitsWidth,
+  live,
   logIn,
   menu,
   page,
-  pageFrom,
   run,
   said,
   shot,
-  sideways,
   step,
   tenantNew,
   title,
 } from "./stage.mjs";
-
-/** How soon on a page whose user may not read events, and which asks now and then. */
-const POLL_MS = 7_000;
+import { until } from "./wait.mjs";
 
 const slug = `people-${run}`;
 const typed = "correct horse battery";
@@ -35,13 +32,11 @@ const everywhere = () => page.getByRole("region", { name: "People of the whole c
 const person = (name, of = page) => people(of).getByRole("listitem").filter({ hasText: name });
 const dialog = (name) => page.getByRole("dialog", { name });
 
-const ended = () => theirs.getByText("Your session has ended").waitFor({ timeout: POLL_MS });
+const ended = () => theirs.getByText("Your session has ended").waitFor();
 
 step("a page for who administrates, and one for who is administrated", async () => {
-  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
-  await pageFrom(context);
+  const context = await contextNew();
   theirs = await context.newPage();
-  theirs.setDefaultTimeout(10_000);
   theirs.on("pageerror", (error) => complaints.push(`page: ${error.message}`));
   for (const each of [page, theirs]) await each.goto(controller.url);
 });
@@ -67,8 +62,8 @@ step("a user is created in a tenant; the password that was made is shown once", 
   await made.getByRole("button", { name: "Copy the password" }).waitFor();
   await shot("people-password");
   await made.getByRole("button", { name: "Done" }).click();
-  await person("eve").getByText("tenantadmin").waitFor({ timeout: LIVE_MS });
-  await said("created user eve with the role tenantadmin").waitFor({ timeout: LIVE_MS });
+  await live(person("eve").getByText("tenantadmin"));
+  await live(said("created user eve with the role tenantadmin"));
 });
 
 step("she logs in with it, sees her tenant's people and not the cluster, and is told who she is", async () => {
@@ -90,7 +85,7 @@ step("she changes her own password: a wrong one is refused, and she stays logged
   await own.getByLabel("New password").fill(typed);
   await own.getByLabel("Repeat it").fill("correct cow");
   await own.getByText("Not the same.").waitFor();
-  assert(await change.isDisabled());
+  await until(async () => assert(await change.isDisabled()));
   await own.getByLabel("Repeat it").fill(typed);
   await change.click();
   assert.equal(await own.getByRole("alert").locator("code").textContent(), "password_wrong");
@@ -98,7 +93,7 @@ step("she changes her own password: a wrong one is refused, and she stays logged
   await own.getByLabel("Old password").fill(password);
   await change.click();
   await own.waitFor({ state: "detached" });
-  await said("eve changed their own password").waitFor({ timeout: LIVE_MS });
+  await live(said("eve changed their own password"));
   await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await theirs.reload();
   await person("eve", theirs).waitFor();
@@ -108,13 +103,13 @@ step("another role logs her out, and then she may only look", async () => {
   await person("eve").getByRole("button", { name: "Change the role of eve" }).click();
   const role = dialog("Role of eve");
   const change = role.getByRole("button", { name: "Change role" });
-  assert(await change.isDisabled(), "not to the role that she has");
+  await until(async () => assert(await change.isDisabled(), "not to the role that she has"));
   await role.getByText("readonly").click();
   await role.getByLabel("Reason").fill("moved on");
   await shot("people-role");
   await change.click();
-  await person("eve").getByText("readonly").waitFor({ timeout: LIVE_MS });
-  await said("changed the role of eve to readonly").waitFor({ timeout: LIVE_MS });
+  await live(person("eve").getByText("readonly"));
+  await live(said("changed the role of eve to readonly"));
 
   await ended();
   await logIn(theirs, "eve", typed, slug);
@@ -134,7 +129,7 @@ step("a new password logs her out, and is good", async () => {
   await shot("people-reset");
   await page.keyboard.press("Enter");
   await reset.waitFor({ state: "detached" });
-  await said("changed the password of eve").waitFor({ timeout: LIVE_MS });
+  await live(said("changed the password of eve"));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await title("People", theirs).waitFor();
@@ -148,7 +143,7 @@ step("in light and on a phone all of it is in sight", async () => {
   await people().getByRole("button", { name: "New user" }).click();
   await dialog(`New user in ${slug}`).getByText("Type it").click();
   await shot("people-phone-create");
-  assert.deepEqual(await sideways(), [], "nothing scrolls sideways");
+  await fitsWidth("nothing scrolls sideways");
   await page.keyboard.press("Escape");
   await page.setViewportSize({ width: 1440, height: 900 });
 });
@@ -156,8 +151,8 @@ step("in light and on a phone all of it is in sight", async () => {
 step("she is deleted, and logged out for good", async () => {
   await person("eve").getByRole("button", { name: "Delete eve" }).click();
   await dialog("Delete eve?").getByRole("button", { name: "Delete user" }).click();
-  await person("eve").waitFor({ state: "detached", timeout: LIVE_MS });
-  await said("deleted user eve").waitFor({ timeout: LIVE_MS });
+  await live(person("eve"), { state: "detached" });
+  await live(said("deleted user eve"));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await theirs.getByRole("alert").waitFor();
@@ -183,11 +178,7 @@ step("a user of the whole cluster is made, and a superadmin changes the own pass
   await create.getByLabel("Name").fill("watcher");
   await create.getByRole("button", { name: "Create user" }).click();
   await dialog("watcher can log in").getByRole("button", { name: "Done" }).click();
-  await everywhere()
-    .getByRole("listitem")
-    .filter({ hasText: "watcher" })
-    .getByText("auditor")
-    .waitFor({ timeout: LIVE_MS });
+  await live(everywhere().getByRole("listitem").filter({ hasText: "watcher" }).getByText("auditor"));
 
   await everywhere().getByRole("button", { name: "Change your password" }).click();
   const own = dialog("Change your password");
@@ -197,11 +188,11 @@ step("a user of the whole cluster is made, and a superadmin changes the own pass
   await page.keyboard.press("Enter");
   await own.waitFor({ state: "detached" });
   // It ends the other sessions of the user.
-  await changes.getByText("Your session has ended").waitFor({ timeout: POLL_MS });
+  await changes.getByText("Your session has ended").waitFor();
   await page.reload();
   await everywhere().getByText("watcher", { exact: true }).waitFor();
   await page.goto(`${controller.url}#/~changes`);
-  await said("changed their own password", page).waitFor({ timeout: LIVE_MS });
+  await live(said("changed their own password", page));
 });
 
 step("there were no other errors", () => {

@@ -2,14 +2,14 @@
  * A phone: wireguard-go, which knows the gateway alone. Its interface has no address and no route, so it changes nothing on
  * this computer. Handshakes and keepalives go to the gateway on loopback.
  */
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { setTimeout as pause } from "node:timers/promises";
-
-const READY_MS = 10_000;
+import { which } from "./browser.mjs";
+import { until } from "./wait.mjs";
 
 const wg = (args, input = "") => execFileSync("wg", args, { input, encoding: "utf8" }).trim();
 
@@ -17,8 +17,7 @@ const wg = (args, input = "") => execFileSync("wg", args, { input, encoding: "ut
 export function phoneMissing() {
   if (process.getuid() !== 0) return "a phone needs root";
   if (!existsSync("/dev/net/tun")) return "a phone needs /dev/net/tun";
-  const path = (process.env.PATH ?? "").split(":");
-  const missing = ["wg", "wireguard-go", "ip"].find((name) => !path.some((folder) => existsSync(join(folder, name))));
+  const missing = ["wg", "wireguard-go", "ip"].find((name) => !which(name));
   return missing ? `a phone needs ${missing}` : "";
 }
 
@@ -29,7 +28,8 @@ export function phoneKey() {
 
 /** Connects to the gateway with this public key. */
 export async function phoneStart(privateKey, gatewayKey, endpoint) {
-  const name = `phone${process.pid % 1_000_000}`;
+  // Chromium aborts its requests when the network changes. It ignores a link named tun… that has no address.
+  const name = `tunphone${process.pid % 1_000_000}`;
   const folder = mkdtempSync(join(tmpdir(), "cvlan-e2e-phone-"));
   const keyFile = join(folder, "key");
   writeFileSync(keyFile, privateKey, { mode: 0o600 });
@@ -39,13 +39,15 @@ export async function phoneStart(privateKey, gatewayKey, endpoint) {
     if (child.exitCode === null && child.signalCode === null) await once(child, "exit");
     rmSync(folder, { recursive: true, force: true });
   };
-  for (const until = Date.now() + READY_MS; !existsSync(`/var/run/wireguard/${name}.sock`); await pause(50)) {
-    if (Date.now() < until) continue;
+  try {
+    await until(() => assert(existsSync(`/var/run/wireguard/${name}.sock`), "wireguard-go did not start"));
+  } catch (error) {
     await stop();
-    throw new Error("wireguard-go did not start");
+    throw error;
   }
   const peer = ["peer", gatewayKey, "endpoint", endpoint, "persistent-keepalive", "25", "allowed-ips", "0.0.0.0/0"];
   wg(["set", name, "private-key", keyFile, ...peer]);
+  if (existsSync("/proc/sys/net/ipv6")) execFileSync("ip", ["link", "set", name, "addrgenmode", "none"]);
   execFileSync("ip", ["link", "set", name, "up"]);
   return { stop };
 }

@@ -3,41 +3,23 @@
  * first page. Typing is free. As page.test.mjs.
  */
 import assert from "node:assert/strict";
-import { cpSync, rmSync } from "node:fs";
+import { cpSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
-import { freePort, programPath } from "./controller.mjs";
+import { freePort } from "./controller.mjs";
 import { phoneKey, phoneMissing, phoneStart } from "./phone.mjs";
-import {
-  complaints,
-  controller,
-  elsewhere,
-  LIVE_MS,
-  logIn,
-  menu,
-  page,
-  run,
-  shot,
-  step,
-  title,
-  wgKey,
-} from "./stage.mjs";
+import { complaints, controller, elsewhere, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
 import { vrouterStart } from "./vrouter.mjs";
+import { until } from "./wait.mjs";
 
 const slug = `ask-${run}`;
 const [one, two] = [`one-${run}`, `two-${run}`];
-/** Until two vrouters can play a gateway. */
-const JOIN_MS = 30_000;
 
 const running = [];
 const row = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
 const machine = (name) => row(name).getByRole("link", { name, exact: true });
 
-/** What a package puts beside the controller: the script for new machines. */
-const share = join(programPath("cvlan-api"), "../../share");
-
 after(async () => {
-  rmSync(share, { recursive: true, force: true });
   for (const each of running) await each.stop();
 });
 
@@ -60,6 +42,7 @@ function question(text, clicksMax, answer) {
 }
 
 const phone = phoneMissing() ? undefined : phoneKey();
+if (!phone) console.log(`SKIPPED: no device connects in the browser tests: ${phoneMissing()}`);
 
 step("a network with a gateway, a phone and machines, of which one was refused", async () => {
   await page.goto(`${controller.url}#/${slug}`);
@@ -73,22 +56,15 @@ step("a network with a gateway, a phone and machines, of which one was refused",
     const { joinToken } = await elsewhere("POST", "/vrouters", { name, expiresInSeconds: "600" });
     running.push(vrouterStart(joinToken, at));
   }
-  const until = Date.now() + JOIN_MS;
-  const wait = async (what, isDone) => {
-    while (!(await isDone())) {
-      assert(Date.now() < until, what);
-      await page.waitForTimeout(250);
-    }
-  };
-  await wait("the vrouters have not joined", async () => {
+  await until(async () => {
     const { items } = await elsewhere("GET", "/vrouters");
-    return items.filter(({ name, state }) => [one, two].includes(name) && state === "joined").length === 2;
+    assert.equal(items.filter(({ name, state }) => [one, two].includes(name) && state === "joined").length, 2);
   });
   await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
-  let gateway;
-  await wait("the gateway is not ready", async () => {
-    [gateway] = (await elsewhere("GET", `/tenants/${slug}/gateways`)).items;
-    return gateway.wgPublicKey && gateway.standbyReady && !gateway.fault && !gateway.standbyFault;
+  const gateway = await until(async () => {
+    const [found] = (await elsewhere("GET", `/tenants/${slug}/gateways`)).items;
+    assert(found.wgPublicKey && found.standbyReady && !found.fault && !found.standbyFault, JSON.stringify(found));
+    return found;
   });
   const items = ["db", "ci", "laptop", "mara-phone"].map((name) => ({
     ...{ cvlan: "office", name, throughGateway: name === "mara-phone" },
@@ -122,7 +98,7 @@ question("Why can ci not reach db?", 1, async () => {
 
 question("Is Mara's phone connected?", 1, async () => {
   const state = row("mara-phone").getByText(phone ? "Connected" : "Never connected", { exact: true });
-  await state.waitFor({ timeout: JOIN_MS });
+  await state.waitFor();
 });
 
 question("Who may reach the database?", 1, async () => {
@@ -137,7 +113,9 @@ question("What changed yesterday?", 1, async () => {
 });
 
 question("How do I add a machine?", 1, async () => {
-  cpSync(new URL("../../deploy/package/machine.sh", import.meta.url), join(share, "cvlan/install/machine.sh"));
+  // A package installs this script beside the controller.
+  const script = new URL("../../deploy/package/machine.sh", import.meta.url);
+  if (controller.installDir) cpSync(script, join(controller.installDir, "machine.sh"));
   await page.getByRole("button", { name: "Add machine" }).click();
   await page.getByRole("dialog", { name: "Let machines in" }).waitFor();
   await page.keyboard.press("Enter");
@@ -149,13 +127,13 @@ question("How do I cut off a stolen laptop?", 3, async () => {
   await machine("laptop").click();
   await page.getByRole("region", { name: "Machine laptop" }).getByRole("button", { name: "Disable" }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Disable", exact: false }).click();
-  await page.getByRole("region", { name: "Machine laptop" }).getByText("Disabled").waitFor({ timeout: LIVE_MS });
+  await live(page.getByRole("region", { name: "Machine laptop" }).getByText("Disabled"));
 });
 
 question("Would the second gateway take over?", 1, async () => {
   await page.keyboard.press("Control+k");
   await page.keyboard.type("office");
-  await page.getByRole("option").first().waitFor();
+  await page.getByRole("option", { name: `${slug} / office`, selected: true }).waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("region", { name: "Ways in" }).getByText(`If ${one} fails, ${two} takes over`).waitFor();
 });

@@ -1,34 +1,34 @@
 /**
- * What the tests of the page share: a controller, a browser with the page in it, and steps of one story.
- *
- * It starts target/debug/cvlan-api in a temporary folder, or takes the one of CVLAN_URL, CVLAN_PASSWORD and CVLAN_USER
- * (admin). CHROMIUM is the browser (/usr/bin/chromium), CVLAN_SHOTS the folder for screenshots (test-results). CVLAN_DIST
- * is a folder to take the page from, under the controller's headers, where the program has an older one built in.
- * The controller's CA is not in the browser's store; here, and only here, its certificate is taken as it is.
+ * Shared by the browser tests: a controller, a browser with the web UI in it, and the steps of one scenario.
+ * ui/README.md lists the environment variables. The browser accepts the controller's certificate without verifying it.
  */
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { basename, extname, join } from "node:path";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
+import { browserStart } from "./browser.mjs";
 import { controllerStart } from "./controller.mjs";
+import { PATIENCE, until } from "./wait.mjs";
 
-const { CHROMIUM = "/usr/bin/chromium", CVLAN_DIST } = process.env;
-export const SHOTS = process.env.CVLAN_SHOTS ?? "test-results";
+const { CVLAN_DIST, CVLAN_SHOTS } = process.env;
 
-/** How soon a change must be on the page. */
-export const LIVE_MS = 2_000;
 /** For names that no other run has. */
 export const run = Date.now().toString(36);
 
 export let controller;
 export let origin;
-export let browser;
+let browser;
 export let page;
 /** Everything that must not happen. */
 export const complaints = [];
 
-export const shot = (name, of = page) => of.screenshot({ path: join(SHOTS, `${name}.png`) });
+const capture = (name, of) => of.screenshot({ path: join(CVLAN_SHOTS || "test-results", `${name}.png`) });
+
+/** Takes a screenshot if CVLAN_SHOTS is set. */
+export async function shot(name, of = page) {
+  if (CVLAN_SHOTS) await capture(name, of);
+}
+
 /** The page with the changes of the whole cluster, in a tab of its own: they have to be there without a reload. */
 export let changes;
 export const said = (text, of = changes) =>
@@ -62,7 +62,7 @@ export async function tenantNew() {
 }
 
 /** The elements that scroll sideways now. Only the names of the views may do so. */
-const sidewaysNow = () =>
+const sideways = () =>
   page.evaluate(() =>
     [document.documentElement, ...document.querySelectorAll("body *")]
       .filter((element) => element.clientWidth > 0 && element.scrollWidth > element.clientWidth)
@@ -71,14 +71,40 @@ const sidewaysNow = () =>
       .map((element) => `${element.localName}.${element.className}`),
   );
 
-/** The elements that still scroll sideways after the page had time to draw its pictures for a new width. */
-export async function sideways() {
-  let wide = await sidewaysNow();
-  for (const until = Date.now() + LIVE_MS; wide.length > 0 && Date.now() < until; wide = await sidewaysNow()) {
-    await page.waitForTimeout(50);
-  }
-  return wide;
+/** Waits until nothing scrolls sideways. The page draws its diagrams again after the width has changed. */
+export const fitsWidth = (what) => until(async () => assert.deepEqual(await sideways(), [], what));
+
+/** Runs in the browser: intervals of two seconds or more, with which the page polls, do nothing while they are held. */
+function pollsMakeHoldable() {
+  const original = globalThis.setInterval;
+  globalThis.setInterval = (callback, ms) => original(() => (globalThis.pollsHeld && ms >= 2_000) || callback(), ms);
 }
+
+/** Waits for `locator` while its page does not poll. So the update has to come from the event stream or the write. */
+export async function live(locator, options) {
+  const hold = (isHeld) =>
+    locator.page().evaluate((value) => Object.assign(globalThis, { pollsHeld: value }) && 0, isHeld);
+  await hold(true);
+  await locator.waitFor(options);
+  await hold(false);
+}
+
+/** Requests of `page` that have no complete response yet, except the event stream. */
+const pending = new Set();
+
+/** Waits until the page has loaded and drawn all its data. */
+export const settled = () =>
+  until(async () => {
+    const isDrawn = await page.evaluate(async () => {
+      await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+      return document.querySelector("h1") !== null && document.querySelector("[aria-label=Loading]") === null;
+    });
+    assert(isDrawn, "the page is still loading");
+    assert.deepEqual(
+      [...pending].map((request) => request.url()),
+      [],
+    );
+  });
 
 /** One step of the story. After a failure the later steps fail at once: they need what it would have left. */
 let failed = false;
@@ -89,7 +115,7 @@ export function step(name, action) {
       await action();
     } catch (error) {
       failed = true;
-      await shot(`failed-${basename(process.argv[1], ".test.mjs")}`).catch(() => undefined);
+      await capture(`failed-${basename(process.argv[1], ".test.mjs")}`, page).catch(() => undefined);
       throw error;
     }
   });
@@ -103,13 +129,16 @@ function watch(target) {
   target.on("request", (request) => {
     const url = new URL(request.url());
     if (url.protocol !== "data:" && url.origin !== origin) complaints.push(`request to ${url.origin}`);
+    if (request.isNavigationRequest()) pending.clear();
+    if (!url.searchParams.has("follow")) pending.add(request);
   });
+  for (const event of ["requestfinished", "requestfailed"]) target.on(event, (request) => pending.delete(request));
 }
 
 const KINDS = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
 /** The page from CVLAN_DIST, under the headers that the controller sends with its own. */
-export async function pageFrom(context) {
+async function pageFrom(context) {
   if (!CVLAN_DIST) return;
   const policy = (await context.request.get(controller.url)).headers()["content-security-policy"];
   await context.route(
@@ -122,14 +151,30 @@ export async function pageFrom(context) {
   );
 }
 
-/** An API call with the page's own login, as another administrator elsewhere would make it. */
-export async function elsewhere(method, path, body) {
-  const login = await page.request.post(`${origin}/api/v1/auth/login`, {
-    data: { name: controller.user, password: controller.password },
+/** A browser context without a session. */
+export async function contextNew(options = {}) {
+  const context = await browser.newContext({
+    ignoreHTTPSErrors: true,
+    viewport: { width: 1440, height: 900 },
+    ...options,
   });
-  const { accessToken } = await login.json();
+  context.setDefaultTimeout(PATIENCE);
+  await context.addInitScript(pollsMakeHoldable);
+  await pageFrom(context);
+  return context;
+}
+
+let accessToken;
+
+/** An API call in another session of the administrator. A read shows every write that was acknowledged before. */
+export async function elsewhere(method, path, body) {
+  if (!accessToken) {
+    const data = { name: controller.user, password: controller.password };
+    ({ accessToken } = await (await page.request.post(`${origin}/api/v1/auth/login`, { data })).json());
+  }
   const response = await page.request.fetch(`${origin}/api/v1${path}`, {
     method,
+    params: method === "GET" ? { consistency: "linearizable" } : undefined,
     data: body,
     headers: { Authorization: `Bearer ${accessToken}` },
   });
@@ -138,18 +183,11 @@ export async function elsewhere(method, path, body) {
 }
 
 before(async () => {
-  mkdirSync(SHOTS, { recursive: true });
   controller = await controllerStart();
   origin = new URL(controller.url).origin;
-  browser = await chromium.launch({ executablePath: CHROMIUM, args: ["--no-sandbox", "--disable-dev-shm-usage"] });
-  const context = await browser.newContext({
-    ignoreHTTPSErrors: true,
-    viewport: { width: 1440, height: 900 },
-    colorScheme: "dark",
-  });
-  await pageFrom(context);
+  browser = await browserStart();
+  const context = await contextNew({ colorScheme: "dark" });
   page = await context.newPage();
-  page.setDefaultTimeout(10_000);
   watch(page);
   changes = await context.newPage();
   changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));

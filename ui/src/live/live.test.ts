@@ -9,6 +9,10 @@ const EPOCH = "e".repeat(32);
 const OTHER = "f".repeat(32);
 const KEY = ["nodes", TENANT_ID, CVLAN_ID, ""];
 
+/** The tests run on a fake clock, which each check advances by `interval`. Only a broken page reaches the limit. */
+const WAIT = { timeout: 60_000, interval: 10 };
+const until = (check: () => void) => vi.waitFor(check, WAIT);
+
 interface Stream {
   from: number;
   push(...events: LogEvent[]): void;
@@ -104,7 +108,7 @@ async function setUp(controller: Controller) {
   after.push(stop, unsubscribe, () => client.clear());
   const names = () =>
     client.getQueryData<Snapshot<Node>>(KEY)?.items.map(({ id, online }) => `${id}${online ? "+" : ""}`);
-  const stream = (at: number) => vi.waitUntil(() => controller.streams[at], { timeout: 5_000 });
+  const stream = (at: number) => vi.waitUntil(() => controller.streams[at], WAIT);
   const seqs = () => live.get().events.map(({ seq }) => Number(seq));
   return { session, live, client, names, stream, seqs, EVENTS_BEFORE };
 }
@@ -113,11 +117,16 @@ const after: (() => void)[] = [];
 let controller: Controller;
 
 beforeEach(() => {
+  vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date"] });
   controller = new Controller();
 });
 afterEach(() => {
   for (const undo of after.splice(0)) undo();
   vi.unstubAllGlobals();
+  vi.useRealTimers();
+  // Other test files share this module registry, and must not inherit a session.
+  vi.resetModules();
+  sessionStorage.clear();
 });
 
 describe("the stream", () => {
@@ -127,10 +136,10 @@ describe("the stream", () => {
     const { stream, names, seqs, live, EVENTS_BEFORE } = await setUp(controller);
     const first = await stream(0);
     expect(first.from).toBe(1_000 - EVENTS_BEFORE + 1);
-    await vi.waitFor(() => expect(names()).toEqual(["a"]));
+    await until(() => expect(names()).toEqual(["a"]));
     first.push(nodeDeleted(999, "a"), nodeCreated(1_001, "b"));
     // 999 is in the timeline; the list was read after it, and knows better.
-    await vi.waitFor(() => expect(names()).toEqual(["a", "b"]));
+    await until(() => expect(names()).toEqual(["a", "b"]));
     expect(seqs()).toEqual([999, 1_001]);
     expect(live.get().link).toBe("live");
   });
@@ -140,44 +149,44 @@ describe("the stream", () => {
     controller.nodes = [node("a")];
     const { stream, names, live, seqs } = await setUp(controller);
     const first = await stream(0);
-    await vi.waitFor(() => expect(names()).toEqual(["a"]));
+    await until(() => expect(names()).toEqual(["a"]));
     first.presence("a", true);
-    await vi.waitFor(() => expect(names()).toEqual(["a+"]));
+    await until(() => expect(names()).toEqual(["a+"]));
     first.push(nodeCreated(6, "b"));
-    await vi.waitFor(() => expect(seqs()).toEqual([6]));
+    await until(() => expect(seqs()).toEqual([6]));
     controller.seq = 7;
     controller.nodes = [node("a"), node("b"), node("c")];
     first.cut();
-    await vi.waitFor(() => expect(live.get().link).toBe("lost"));
+    await until(() => expect(live.get().link).toBe("lost"));
     const second = await stream(1);
     expect(second.from).toBe(7);
     second.push(nodeCreated(7, "c"));
     // Online was true before the cut; now nobody says so.
-    await vi.waitFor(() => expect(names()).toEqual(["a", "b", "c"]));
-    await vi.waitFor(() => expect(seqs()).toEqual([6, 7]));
+    await until(() => expect(names()).toEqual(["a", "b", "c"]));
+    await until(() => expect(seqs()).toEqual([6, 7]));
   });
 
   it("reads again what had failed, once it is back", async () => {
     const { client, stream, live } = await setUp(controller);
     const first = await stream(0);
-    await vi.waitFor(() => expect(live.get().link).toBe("live"));
+    await until(() => expect(live.get().link).toBe("live"));
     const answer = async () => ({ seq: 0, items: [], complete: true });
     const read = vi.fn(answer);
     const failing = vi.fn(answer).mockRejectedValueOnce(new Error("503"));
     for (const [queryKey, queryFn] of [[["cvlans", TENANT_ID], failing] as const, [["tenants"], read] as const]) {
       after.push(new QueryObserver(client, { queryKey, queryFn }).subscribe(() => {}));
     }
-    await vi.waitFor(() => expect(client.getQueryState(["cvlans", TENANT_ID])?.status).toBe("error"));
+    await until(() => expect(client.getQueryState(["cvlans", TENANT_ID])?.status).toBe("error"));
     first.cut();
     await stream(1);
-    await vi.waitFor(() => expect(client.getQueryState(["cvlans", TENANT_ID])?.status).toBe("success"));
+    await until(() => expect(client.getQueryState(["cvlans", TENANT_ID])?.status).toBe("success"));
     expect([failing, read].map(({ mock }) => mock.calls.length)).toEqual([2, 1]);
   });
 
   it("reads routes and gateways again after their machine came or went, and no others", async () => {
     const { client, stream, live } = await setUp(controller);
     const first = await stream(0);
-    await vi.waitFor(() => expect(live.get().link).toBe("live"));
+    await until(() => expect(live.get().link).toBe("live"));
     const read = (items: object[]) => vi.fn(async () => ({ seq: 0, items, complete: true }));
     const reads = [read([{ viaId: "a" }]), read([{ nodeId: "a" }]), read([{ viaId: "b" }])] as const;
     for (const [queryKey, queryFn] of [
@@ -187,10 +196,10 @@ describe("the stream", () => {
     ]) {
       after.push(new QueryObserver<Snapshot<object>>(client, { queryKey, queryFn }).subscribe(() => {}));
     }
-    await vi.waitFor(() => expect(client.getQueryData(["routes", "other"])).toBeDefined());
+    await until(() => expect(client.getQueryData(["routes", "other"])).toBeDefined());
     const before = reads.map(({ mock }) => mock.calls.length);
     first.presence("a", false);
-    await vi.waitFor(() => {
+    await until(() => {
       expect(reads.map(({ mock }, at) => mock.calls.length - (before[at] ?? 0))).toEqual([1, 1, 0]);
     });
   });
@@ -200,15 +209,15 @@ describe("the stream", () => {
     controller.nodes = [node("a"), node("b")];
     const { stream, client, names } = await setUp(controller);
     const first = await stream(0);
-    await vi.waitFor(() => expect(names()).toEqual(["a", "b"]));
+    await until(() => expect(names()).toEqual(["a", "b"]));
     const faults = () => client.getQueryData<Snapshot<Node>>(KEY)?.items.map((each) => each.faults?.length);
     first.presence("a", true, [{ code: "tunnel_down" }]);
-    await vi.waitFor(() => expect(faults()?.[0]).toBe(1));
+    await until(() => expect(faults()?.[0]).toBe(1));
     first.presence("a", true);
     first.presence("b", true, [{ code: "tunnel_down" }, { code: "port_taken" }]);
-    await vi.waitFor(() => expect(faults()).toEqual([1, 2]));
+    await until(() => expect(faults()).toEqual([1, 2]));
     first.presence("a", true, []);
-    await vi.waitFor(() => expect(faults()).toEqual([0, 2]));
+    await until(() => expect(faults()).toEqual([0, 2]));
   });
 
   it("brings an answer that lands late up to date", async () => {
@@ -222,10 +231,10 @@ describe("the stream", () => {
     const first = await stream(0);
     first.push(nodeCreated(6, "b"), nodeDeleted(7, "a"));
     first.presence("b", true);
-    await vi.waitFor(() => expect(seqs()).toEqual([6, 7]));
+    await until(() => expect(seqs()).toEqual([6, 7]));
     expect(names()).toBeUndefined();
     release();
-    await vi.waitFor(() => expect(names()).toEqual(["b+"]));
+    await until(() => expect(names()).toEqual(["b+"]));
   });
 
   it("starts over where another log answers", async () => {
@@ -233,16 +242,16 @@ describe("the stream", () => {
     controller.nodes = [node("a")];
     const { stream, names, seqs } = await setUp(controller);
     (await stream(0)).push(nodeCreated(6, "b"));
-    await vi.waitFor(() => expect(names()).toEqual(["a", "b"]));
+    await until(() => expect(names()).toEqual(["a", "b"]));
     controller.epoch = OTHER;
     controller.seq = 3;
     controller.nodes = [node("z")];
     controller.streams[0]?.cut();
-    await vi.waitFor(() => expect(names()).toEqual(["z"]), { timeout: 5_000 });
-    await vi.waitFor(() => expect(controller.streams.at(-1)?.from).toBe(1), { timeout: 5_000 });
+    await until(() => expect(names()).toEqual(["z"]));
+    await until(() => expect(controller.streams.at(-1)?.from).toBe(1));
     controller.streams.at(-1)?.push(nodeCreated(2, "z"), nodeCreated(4, "y"));
-    await vi.waitFor(() => expect(names()).toEqual(["z", "y"]));
-    await vi.waitFor(() => expect(seqs()).toEqual([2, 4]));
+    await until(() => expect(names()).toEqual(["z", "y"]));
+    await until(() => expect(seqs()).toEqual([2, 4]));
   });
 
   it("leaves out what it does not understand", async () => {
@@ -250,13 +259,13 @@ describe("the stream", () => {
     const { stream, seqs } = await setUp(controller);
     const first = await stream(0);
     first.push({ toJSON: () => undefined } as never, event(6, {}));
-    await vi.waitFor(() => expect(seqs()).toEqual([6]));
+    await until(() => expect(seqs()).toEqual([6]));
   });
 
   it("gives way to polling where the role may not read the log", async () => {
     controller.forbidden = true;
     const { live } = await setUp(controller);
-    await vi.waitFor(() => expect(live.get().link).toBe("denied"));
+    await until(() => expect(live.get().link).toBe("denied"));
   });
 });
 
@@ -297,7 +306,7 @@ describe("the session", () => {
       // The old session is over before its answer is here.
       controller.valid.clear();
       others = session.request("GET", "/me");
-      await new Promise((resolve) => setTimeout(resolve, 20));
+      await vi.advanceTimersByTimeAsync(20);
       return new Response(null, { status: 204 });
     });
     await session.passwordChange("secret", "another secret");

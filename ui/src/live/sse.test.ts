@@ -1,4 +1,4 @@
-import { describe, expect, it } from "vitest";
+import { afterEach, beforeEach, describe, expect, it, vi } from "vitest";
 import { SSE_MESSAGE_MAX, SseParser, sseRead } from "./sse";
 
 const STREAM = 'id: 7\nevent: event\ndata: {"seq":"7"}\n\n: keep-alive\n\nevent: presence\ndata: {"nodeId":"n"}\n\n';
@@ -36,6 +36,9 @@ describe("SseParser", () => {
 });
 
 describe("sseRead", () => {
+  beforeEach(() => void vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout"] }));
+  afterEach(() => void vi.useRealTimers());
+
   it("fails when nothing comes for too long", async () => {
     const encoder = new TextEncoder();
     const body = new ReadableStream<Uint8Array>({ start: (c) => c.enqueue(encoder.encode("data: a\n\ndata: é")) });
@@ -43,7 +46,7 @@ describe("sseRead", () => {
     const read = async () => {
       for await (const batch of sseRead(body, 20, new AbortController().signal)) seen.push(...batch.map((m) => m.data));
     };
-    await expect(read()).rejects.toThrow("silent");
+    await Promise.all([expect(read()).rejects.toThrow("silent"), vi.advanceTimersByTimeAsync(20)]);
     expect(seen).toEqual(["a"]);
   });
 
@@ -57,7 +60,7 @@ describe("sseRead", () => {
       },
     });
     const seen: string[] = [];
-    for await (const batch of sseRead(body, 1000, new AbortController().signal)) seen.push(...batch.map((m) => m.data));
+    for await (const batch of sseRead(body, 20, new AbortController().signal)) seen.push(...batch.map((m) => m.data));
     expect(seen).toEqual(["é"]);
   });
 });

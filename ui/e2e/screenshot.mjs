@@ -1,0 +1,91 @@
+/**
+ * Writes the README's picture, docs/images/web-ui.png: `npm run screenshot`. The machines are real agents in userspace
+ * mode on loopback.
+ */
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdirSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after } from "node:test";
+import { fileURLToPath } from "node:url";
+import { freePort, programPath } from "./controller.mjs";
+import { controller, elsewhere, logIn, page, settled, step } from "./stage.mjs";
+import { until } from "./wait.mjs";
+
+const PICTURE = fileURLToPath(new URL("../../docs/images/web-ui.png", import.meta.url));
+const PICTURE_BYTES_MAX = 150_000;
+
+const NETWORKS = { prod: "10.20.0.0/24", office: "10.30.0.0/24" };
+/** Name, network and tags. */
+const MACHINES = [
+  ["web-fra-1", "prod", ["web", "frankfurt"]],
+  ["web-ams-1", "prod", ["web", "amsterdam"]],
+  ["db-primary", "prod", ["db", "frankfurt"]],
+  ["db-replica", "prod", ["db", "amsterdam"]],
+  ["ci-runner", "prod", ["ci"]],
+  ["grafana", "prod", ["monitoring"]],
+  ["nas", "office", ["storage"]],
+  ["mara-laptop", "office", ["staff"]],
+  ["jonas-laptop", "office", ["staff"]],
+];
+const OFFLINE = "jonas-laptop";
+
+const directory = mkdtempSync(join(tmpdir(), "cvlan-screenshot-"));
+/** The processes of each machine. */
+const agents = new Map();
+
+async function agentStart(name, token) {
+  mkdirSync(join(directory, name));
+  const env = {
+    ...process.env,
+    CVLAN_USERSPACE: "1",
+    CVLAN_HOSTS_FILE: "none",
+    CVLAN_HOSTNAME: name,
+    CVLAN_TOKEN: token,
+    CVLAN_STATE_DIR: join(directory, name, "ctrl"),
+    CVLAN_CVLAND_STATE_DIR: join(directory, name, "cvland"),
+    CVLAN_CVLAND_SOCKET: join(directory, name, "cvland.sock"),
+    CVLAN_LISTEN_PORT: String(await freePort()),
+    CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
+  };
+  const start = (program) => spawn(programPath(program), { stdio: "ignore", env });
+  agents.set(name, ["cvlan-ctrl", "cvland"].map(start));
+}
+
+async function agentStop(name) {
+  for (const child of agents.get(name)) {
+    if (child.kill("SIGTERM")) await once(child, "exit");
+  }
+}
+
+after(async () => {
+  for (const name of agents.keys()) await agentStop(name);
+  rmSync(directory, { recursive: true, force: true });
+});
+
+step("machines join two networks", async () => {
+  await elsewhere("POST", "/tenants", { slug: "acme" });
+  for (const [name, ipv4Cidr] of Object.entries(NETWORKS)) {
+    await elsewhere("POST", "/tenants/acme/cvlans", { name, ipv4Cidr });
+  }
+  for (const [name, cvlan, tags] of MACHINES) {
+    const { secret } = await elsewhere("POST", "/tenants/acme/tokens", { cvlan, tags, expiresInSeconds: 600 });
+    await agentStart(name, secret);
+    await until(async () => assert((await elsewhere("GET", `/tenants/acme/nodes/${name}`)).online));
+  }
+  await agentStop(OFFLINE);
+});
+
+step("the list of machines is saved", async () => {
+  await page.emulateMedia({ colorScheme: "light" });
+  await page.setViewportSize({ width: 1280, height: 560 });
+  await page.goto(`${controller.url}#/acme`);
+  await logIn(page, controller.user, controller.password);
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
+  await page.getByText(`${MACHINES.length - 1} of ${MACHINES.length} agents`).waitFor();
+  await settled();
+  await page.screenshot({ path: PICTURE, animations: "disabled" });
+  assert(statSync(PICTURE).size < PICTURE_BYTES_MAX, "the picture is too large for the README");
+});
