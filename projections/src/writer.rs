@@ -434,10 +434,9 @@ fn say(error: &Error, what: &str) {
 mod tests {
     use super::*;
     use crate::testing::{World, agree, dump};
+    use cvlan_testkit::{PATIENCE, until_blocking};
     use std::path::Path;
     use std::sync::atomic::{AtomicU64, Ordering};
-
-    const LONG: Duration = Duration::from_secs(20);
 
     /// A log that holds events from `first` on.
     fn log(world: &World, first: u64) -> History {
@@ -458,11 +457,10 @@ mod tests {
     }
 
     fn complete(views: &Views, from: u64) {
-        let end = Instant::now() + LONG;
-        while views.audit_from().unwrap() != Seq(from) {
-            assert!(Instant::now() < end, "the audit starts at {}", views.audit_from().unwrap());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        until_blocking("the audit is complete", || match views.audit_from().unwrap() {
+            first if first == Seq(from) => Ok(()),
+            first => Err(format!("it starts at {first}")),
+        });
     }
 
     /// What a view of the whole world must be.
@@ -484,7 +482,7 @@ mod tests {
         for to in (0..world.events.len()).step_by(17).chain([world.events.len()]) {
             let (state, checkpoint) = world.at(to);
             writer.push(state.clone(), checkpoint, world.events[from..to].to_vec());
-            assert!(writer.wait(checkpoint, LONG));
+            assert!(writer.wait(checkpoint, PATIENCE));
             assert_eq!(views.checkpoint().unwrap(), checkpoint);
             agree(&views, &state, world.now_ms);
             from = to;
@@ -505,7 +503,7 @@ mod tests {
         assert!(!writer.wait(beyond, Duration::from_millis(80)));
         let other = Checkpoint { epoch: cvlan_core::id::Epoch([9; 16]), ..world.checkpoint() };
         assert!(!writer.wait(other, Duration::from_millis(80)));
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
     }
 
     #[test]
@@ -518,6 +516,7 @@ mod tests {
         let count = Box::new(move |_| {
             counted.fetch_add(1, Ordering::Relaxed);
         });
+        let started = Instant::now();
         let writer = Writer::start(views, log(&world, 1), count).unwrap();
         let mut state = State::default();
         for event in &world.events {
@@ -525,8 +524,11 @@ mod tests {
             let checkpoint = Checkpoint { epoch: world.epoch, seq: Seq(event.seq) };
             writer.push(state.clone(), checkpoint, vec![event.clone()]);
         }
-        assert!(writer.wait(world.checkpoint(), LONG));
-        assert!(folds.load(Ordering::Relaxed) < 20, "{} folds", folds.load(Ordering::Relaxed));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
+        // The first fold, one for each interval, and one that the wait asks for.
+        let folds = u128::from(folds.load(Ordering::Relaxed));
+        let intervals = started.elapsed().as_millis().div_ceil(COALESCE.as_millis());
+        assert!(folds <= intervals + 2, "{folds} folds in {intervals} intervals");
     }
 
     #[test]
@@ -544,9 +546,9 @@ mod tests {
         let (_, writer) = open(&path, log(&world, 1));
         let (state, checkpoint) = world.at(middle + 60);
         writer.push(state, checkpoint, world.events[middle + 50..middle + 60].to_vec());
-        assert!(writer.wait(checkpoint, LONG));
+        assert!(writer.wait(checkpoint, PATIENCE));
         writer.push(world.state.clone(), world.checkpoint(), world.events[middle + 55..].to_vec());
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
         drop(writer);
         assert_eq!(dump(&path), whole(&world, folder.path()));
     }
@@ -562,9 +564,9 @@ mod tests {
         let (views, writer) = open(&path, silent);
         let (state, checkpoint) = world.at(50);
         writer.push(state, checkpoint, world.events[..50].to_vec());
-        assert!(writer.wait(checkpoint, LONG));
+        assert!(writer.wait(checkpoint, PATIENCE));
         writer.push(world.state.clone(), world.checkpoint(), world.events[40..].to_vec());
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
         drop(writer);
         assert_eq!(views.audit_from().unwrap(), Seq(1));
         assert_eq!(dump(&path), whole(&world, folder.path()));
@@ -579,14 +581,14 @@ mod tests {
         // A batch of pushes larger than the bound, before the thread has taken any.
         let (state, checkpoint) = world.at(1);
         writer.push(state, checkpoint, world.events[..1].to_vec());
-        assert!(writer.wait(checkpoint, LONG));
+        assert!(writer.wait(checkpoint, PATIENCE));
         writer.push(
             world.state.clone(),
             world.checkpoint(),
             vec![Event::default(); PENDING_MAX + 1],
         );
         assert_eq!(writer.shared.inbox().events, 0);
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
         complete(&views, 1);
         drop(writer);
         assert_eq!(dump(&path), whole(&world, folder.path()));
@@ -601,7 +603,7 @@ mod tests {
         Views::open(&path).unwrap().rebuild(&state, checkpoint).unwrap();
         let (views, writer) = open(&path, log(&world, 101));
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
         agree(&views, &world.state, world.now_ms);
         complete(&views, 101);
         assert_eq!(views.audit(&crate::AuditQuery::default()).unwrap().complete_from, Seq(101));
@@ -618,15 +620,14 @@ mod tests {
         drop(views);
         let (views, writer) = open(&path, log(&new, 1));
         writer.push(new.state.clone(), new.checkpoint(), Vec::new());
-        assert!(writer.wait(new.checkpoint(), LONG));
+        assert!(writer.wait(new.checkpoint(), PATIENCE));
         complete(&views, 1);
         let (state, checkpoint) = new.at(50);
         writer.push(state.clone(), checkpoint, Vec::new());
-        let end = Instant::now() + LONG;
-        while writer.checkpoint() != checkpoint {
-            assert!(Instant::now() < end);
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        until_blocking("the view has the older state", || match writer.checkpoint() {
+            at if at == checkpoint => Ok(()),
+            at => Err(format!("it is at {at}")),
+        });
         agree(&views, &state, new.now_ms);
     }
 
@@ -635,7 +636,7 @@ mod tests {
         let world = World::new(8, 400);
         let folder = tempfile::tempdir().unwrap();
         let (path, crashed) = (folder.path().join("views.db"), folder.path().join("crashed.db"));
-        let (_views, writer) = open(&path, log(&world, 1));
+        let (views, writer) = open(&path, log(&world, 1));
         let expected = whole(&world, folder.path());
         let mut dice = World::new(9, 0);
         let (mut from, mut resumed_at) = (0, std::collections::BTreeSet::new());
@@ -643,7 +644,9 @@ mod tests {
             let to = (from + 1 + dice.below(40) as usize).min(world.events.len());
             let (state, checkpoint) = world.at(to);
             writer.push(state, checkpoint, world.events[from..to].to_vec());
-            writer.wait(checkpoint, LONG);
+            assert!(writer.wait(checkpoint, PATIENCE));
+            // The writer must be idle while its two files are copied.
+            complete(&views, 1);
             from = to;
             // What the disk holds when the power goes: the file, and any first part of its
             // write-ahead log.
@@ -658,7 +661,7 @@ mod tests {
             assert!(resumed.seq <= checkpoint.seq);
             resumed_at.insert(resumed.seq);
             writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-            assert!(writer.wait(world.checkpoint(), LONG));
+            assert!(writer.wait(world.checkpoint(), PATIENCE));
             complete(&views, 1);
             drop((views, writer));
             assert_eq!(dump(&crashed), expected, "cut after {cut} of {} bytes", wal.len());
@@ -713,9 +716,8 @@ mod tests {
             let (views, writer) = open(&path, log(&world, 1));
             // A list meets the damage where opening did not; the thread mends it in its idle time.
             writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-            assert!(writer.wait(world.checkpoint(), LONG), "case {i}");
-            let end = Instant::now() + LONG;
-            loop {
+            assert!(writer.wait(world.checkpoint(), PATIENCE), "case {i}");
+            until_blocking("the view is repaired", || {
                 let read = world.state.tenants.keys().all(|home| {
                     let query = crate::Query { sort: "-created".into(), ..crate::Query::default() };
                     let lists = (
@@ -733,12 +735,9 @@ mod tests {
                 let whole = audit.is_ok_and(|page| {
                     page.complete_from == Seq(1) && page.seqs.len() == world.audited()
                 });
-                if read && whole && !views.is_damaged() {
-                    break;
-                }
-                assert!(Instant::now() < end, "case {i} is not mended");
-                std::thread::sleep(Duration::from_millis(20));
-            }
+                let is_repaired = read && whole && !views.is_damaged();
+                if is_repaired { Ok(()) } else { Err(format!("case {i}")) }
+            });
             agree(&views, &world.state, world.now_ms);
             drop((views, writer));
             assert_eq!(dump(&path), expected, "case {i}");
@@ -762,7 +761,7 @@ mod tests {
         });
         let (views, writer) = open(&path, history);
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), LONG));
+        assert!(writer.wait(world.checkpoint(), PATIENCE));
         agree(&views, &world.state, world.now_ms);
     }
 }

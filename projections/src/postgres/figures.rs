@@ -1,7 +1,7 @@
 //! What it costs, on a real server: `CVLAN_FIGURES=1 cargo test -p cvlan-projections figures --
 //! --nocapture` prints a line each.
 
-use super::testing::{Database, LONG};
+use super::testing::Database;
 use crate::testing::World;
 use crate::writer::{History, Past, Writer};
 use cvlan_core::cvlan::CvlanCommand;
@@ -9,6 +9,7 @@ use cvlan_core::id::{Checkpoint, CvlanId, NodeId, Seq};
 use cvlan_core::machine::Machine;
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::{Command, Rules, State};
+use cvlan_testkit::{PATIENCE, until_blocking};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -70,13 +71,15 @@ fn lag() {
         Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
     let (mut state, epoch) = (State::default(), world.epoch);
     writer.push(state.clone(), Checkpoint { epoch, seq: Seq(0) }, Vec::new());
-    assert!(writer.wait(Checkpoint { epoch, seq: Seq(0) }, LONG));
+    assert!(writer.wait(Checkpoint { epoch, seq: Seq(0) }, PATIENCE));
     let started = Instant::now();
     let due = |seq: usize| started + Duration::from_secs_f64(seq as f64 / RATE as f64);
     let lags = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let (mut lags, mut seen) = (Vec::new(), 0);
             while seen < world.events.len() {
+                assert!(Instant::now() < due(world.events.len()) + PATIENCE, "{}", status.error());
+                // Real time: the benchmark's sampling interval. A pause only worsens the figure.
                 std::thread::sleep(Duration::from_millis(2));
                 let (now, there) = (Instant::now(), status.checkpoint().seq.0 as usize);
                 // Each event since it was due, not since it was pushed: a push that waits would
@@ -87,6 +90,7 @@ fn lag() {
             lags
         });
         for (i, events) in world.events.chunks(10).enumerate() {
+            // Real time: the benchmark's rate of events. A pause only worsens the figure.
             std::thread::sleep(due(i * 10).saturating_duration_since(Instant::now()));
             events.iter().for_each(|event| Rules::apply(&mut state, event));
             let seq = Seq((i * 10 + events.len()) as u64);
@@ -114,19 +118,22 @@ fn rebuild() {
     let rows =
         world.state.tenants.values().map(|t| 1 + t.nodes.len() + t.cvlans.len()).sum::<usize>();
     for what in ["empty", "unchanged"] {
-        let (writer, status) =
-            Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
         // The second time the view is of a log that nobody has, but for its epoch.
         if what == "unchanged" {
-            database
-                .asked()
-                .execute("UPDATE cvlan.meta SET epoch = decode(repeat('01', 16), 'hex')");
-            // Until the server has seen that the first one's connection is gone.
-            std::thread::sleep(Duration::from_secs(1));
+            let asked = database.asked();
+            asked.execute("UPDATE cvlan.meta SET epoch = decode(repeat('01', 16), 'hex')");
+            let locks = "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
+                         WHERE l.locktype = 'advisory' AND d.datname = current_database()";
+            until_blocking("the first writer's lock is free", || match asked.number(locks) {
+                0 => Ok(()),
+                held => Err(format!("{held} locks")),
+            });
         }
+        let (writer, status) =
+            Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
         let started = Instant::now();
         writer.push(world.state.clone(), world.checkpoint(), Vec::new());
-        assert!(writer.wait(world.checkpoint(), LONG * 5), "{}", status.error());
+        assert!(writer.wait(world.checkpoint(), PATIENCE), "{}", status.error());
         let seconds = started.elapsed().as_secs_f64();
         println!(
             "CVLAN_BENCH name=postgres_rebuild value={:.0} unit=rows/s what={what} rows={rows} seconds={seconds:.2}",

@@ -17,16 +17,14 @@ use crate::testing::{Lists, World, rows};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
 use cvlan_proto::v1::Event;
+use cvlan_testkit::PATIENCE;
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Column, ConnectOptions, PgConnection, Row, TypeInfo};
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 use uuid::Uuid;
-
-pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// An empty database.
 pub(crate) struct Database {
@@ -112,7 +110,8 @@ impl Asked {
         let shell = Shell::new(stop.1).unwrap();
         std::mem::forget(stop.0);
         let options = url.parse::<PostgresUrl>().unwrap().options().unwrap();
-        let conn = RefCell::new(shell.run(LONG, async move { options.connect().await }).unwrap());
+        let conn =
+            RefCell::new(shell.run(PATIENCE, async move { options.connect().await }).unwrap());
         Self { conn, shell }
     }
 
@@ -123,7 +122,7 @@ impl Asked {
     pub(crate) fn try_execute(&self, sql: &str) -> Result<u64, Error> {
         let conn = &mut *self.conn.borrow_mut();
         let done =
-            self.shell.run(LONG, sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(conn))?;
+            self.shell.run(PATIENCE, sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(conn))?;
         Ok(done.rows_affected())
     }
 
@@ -136,7 +135,7 @@ impl Asked {
     pub(crate) fn number(&self, sql: &str) -> i64 {
         let conn = &mut *self.conn.borrow_mut();
         self.shell
-            .run(LONG, sqlx::query_scalar(AssertSqlSafe(sql.to_owned())).fetch_one(conn))
+            .run(PATIENCE, sqlx::query_scalar(AssertSqlSafe(sql.to_owned())).fetch_one(conn))
             .unwrap()
     }
 }
@@ -156,7 +155,7 @@ impl Ask for Asked {
                 Value::Bytes(id) => query.bind(Uuid::from_slice(id).unwrap()),
             };
         }
-        for row in self.shell.run(LONG, query.fetch_all(&mut *self.conn.borrow_mut()))? {
+        for row in self.shell.run(PATIENCE, query.fetch_all(&mut *self.conn.borrow_mut()))? {
             let mut values = (0..row.columns().len()).map(|i| Ok(value(&row, i)));
             if !each(&mut Reader::new(&mut values))? {
                 break;

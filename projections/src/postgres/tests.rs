@@ -1,6 +1,6 @@
 //! On a real server.
 
-use super::testing::{Database, LONG, Server};
+use super::testing::{Database, Server};
 use super::*;
 use crate::Views;
 use crate::nouns::TABLES;
@@ -10,8 +10,9 @@ use crate::testing::{World, dump, statements};
 use crate::writer::{History, Past, Writer};
 use cvlan_core::id::{TenantId, TokenId};
 use cvlan_core::node::Enrolment;
+use cvlan_testkit::{PATIENCE, until_blocking};
 use proptest::test_runner::{Config, TestRunner};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// What a view of the whole world must be.
 fn whole(world: &World) -> Vec<String> {
@@ -36,13 +37,15 @@ fn fold_from(
     }
 }
 
-/// The server takes a moment to notice that the writer before has gone.
-fn begun(target: &mut Postgres, state: &State, at: Checkpoint) {
-    let end = Instant::now() + LONG;
-    while let Err(error) = target.rebuild(state, at) {
-        assert!(matches!(error, Error::Standby) && Instant::now() < end, "{error}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+/// Waits until `target` is the writer. The server frees a lock some time after its connection ends.
+fn take_over(target: &mut Postgres) -> Checkpoint {
+    until_blocking("the writer's lock is free", || match target.meta() {
+        Ok((at, _)) => Ok(at),
+        Err(error) => {
+            target.failed(&error);
+            Err(error.to_string())
+        }
+    })
 }
 
 #[test]
@@ -53,7 +56,8 @@ fn a_kept_view_is_a_rebuilt_one_and_the_same_as_in_sqlite() {
             let (world, mut dice) = (World::new(seed, 150), World::new(sizes, 0));
             let mut target = database.target();
             let (empty, start) = world.at(0);
-            begun(&mut target, &empty, start);
+            take_over(&mut target);
+            target.rebuild(&empty, start).unwrap();
             fold_from(&mut target, &world, 0, || dice.below(30) as usize);
             // A view that begins empty knows of nothing before: nor is there anything.
             assert_eq!(target.meta().unwrap(), (world.checkpoint(), Seq(1)));
@@ -115,12 +119,7 @@ fn one_writes_and_another_stands_by_until_it_is_gone() {
     assert_eq!(other.status().checkpoint(), world.at(40).1);
     assert!(other.status().is_up() && !other.status().is_writer() && one.status().is_writer());
     drop(one);
-    let end = Instant::now() + LONG;
-    while let Err(error) = other.meta() {
-        other.failed(&error);
-        assert!(Instant::now() < end);
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    take_over(&mut other);
     fold_from(&mut other, &world, 40, || 10);
     assert_eq!(other.status().checkpoint(), world.checkpoint());
 }
@@ -146,28 +145,21 @@ fn who_was_taken_for_lost_moves_nothing() {
 }
 
 #[test]
-fn two_writers_at_the_same_row_do_not_both_move_it() {
+fn two_writers_at_the_same_row_do_not_both_move_it_at_scale() {
     let Some(database) = Database::new() else { return };
-    let world = World::new(5, 100);
+    let world = World::new(5, if std::env::var_os("CVLAN_SOAK").is_some() { 100 } else { 40 });
     let mut first = database.target();
     let (state, start) = world.at(0);
     first.rebuild(&state, start).unwrap();
     first.session.as_mut().unwrap().unlock();
-    let end = Instant::now() + 2 * LONG;
     let won: usize = std::thread::scope(|scope| {
         let race = |mut target: Postgres| {
             let world = &world;
             scope.spawn(move || {
                 let mut won = 0;
-                while Instant::now() < end {
-                    let at = match target.meta() {
-                        Ok((at, _)) => at.seq.0 as usize,
-                        Err(error) => {
-                            target.failed(&error);
-                            std::thread::sleep(Duration::from_millis(1));
-                            continue;
-                        }
-                    };
+                // Each round either moves the view, or has lost to a writer that moved it.
+                for _ in 0..=world.events.len() {
+                    let at = take_over(&mut target).seq.0 as usize;
                     target.session.as_mut().unwrap().unlock();
                     if at == world.events.len() {
                         break;
@@ -202,12 +194,11 @@ fn a_silent_writer_is_put_aside() {
     let asked = database.asked();
     let ended =
         session::END_SILENT.replace("30 s", "0 s").replace("$1", &session::LOCK.to_string());
-    assert_eq!(asked.try_execute(&ended).unwrap(), 1);
-    let end = Instant::now() + LONG;
-    while next.meta().is_err() {
-        assert!(Instant::now() < end);
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until_blocking("the idle session is ended", || match asked.try_execute(&ended).unwrap() {
+        1 => Ok(()),
+        sessions => Err(format!("{sessions} sessions")),
+    });
+    take_over(&mut next);
     assert!(silent.is_astray());
     assert!(!silent.status().is_writer());
 }
@@ -220,17 +211,12 @@ fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
     leader.rebuild(&old.state, old.checkpoint()).unwrap();
     drop(leader);
     let mut follower = Postgres::new(database.url(), Box::new(|| false)).0;
-    let end = Instant::now() + LONG;
-    while follower.meta().is_err() {
-        assert!(Instant::now() < end);
-    }
+    take_over(&mut follower);
     let error = follower.rebuild(&new.state, new.checkpoint()).unwrap_err();
     assert_eq!(error.code(), "view_foreign");
     follower.failed(&error);
     let mut leader = database.target();
-    while leader.meta().is_err() {
-        assert!(Instant::now() < end);
-    }
+    take_over(&mut leader);
     leader.rebuild(&new.state, new.checkpoint()).unwrap();
     leader.backfill(&new.events).unwrap();
     assert_eq!(database.dump(), whole(&new));
@@ -242,16 +228,12 @@ fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
     );
     drop(leader);
     let mut leader = database.target();
-    while leader.meta().is_err() {
-        assert!(Instant::now() < end);
-    }
+    take_over(&mut leader);
     let error = leader.rebuild(&new.state, new.checkpoint()).unwrap_err();
     assert!(error.to_string().contains("report"), "{error}");
     leader.failed(&error);
     asked.execute("DROP VIEW report");
-    while leader.meta().is_err() {
-        assert!(Instant::now() < end);
-    }
+    take_over(&mut leader);
     leader.rebuild(&new.state, new.checkpoint()).unwrap();
     leader.backfill(&new.events).unwrap();
     assert_eq!(database.dump(), whole(&new));
@@ -369,6 +351,7 @@ fn one_that_may_not_make_roles_writes_and_dumps_the_tables() {
     target.failed(&error);
     admin.execute("CREATE ROLE cvlan_reader NOLOGIN; CREATE ROLE cvlan_bi NOLOGIN");
     let (state, start) = world.at(0);
+    take_over(&mut target);
     target.rebuild(&state, start).unwrap();
     fold_from(&mut target, &world, 0, || 7);
     assert_eq!(database.dump(), whole(&world));
@@ -442,7 +425,7 @@ fn log(world: &World) -> History {
 }
 
 fn reaches(writer: &Writer, status: &PostgresStatus, to: Checkpoint) {
-    assert!(writer.wait(to, LONG), "at {}, not {to}: {}", status.checkpoint(), status.error());
+    assert!(writer.wait(to, PATIENCE), "at {}, not {to}: {}", status.checkpoint(), status.error());
 }
 
 #[test]
@@ -458,47 +441,70 @@ fn a_kill_of_the_server_under_writes_loses_and_doubles_nothing() {
     while from < world.events.len() {
         let to = (from + 1 + dice.below(60) as usize).min(world.events.len());
         let (state, checkpoint) = world.at(to);
-        let pushed = Instant::now();
         writer.push(state, checkpoint, world.events[from..to].to_vec());
-        assert!(pushed.elapsed() < Duration::from_secs(1), "a push waits for nothing");
         from = to;
+        // Real time: varies where a kill hits the writer. The result is the same at any moment.
         std::thread::sleep(Duration::from_millis(dice.below(40)));
         if kills < 4 && dice.below(8) == 0 {
             kills += 1;
             server.kill();
+            // Real time: varies the outage. The writer reconnects after one of any length.
             std::thread::sleep(Duration::from_millis(dice.below(300)));
             server.up();
         }
     }
     assert_eq!(kills, 4);
     reaches(&writer, &status, world.checkpoint());
-    let end = Instant::now() + LONG;
-    while database.dump() != whole(&world) {
-        assert!(Instant::now() < end, "the audit is not complete");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    assert!(status.failures() > 0 && status.is_up() && status.is_writer());
+    let expected = whole(&world);
+    until_blocking("the writer has completed the audit", || {
+        let is_done = status.is_up() && status.is_writer() && database.dump() == expected;
+        if is_done { Ok(()) } else { Err(status.error()) }
+    });
+    assert!(status.failures() > 0);
 
-    // One that is away does not hold up the end.
+    // The writer stops without its server.
     server.kill();
-    let stopped = Instant::now();
     drop(writer);
-    assert!(stopped.elapsed() < Duration::from_secs(2));
 }
 
 #[test]
-fn one_that_answers_nothing_holds_up_nobody() {
-    // A port that takes connections and says nothing.
+fn a_blocked_statement_holds_up_neither_a_push_nor_the_stop() {
+    let Some(database) = Database::new() else { return };
+    let world = World::new(15, 50);
+    let (writer, status) =
+        Writer::postgres(database.url(), log(&world), Box::new(|| true)).unwrap();
+    let (state, start) = world.at(0);
+    writer.push(state, start, Vec::new());
+    reaches(&writer, &status, start);
+    let (blocker, observer) = (database.asked(), database.asked());
+    blocker.execute("BEGIN; LOCK TABLE cvlan.audit");
+    let (state, middle) = world.at(25);
+    writer.push(state, middle, world.events[..25].to_vec());
+    let blocked = "SELECT count(*) FROM pg_stat_activity \
+                   WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    until_blocking("the writer waits for the table", || match observer.number(blocked) {
+        0 => Err(status.error()),
+        _ => Ok(()),
+    });
+    writer.push(world.state.clone(), world.checkpoint(), world.events[25..].to_vec());
+    drop(writer);
+    // The stop ended the statement, not its timeout.
+    assert!(status.error().contains("this member stops"), "{}", status.error());
+}
+
+#[test]
+fn a_silent_server_is_down_and_the_error_has_no_password() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
     let url = format!("postgres://ann:s3cret@{}/net", silent.local_addr().unwrap());
     let world = World::new(14, 50);
     let (writer, status) =
         Writer::postgres(url.parse().unwrap(), log(&world), Box::new(|| true)).unwrap();
-    let started = Instant::now();
     writer.push(world.state.clone(), world.checkpoint(), world.events.clone());
-    assert!(!writer.wait(world.checkpoint(), Duration::from_millis(300)));
+    let _open =
+        until_blocking("the writer connects", || silent.accept().map_err(|e| e.to_string()));
+    assert!(!writer.wait(world.checkpoint(), Duration::ZERO));
     assert!(!status.is_up() && !status.is_writer());
     drop(writer);
-    assert!(started.elapsed() < Duration::from_secs(3));
     assert!(!status.error().contains("s3cret"));
 }

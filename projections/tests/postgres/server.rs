@@ -3,13 +3,11 @@
 //! `PG_BIN` names the folder of its programs. Without it the tests take the newest version that the
 //! system has.
 
-use std::net::{Ipv4Addr, TcpListener};
+use cvlan_testkit::{free_ports, skip, until_blocking};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
 
-const LONG: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "s3cret-of-tests";
 /// PostgreSQL does not run as root.
 const NOBODY: [&str; 5] = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--"];
@@ -39,15 +37,14 @@ fn programs() -> Option<PathBuf> {
 }
 
 impl Server {
-    /// `None` where there are no programs; it is said.
+    /// Reports a skipped test and returns `None` if PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let Some(programs) = programs() else {
-            eprintln!("SKIPPED: PostgreSQL is missing: install it, or set PG_BIN to its programs");
+            skip("PostgreSQL is missing: install it, or set PG_BIN to its programs");
             return None;
         };
         let folder = tempfile::Builder::new().prefix("cvlan-pg-").tempdir().unwrap();
-        let port =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
+        let [port] = free_ports();
         let server = Self { folder, programs, port, child: Mutex::new(None) };
         server.folder_make();
         std::fs::write(server.path("password"), PASSWORD).unwrap();
@@ -102,15 +99,24 @@ impl Server {
 
     /// Starts it, and waits until it takes connections.
     pub fn up(&self) {
-        let end = Instant::now() + LONG;
-        // After a kill, the old one's children have to be gone first.
-        while !self.try_up(end) {
-            assert!(Instant::now() < end, "PostgreSQL does not start: {}", self.log());
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let mut child = self.spawn();
+        until_blocking("PostgreSQL accepts connections", || {
+            // After a kill, a new server exits while children of the old one still exist.
+            if child.try_wait().unwrap().is_some() {
+                let log = self.log();
+                child = self.spawn();
+                return Err(log);
+            }
+            let pid = std::fs::read_to_string(self.path("data/postmaster.pid")).unwrap_or_default();
+            let mut lines = pid.lines();
+            let is_ready = lines.next() == Some(&child.id().to_string())
+                && lines.nth(6).is_some_and(|line| line.trim() == "ready");
+            if is_ready { Ok(()) } else { Err(self.log()) }
+        });
+        *self.child.lock().unwrap() = Some(child);
     }
 
-    fn try_up(&self, end: Instant) -> bool {
+    fn spawn(&self) -> Child {
         let log = std::fs::File::create(self.path("log")).unwrap();
         let mut postgres = self.command("postgres");
         postgres
@@ -128,22 +134,7 @@ impl Server {
             "-c",
             "max_wal_size=4GB",
         ]);
-        let mut child = postgres.stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        loop {
-            let pid = std::fs::read_to_string(self.path("data/postmaster.pid")).unwrap_or_default();
-            let mut lines = pid.lines();
-            if lines.next() == Some(&child.id().to_string())
-                && lines.nth(6).is_some_and(|l| l.trim() == "ready")
-            {
-                *self.child.lock().unwrap() = Some(child);
-                return true;
-            }
-            if child.try_wait().unwrap().is_some() {
-                return false;
-            }
-            assert!(Instant::now() < end, "PostgreSQL is not ready: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        postgres.stdout(Stdio::null()).stderr(log).spawn().unwrap()
     }
 
     /// kill -9 of all its processes.
@@ -201,15 +192,12 @@ impl Drop for Server {
         let Some(mut child) = self.child.lock().unwrap_or_else(|e| e.into_inner()).take() else {
             return;
         };
-        // SIGINT: fast shutdown.
-        let _ = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
-        let end = Instant::now() + Duration::from_secs(10);
-        while child.try_wait().is_ok_and(|ended| ended.is_none()) {
-            if Instant::now() > end {
-                let _ = child.kill();
-            }
-            std::thread::sleep(Duration::from_millis(20));
+        // SIGQUIT is the immediate shutdown: no checkpoint, and the server ends its children itself.
+        let quit = Command::new("kill").args(["-QUIT", &child.id().to_string()]).status();
+        if !quit.is_ok_and(|status| status.success()) {
+            let _ = child.kill();
         }
+        let _ = child.wait();
     }
 }
 
