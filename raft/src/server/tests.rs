@@ -1,7 +1,9 @@
 //! A member and somebody who speaks to it by hand: what is refused, and what closes a connection.
+//! The clock is simulated, so a pause of the machine cannot reach a time limit of the protocol.
 
+use crate::clock::Clock;
 use crate::counter::{Command, Counter, Refused};
-use crate::disk::{Disk, FileDisk, Job, Lane};
+use crate::disk::{Disk, FileDisk, Files, Freed, Job, Lane};
 use crate::error::{MemberError, WriteError};
 use crate::member::Member;
 use crate::options::Options;
@@ -17,6 +19,7 @@ use crate::types::{Cfg, Entry, LeaderId, LogId, Payload, Vote};
 use bytes::Bytes;
 use cvlan_core::id::Epoch;
 use cvlan_core::machine::SystemFact;
+use cvlan_testkit::{PATIENCE, until_true};
 use futures_util::StreamExt;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::base::BoxFuture;
@@ -28,9 +31,64 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 const EPOCH: Epoch = Epoch([7; 16]);
-const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Simulated time within which a frame is answered or a connection is closed. It is shorter than
+/// the protocol's limits, which would close the connection for another reason.
+const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+
+/// Tokio's clock, readable also from the threads of a disk.
+struct TokioClock(Handle, Instant);
+
+fn clock() -> Arc<TokioClock> {
+    // A monotonic time of 0 means "never".
+    Arc::new(TokioClock(Handle::current(), Instant::now() - Duration::from_secs(1)))
+}
+
+impl Clock for TokioClock {
+    fn wall_ms(&self) -> u64 {
+        1_700_000_000_000 + self.monotonic_us() / 1000
+    }
+
+    fn monotonic_us(&self) -> u64 {
+        let _context = self.0.enter();
+        self.1.elapsed().as_micros() as u64
+    }
+}
+
+/// A real disk whose work takes no simulated time.
+struct InstantDisk(Handle, Arc<FileDisk>);
+
+impl InstantDisk {
+    /// Stops the clock until the result is dropped: tokio does not advance it during a blocking task.
+    fn stop_clock(&self) -> impl Send + use<> {
+        let (guard, dropped) = std::sync::mpsc::channel::<()>();
+        self.0.spawn_blocking(move || dropped.recv());
+        guard
+    }
+}
+
+impl Disk for InstantDisk {
+    fn run(&self, lane: Lane, job: Job) {
+        let stopped = self.stop_clock();
+        let job = move |files: &dyn Files| {
+            job(files);
+            drop(stopped);
+        };
+        self.1.run(lane, Box::new(job));
+    }
+
+    fn close(&self, freed: Freed) {
+        let stopped = self.stop_clock();
+        self.1.close(Box::new(move || {
+            freed();
+            drop(stopped);
+        }));
+    }
+}
 
 fn pipes() -> (Pipe<Rt>, Pipe<Rt>) {
     let (to, from) = (Cfg::<Rt>::mpsc(8), Cfg::<Rt>::mpsc(8));
@@ -39,7 +97,8 @@ fn pipes() -> (Pipe<Rt>, Pipe<Rt>) {
 
 async fn member() -> (TempDir, Member<Counter, Rt>) {
     let folder = tempfile::tempdir().unwrap();
-    let options = Options::single(FileDisk::open(folder.path()).unwrap());
+    let disk = InstantDisk(Handle::current(), FileDisk::open(folder.path()).unwrap());
+    let options = Options { clock: clock(), ..Options::single(Arc::new(disk)) };
     let member = Member::open(options, NoTransport).await.unwrap();
     assert!(member.writable(PATIENCE).await);
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
@@ -63,7 +122,7 @@ fn connect_as(member: &Member<Counter, Rt>, votes: bool) -> Pipe<Rt> {
 }
 
 async fn next(pipe: &mut Pipe<Rt>) -> Option<Message> {
-    let frame = tokio::time::timeout(PATIENCE, pipe.rx.recv()).await.unwrap()?;
+    let frame = tokio::time::timeout(ANSWER_LIMIT, pipe.rx.recv()).await.unwrap()?;
     Some(codec::read(&frame).unwrap().0)
 }
 
@@ -78,7 +137,7 @@ async fn hello_said(mut pipe: Pipe<Rt>) -> Pipe<Rt> {
     pipe
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_is_not_welcome_is_told_why() {
     let (_folder, member) = member().await;
     let refused =
@@ -107,7 +166,7 @@ async fn who_is_not_welcome_is_told_why() {
     assert!(matches!(next(&mut pipe).await, Some(Message::Hello(_))));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
     let (_folder, member) = member().await;
     let request = |request: Request, body: &[u8]| codec::frame(&Message::Request(1, request), body);
@@ -177,7 +236,7 @@ async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
     assert_eq!(next(&mut pipe).await, None, "a member that stops hangs up");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_that_proves_no_voter_says_nothing_of_rafts() {
     let (_folder, member) = member().await;
     let vote = (&Vote { leader_id: LeaderId { term: 99, node_id: 9 }, committed: true }).into();
@@ -220,16 +279,11 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
     )
     .await;
     // Raft answers first, and then says what it does.
-    let said = async {
-        while member.status().term != 99 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, said).await.unwrap();
+    until_true("it reports the new term", || member.status().term == 99).await;
     member.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn entries_in_parts_are_taken_once_all_are_there() {
     let (_folder, member) = member().await;
     let mut pipe = greeted(&member).await;
@@ -269,7 +323,7 @@ async fn entries_in_parts_are_taken_once_all_are_there() {
     member.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_answer_in_parts_is_put_together_and_is_no_longer_than_a_frame() {
     let (ours, theirs) = pipes();
     let (link, _) = link(vec![ours]);
@@ -304,7 +358,7 @@ async fn an_answer_in_parts_is_put_together_and_is_no_longer_than_a_frame() {
     assert_eq!(third.await.unwrap(), Err(CallError::Lost));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn long_answers_come_one_after_the_other() {
     let (_folder, member) = member().await;
     let note = Bytes::from(vec![7; 3 << 20]);
@@ -337,7 +391,7 @@ async fn long_answers_come_one_after_the_other() {
 }
 
 /// Questions whose answers are large are not taken up without end where nobody takes the answers.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_asks_for_history_and_does_not_read_it_is_not_read_either() {
     let (_folder, member) = member().await;
     let mut pipe = greeted(&member).await;
@@ -359,7 +413,7 @@ async fn who_asks_for_history_and_does_not_read_it_is_not_read_either() {
 
 async fn asked(pipe: &mut Pipe<Rt>, request: Request, body: &[u8]) -> (Response, Bytes) {
     pipe.tx.send(codec::frame(&Message::Request(1, request), body)).await.unwrap();
-    let frame = tokio::time::timeout(PATIENCE, pipe.rx.recv()).await.unwrap().unwrap();
+    let frame = tokio::time::timeout(ANSWER_LIMIT, pipe.rx.recv()).await.unwrap().unwrap();
     let (Message::Response(1, answer), body) = codec::read(&frame).unwrap() else {
         panic!("no answer")
     };
@@ -376,7 +430,7 @@ async fn sent(pipe: &mut Pipe<Rt>, command: Command) -> Result<(), WriteError<Re
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
     let (_folder, member) = member().await;
     let mut pipe = greeted(&member).await;
@@ -436,18 +490,17 @@ async fn greets(mut theirs: Pipe<Rt>) -> Pipe<Rt> {
 
 fn link(pipes: Vec<Pipe<Rt>>) -> (Arc<Link<Rt>>, Arc<Hand>) {
     let hand = Arc::new(Hand(Mutex::new(pipes)));
-    let clock = Arc::new(crate::clock::SystemClock::default());
     let link = Link::<Rt>::new(
         (9, 1, Known { level: 1, added: ADDED }),
         hand.clone(),
-        clock,
+        clock(),
         Arc::new(|| EPOCH),
     );
     link.moved("there");
     (link, hand)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_is_renewed_still_brings_what_is_on_its_way() {
     let ((first, theirs), (second, others)) = (pipes(), pipes());
     let (link, _) = link(vec![second, first]);
@@ -468,7 +521,7 @@ async fn a_connection_that_is_renewed_still_brings_what_is_on_its_way() {
     assert_eq!(next(&mut theirs).await, None, "and is closed then");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_takes_up_connections_and_closes_them_is_not_dialled_all_the_time() {
     let mut ends: Vec<_> = (0..1000).map(|_| pipes()).collect();
     let theirs: Vec<_> =
@@ -479,16 +532,16 @@ async fn who_takes_up_connections_and_closes_them_is_not_dialled_all_the_time() 
             drop(greets(pipe).await);
         }
     });
-    let started = std::time::Instant::now();
-    while started.elapsed() < Duration::from_millis(400) {
+    for _ in 0..400 {
         assert!(link.call(Request::ReadIndex, &[], PATIENCE).await.is_err());
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let dialled = 1000 - hand.0.lock().unwrap().len();
     assert!((1..=5).contains(&dialled), "at 0, 50, 150 and 350 ms, and not {dialled} times");
     closes.abort();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn whoever_waits_hears_of_a_lost_connection_and_of_nonsense() {
     let answer = |id| codec::frame(&Message::Response(id, Response::Appended), &[]);
     let cases: [(&str, Vec<Bytes>, Result<Response, CallError>); 4] = [
@@ -516,7 +569,7 @@ async fn whoever_waits_hears_of_a_lost_connection_and_of_nonsense() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_answer_to_an_append_counts_for_no_later_one() {
     let (ours, theirs) = pipes();
     let (link, _) = link(vec![ours]);

@@ -417,8 +417,9 @@ fn holds_unless_crashed(wal: &Wal, disk: &Memory) -> Option<Model> {
 }
 
 #[test]
-fn whatever_was_reported_durable_is_there_after_a_crash_at_any_call() {
-    for seed in 0..400 {
+fn whatever_was_reported_durable_is_there_after_a_crash_at_any_call_at_scale() {
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 400 } else { 60 };
+    for seed in 0..seeds {
         if let Err(lost) = run(seed, FaultInjection::default(), Sizes::Small) {
             panic!("seed {seed}: {lost}");
         }

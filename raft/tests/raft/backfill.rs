@@ -1,10 +1,11 @@
 //! History that a snapshot took the place of comes back from the others.
 
-use crate::common::{Cluster, Counting, EPOCH, eventually};
+use crate::common::{Cluster, Counting, EPOCH};
 use cvlan_core::id::Seq;
 use cvlan_core::log::proof::included;
 use cvlan_raft::Item;
 use cvlan_raft::counter::{Command, Counter};
+use cvlan_testkit::until_true;
 use std::path::{Path, PathBuf};
 
 /// Pieces are small, so that there are many.
@@ -31,11 +32,11 @@ async fn fill(cluster: &Cluster, writes: u64) {
 }
 
 async fn purged(first: &Counting, above: u64) {
-    eventually("the log is purged", || first.status().purged_index > above).await;
+    until_true("the log is purged", || first.status().purged_index > above).await;
 }
 
 async fn whole(cluster: &Cluster, id: u64) {
-    eventually("history is whole", || cluster.member(id).status().history_from == 1).await;
+    until_true("history is whole", || cluster.member(id).status().history_from == 1).await;
 }
 
 fn folder(cluster: &Cluster, id: u64) -> PathBuf {
@@ -97,7 +98,7 @@ async fn same(first: &Counting, second: &Counting) {
     assert_eq!((ours.seq, ours.root, ours.digest), (theirs.seq, theirs.root, theirs.digest));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     let cluster = cluster().await;
     let first = cluster.member(1);
@@ -105,7 +106,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     purged(&first, 200).await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
-    eventually("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
+    until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
     whole(&cluster, 2).await;
     same(&first, &cluster.member(2)).await;
     let there = files(&folder(&cluster, 2));
@@ -156,7 +157,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     cluster.kill(1).await;
     cluster.open(3, |_| {}).await;
     cluster.member(2).learner_add(3, Cluster::address(3)).await.unwrap();
-    eventually("the third has caught up", || {
+    until_true("the third has caught up", || {
         cluster.member(3).head().seq == cluster.member(2).head().seq
     })
     .await;
@@ -164,7 +165,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     same(&cluster.member(2), &cluster.member(3)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_second_snapshot_begins_it_anew() {
     let cluster = cluster().await;
     let first = cluster.member(1);
@@ -172,7 +173,7 @@ async fn a_second_snapshot_begins_it_anew() {
     purged(&first, 30).await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
-    eventually("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
+    until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
     whole(&cluster, 2).await;
     assert_eq!(cluster.member(2).head().epoch, EPOCH);
     let old = cluster.member(2).head().seq;
@@ -180,8 +181,8 @@ async fn a_second_snapshot_begins_it_anew() {
     fill(&cluster, 120).await;
     purged(&first, 100).await;
     cluster.heal();
-    eventually("a snapshot came", || cluster.member(2).head().seq > old).await;
-    eventually("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
+    until_true("a snapshot came", || cluster.member(2).head().seq > old).await;
+    until_true("it has caught up", || cluster.member(2).head().seq == first.head().seq).await;
     whole(&cluster, 2).await;
     same(&first, &cluster.member(2)).await;
     let digest = first.head().digest::<Counter>();

@@ -1,18 +1,17 @@
 //! Several members in one process: in-memory connections that can be cut, real files.
 
-use crate::common::{Cluster, EPOCH, eventually, quick, steady};
+use crate::common::{Cluster, EPOCH};
 use cvlan_core::id::Seq;
 use cvlan_raft::counter::{Command, Counter, Refused};
-use cvlan_raft::disk::{Disk, Files, Job, Lane};
 use cvlan_raft::{Limits, MemberError, Role, Timing, WriteError};
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use cvlan_testkit::until_true;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+use tokio::time::Instant;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
-    let cluster = Cluster::with(3, steady).await;
+    let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let mut sum = cluster.sum();
     for id in [1, 2, 3, 4] {
@@ -66,7 +65,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     assert!(cluster.member(leader).status().not_allowed >= 4);
     cluster.same().await;
     // Clocks are compared, and everybody is heard.
-    eventually("every member hears every other", || {
+    until_true("every member hears every other", || {
         let all = cluster.ids().into_iter().flat_map(|id| cluster.member(id).status().peers);
         all.into_iter()
             .all(|peer| peer.heard_ms.is_some() && peer.skew_ms.is_some_and(|ms| ms.abs() < 5_000))
@@ -79,7 +78,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
@@ -111,7 +110,7 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
         })
         .collect();
     let before = cluster.sum();
-    eventually("some are written", || cluster.member(others[0]).head().machine.sum > before + 100)
+    until_true("some are written", || cluster.member(others[0]).head().machine.sum > before + 100)
         .await;
     cluster.kill(leader).await;
     let mut written = 0;
@@ -128,7 +127,7 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
     assert_eq!(cluster.member(leader).head().machine.sum, 1 + written);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_sends_an_unnumbered_command_once_although_its_leader_is_lost() {
     let cluster = Cluster::of(3).await;
     for round in 0..3 {
@@ -168,7 +167,7 @@ async fn a_follower_sends_an_unnumbered_command_once_although_its_leader_is_lost
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_deposed_leader_answers_nothing_from_its_old_head() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
@@ -210,7 +209,7 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
     assert_eq!(old.write(nothing()).await.unwrap().checkpoint, old.head().checkpoint());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     let cluster = Cluster::of(1).await;
     for _ in 0..300 {
@@ -222,7 +221,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     assert_eq!(first.promotable(2).await, Err(MemberError::Unknown(2)));
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     first.learner_add(2, Cluster::address(2)).await.unwrap();
-    eventually("it has caught up", || {
+    until_true("it has caught up", || {
         cluster.member(2).head().machine.sum == first.head().machine.sum
     })
     .await;
@@ -241,7 +240,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     assert_eq!(cluster.voters(1), [1], "it was only asked");
     first.promote(2).await.unwrap();
     first.promote(2).await.unwrap();
-    eventually("both vote", || cluster.voters(1) == [1, 2] && cluster.voters(2) == [1, 2]).await;
+    until_true("both vote", || cluster.voters(1) == [1, 2] && cluster.voters(2) == [1, 2]).await;
     cluster.write(2, 7).await;
 
     // Whoever is asked, it is the leader that knows.
@@ -249,7 +248,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     let at_both = async || [first.promotable(3).await, cluster.member(2).promotable(3).await];
     assert_eq!(at_both().await, [Ok(()), Ok(())]);
     cluster.cut(3);
-    eventually("it is lost", || {
+    until_true("it is lost", || {
         let leads = [1, 2].into_iter().find(|id| cluster.member(*id).status().writable);
         let peers = leads.map(|id| cluster.member(id).status().peers).unwrap_or_default();
         peers.iter().any(|peer| peer.id == 3 && peer.answered_ms.is_none_or(|ms| ms > 2_500))
@@ -263,7 +262,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
     let cluster = Cluster::with(1, |options| {
         options.limits.purge_behind = 10;
@@ -280,11 +279,11 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
         first.snapshot().await.unwrap();
         cluster.write(1, 1).await;
     }
-    eventually("the log is purged", || first.status().purged_index > 200).await;
+    until_true("the log is purged", || first.status().purged_index > 200).await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     let second = cluster.member(2);
-    eventually("it has caught up", || second.head().machine.sum == first.head().machine.sum).await;
+    until_true("it has caught up", || second.head().machine.sum == first.head().machine.sum).await;
     let from = second.status().history_from;
     assert!(from > 200, "{from}");
     assert_eq!(
@@ -326,7 +325,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn members_are_removed_the_leader_too_and_notice() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
@@ -334,11 +333,11 @@ async fn members_are_removed_the_leader_too_and_notice() {
     let asked = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.member(asked).member_remove(4).await.unwrap();
     cluster.member(asked).member_remove(4).await.unwrap();
-    eventually("the learner notices", || cluster.member(4).status().removed).await;
+    until_true("the learner notices", || cluster.member(4).status().removed).await;
     assert_eq!(cluster.member(4).write(Command::add(1)).await.err(), Some(WriteError::Removed));
     // The leader itself.
     cluster.member(asked).member_remove(leader).await.unwrap();
-    eventually("the old leader notices", || cluster.member(leader).status().removed).await;
+    until_true("the old leader notices", || cluster.member(leader).status().removed).await;
     assert_eq!(
         cluster.member(leader).write(Command::add(1)).await.err(),
         Some(WriteError::Removed)
@@ -349,7 +348,7 @@ async fn members_are_removed_the_leader_too_and_notice() {
     assert_eq!(cluster.voters(asked), cluster.voters(third));
     // One of two is away: without the other nothing could be decided; the last one stays.
     cluster.kill(third).await;
-    eventually("it is missed", || {
+    until_true("it is missed", || {
         cluster
             .member(asked)
             .status()
@@ -364,64 +363,39 @@ async fn members_are_removed_the_leader_too_and_notice() {
     cluster.write(asked, 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_that_was_removed_while_it_was_away_is_told() {
-    let cluster = Cluster::with(3, steady).await;
+    let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.stop(away).await;
     cluster.member(leader).member_remove(away).await.unwrap();
     cluster.write(leader, 1).await;
     let term = cluster.member(leader).status().term;
-    cluster.open(away, quick).await;
-    eventually("it is told", || cluster.member(away).status().removed).await;
+    cluster.start(away).await;
+    until_true("it is told", || cluster.member(away).status().removed).await;
     assert_eq!(cluster.member(leader).status().term, term, "it disturbs nobody");
     // Its address is known again: it is taken back.
     cluster.member(leader).learner_add(away, Cluster::address(away)).await.unwrap();
-    eventually("it is a member again", || !cluster.member(away).status().removed).await;
+    until_true("it is a member again", || !cluster.member(away).status().removed).await;
 }
 
-/// A disk whose log is not written for as long as it is held.
-struct Held(Arc<dyn Disk>, Arc<AtomicBool>);
-
-impl Disk for Held {
-    fn run(&self, lane: Lane, job: Job) {
-        let held = self.1.clone();
-        let job = move |files: &dyn Files| {
-            while lane == Lane::Log && held.load(SeqCst) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            job(files);
-        };
-        self.0.run(lane, Box::new(job));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_removal_that_is_not_committed_ends_nobody() {
-    let disks: Arc<Mutex<BTreeMap<u64, Arc<AtomicBool>>>> = Arc::default();
-    let theirs = disks.clone();
-    let cluster = Cluster::with(3, move |options| {
-        steady(options);
-        let held = theirs.lock().unwrap().entry(options.member).or_default().clone();
-        options.disk = Arc::new(Held(options.disk.clone(), held));
-    })
-    .await;
+    let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let leader = cluster.leader().await;
     // The other voters answer heartbeats, and take no entries.
     let hold = |held| {
-        let disks = disks.lock().unwrap();
-        disks
-            .iter()
-            .filter(|(id, _)| ![leader, 4].contains(id))
-            .for_each(|(_, disk)| disk.store(held, SeqCst));
+        for id in (1..=3).filter(|id| *id != leader) {
+            cluster.faults(id).log_held.store(held, SeqCst);
+        }
     };
     hold(true);
     let last = cluster.member(leader).status().last_index;
     let member = cluster.member(leader);
     let removal = tokio::spawn(async move { member.member_remove(4).await });
-    eventually("its entry is in the log", || cluster.member(leader).status().last_index > last)
+    until_true("its entry is in the log", || cluster.member(leader).status().last_index > last)
         .await;
     // Some pings: each asks whether the one that asks is known.
     for _ in 0..30 {
@@ -435,10 +409,10 @@ async fn a_removal_that_is_not_committed_ends_nobody() {
     hold(false);
     let _ = removal.await.unwrap();
     cluster.member(leader).member_remove(4).await.unwrap();
-    eventually("it is removed", || cluster.member(4).status().removed).await;
+    until_true("it is removed", || cluster.member(4).status().removed).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
@@ -468,20 +442,15 @@ async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
-    let cluster = Cluster::with(3, steady).await;
+    let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let (deaf, other) = (others[0], others[1]);
-    // It will miss the leader, and ask for votes.
-    cluster.stop(deaf).await;
-    cluster.open(deaf, quick).await;
-    cluster.write(deaf, 1).await;
-    cluster.same().await;
     cluster.block(leader, deaf);
     let lead = cluster.member(leader);
-    eventually("it asks and does not answer", || {
+    until_true("it asks and does not answer", || {
         let peers = lead.status().peers;
         let peer = peers.iter().find(|peer| peer.id == deaf).unwrap();
         peer.answered_ms.is_none_or(|ms| ms > 2_500) && peer.heard_ms.is_some_and(|ms| ms <= 2_500)
@@ -490,15 +459,12 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
     // And knows that nothing comes to it, though the leader answers.
     let told = cluster.member(deaf).status();
     assert!(told.led_ms.is_none_or(|ms| ms > 2_000), "{told:?}");
-    eventually("the leader answers it", || {
-        let peers = cluster.member(deaf).status().peers;
-        peers.iter().any(|peer| peer.id == leader && peer.answered_ms.is_some_and(|ms| ms < 1_000))
-    })
-    .await;
-    eventually("the other one is led", || {
-        cluster.member(other).status().led_ms.is_some_and(|ms| ms < 1_000)
-    })
-    .await;
+    assert!(
+        told.peers
+            .iter()
+            .any(|peer| peer.id == leader && peer.answered_ms.is_some_and(|ms| ms <= 2_500))
+    );
+    assert!(cluster.member(other).status().led_ms.is_some_and(|ms| ms < 1_000));
     assert_eq!(cluster.leader().await, leader);
     assert!(
         matches!(lead.transfer(Some(deaf)).await, Err(MemberError::Behind { id, .. }) if id == deaf)
@@ -511,12 +477,13 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn one_that_is_gone_is_not_asked_to_lead() {
-    let cluster = Cluster::with(3, steady).await;
+#[tokio::test(start_paused = true)]
+async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
+    let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let to = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.write(leader, 1).await;
+    // One that is gone already is not asked, and nothing changes.
     cluster.cut(to);
     let term = cluster.member(leader).status().term;
     assert!(matches!(
@@ -526,21 +493,13 @@ async fn one_that_is_gone_is_not_asked_to_lead() {
     assert_eq!(cluster.member(leader).status().term, term);
     cluster.write(leader, 1).await;
     cluster.heal();
-    eventually("it answers again", || {
+    until_true("it answers again", || {
         let peers = cluster.member(leader).status().peers;
         peers.iter().any(|peer| peer.id == to && peer.answered_ms.is_some_and(|ms| ms < 1_000))
     })
     .await;
     assert_eq!(cluster.leader().await, leader);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
-    let cluster = Cluster::of(3).await;
-    cluster.write(1, 1).await;
-    cluster.same().await;
-    let leader = cluster.leader().await;
-    let (to, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let third = cluster.ids().into_iter().find(|id| *id != leader && *id != to).unwrap();
     cluster.dies_of_transfer(to);
     assert_eq!(
         cluster.member(leader).transfer(Some(to)).await,
@@ -553,24 +512,24 @@ async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_address_is_mended_and_a_member_that_moved_is_found_again() {
     let cluster = Cluster::with(1, |options| options.address = String::new()).await;
     let first = cluster.member(1);
     assert_eq!(first.learner_add(1, String::new()).await, Err(MemberError::Address));
     first.learner_add(1, Cluster::address(1)).await.unwrap();
-    eventually("it has its address", || first.head().members.addresses[&1] == Cluster::address(1))
+    until_true("it has its address", || first.head().members.addresses[&1] == Cluster::address(1))
         .await;
     cluster.open(2, |_| {}).await;
     first.learner_add(2, "elsewhere".into()).await.unwrap();
     first.learner_add(2, Cluster::address(2)).await.unwrap();
-    eventually("it is found", || cluster.member(2).head().seq == first.head().seq).await;
+    until_true("it is found", || cluster.member(2).head().seq == first.head().seq).await;
     // The way back, by the first one's mended address.
     cluster.write(2, 4).await;
     cluster.same().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not() {
     let cluster = Cluster::of(1).await;
     cluster.join(2).await;
@@ -587,7 +546,7 @@ async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not(
         cluster.member(1).writable(Duration::from_secs(10)).await,
         "without an election timeout of 30 s"
     );
-    let three = Cluster::with(3, steady).await;
+    let three = Cluster::of(3).await;
     let leader = three.leader().await;
     let other = three.ids().into_iter().find(|id| *id != leader).unwrap();
     let term = three.member(leader).status().term;
@@ -599,7 +558,7 @@ async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not(
 
 /// An entry of several MiB takes a slow link seconds: it gets there, and nobody takes the leader
 /// for lost meanwhile.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
     let cluster = Cluster::with(3, |options| {
         options.timing = Timing::default();
@@ -630,7 +589,7 @@ async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
         cluster.member(leader).write(long(1 << 20)).await.unwrap();
     }
     cluster.heal();
-    eventually("the one that was away has caught up", || {
+    until_true("the one that was away has caught up", || {
         cluster.member(away).head().seq == cluster.member(leader).head().seq
     })
     .await;

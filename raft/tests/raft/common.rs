@@ -1,24 +1,32 @@
 //! A cluster in one process: members on real files, connections as channels that can be cut.
+//! Its tests run with `start_paused`.
 
+use crate::disk::{Faults, TestDisk};
+use crate::runtime::{Process, Rt, TokioClock};
 use bytes::Bytes;
 use cvlan_core::id::Epoch;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::types::{Cfg, Rx, Tx};
-use cvlan_raft::{
-    FileDisk, Limits, Member, OpenError, Options, Pipe, Timing, Transport, WriteError,
-};
+use cvlan_raft::{Disk, Limits, Member, Options, Pipe, Timing, Transport, WriteError};
+use cvlan_testkit::{PATIENCE, until, until_true};
+use openraft::AsyncRuntime;
 use openraft::async_runtime::{MpscReceiver, MpscSender};
 use openraft::type_config::TypeConfigExt;
-use openraft_rt_tokio::TokioRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 
-pub type Rt = TokioRuntime;
 pub type Counting = Member<Counter, Rt>;
 pub const EPOCH: Epoch = Epoch([7; 16]);
+
+/// The options of a single member on tokio's clock. It writes checkpoints only on request.
+/// Its segments are small, because each is filled with zeros and is scanned at every start.
+pub fn single(disk: Arc<dyn Disk>) -> Options<Counter> {
+    let limits = Limits { segment_bytes: 1 << 20, checkpoint_ms: 0, ..Limits::default() };
+    Options { clock: TokioClock::exact(), limits, ..Options::single(disk) }
+}
 
 /// Frames that a connection holds in each direction.
 const DEPTH: usize = 64;
@@ -101,10 +109,10 @@ impl Transport<Rt> for Net {
             .filter(|_| address == Cluster::address(to))
             .ok_or(io::ErrorKind::ConnectionRefused)?;
         let ((ours, near), (far, theirs)) = (pipes(), pipes());
-        tokio::spawn(self.clone().carry(to, near.rx, far.tx));
-        tokio::spawn(self.clone().carry(to, far.rx, near.tx));
+        Rt::spawn(self.clone().carry(to, near.rx, far.tx));
+        Rt::spawn(self.clone().carry(to, far.rx, near.tx));
         let me = self.me;
-        member.runtime.spawn(async move { member.member.accept(Some(me), true, theirs).await });
+        member.process.spawn(async move { member.member.accept(Some(me), true, theirs).await });
         Ok(ours)
     }
 }
@@ -113,36 +121,22 @@ impl Transport<Rt> for Net {
 #[derive(Clone)]
 struct Up {
     member: Counting,
-    runtime: tokio::runtime::Handle,
+    process: Process,
 }
 
 type Edit = Arc<dyn Fn(&mut Options<Counter>) + Send + Sync>;
-
-/// The member misses its leader within a second. A pause of a busy machine is enough for that.
-pub fn quick(options: &mut Options<Counter>) {
-    options.timing = Timing { heartbeat_ms: 60, election_min_ms: 200, election_max_ms: 400 };
-}
-
-/// The member never misses its leader during a test. This is for tests that count on one leader.
-pub fn steady(options: &mut Options<Counter>) {
-    options.timing =
-        Timing { heartbeat_ms: 60, election_min_ms: 300_000, election_max_ms: 600_000 };
-}
 
 /// Members 1, 2, …, all reachable by their address.
 pub struct Cluster {
     wires: Arc<Mutex<Wires>>,
     folders: Mutex<BTreeMap<u64, TempDir>>,
-    runtimes: Mutex<BTreeMap<u64, tokio::runtime::Runtime>>,
+    faults: Mutex<BTreeMap<u64, Arc<Faults>>>,
     edit: Edit,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.wires.lock().unwrap().members.clear();
-        for runtime in std::mem::take(&mut *self.runtimes.lock().unwrap()).into_values() {
-            runtime.shutdown_background();
-        }
     }
 }
 
@@ -160,15 +154,15 @@ impl Cluster {
         let cluster = Self {
             wires: Arc::default(),
             folders: Mutex::default(),
-            runtimes: Mutex::default(),
+            faults: Mutex::default(),
             edit: Arc::new(edit),
         };
         cluster.open(1, |options| options.initialize = true).await;
-        assert!(cluster.member(1).writable(Duration::from_secs(10)).await);
+        assert!(cluster.member(1).writable(PATIENCE).await);
         cluster.member(1).bootstrap(EPOCH, Command::add(1)).await.unwrap();
         for id in 2..=voters {
             cluster.join(id).await;
-            eventually("it may be promoted", || {
+            until_true("it may be promoted", || {
                 let peers = cluster.member(1).status().peers;
                 peers.iter().any(|peer| {
                     peer.id == id && peer.answered_ms.is_some() && peer.behind == Some(0)
@@ -185,7 +179,7 @@ impl Cluster {
         self.open(id, |_| {}).await;
         let leader = self.leader().await;
         self.member(leader).learner_add(id, Self::address(id)).await.unwrap();
-        eventually("the learner has caught up", || {
+        until_true("the learner has caught up", || {
             self.member(id).head().seq == self.member(leader).head().seq
                 && self.member(id).status().leader.is_some()
         })
@@ -206,21 +200,10 @@ impl Cluster {
 
     /// What a member is opened with, on its folder, which is kept.
     pub async fn options(&self, id: u64) -> Options<Counter> {
-        let mut folders = std::mem::take(&mut *self.folders.lock().unwrap());
-        let folder =
-            folders.entry(id).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
-        *self.folders.lock().unwrap() = folders;
-        // A killed runtime may leave a job on the disk's thread, which has the folder until it
-        // ends.
-        let mut disk = FileDisk::open(&folder);
-        for _ in 0..2_000 {
-            if let Err(OpenError::Locked { .. }) = disk {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-                disk = FileDisk::open(&folder);
-            }
-        }
-        let disk = disk.unwrap();
-        let mut options = Options::single(disk);
+        self.folders.lock().unwrap().entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
+        let disk = TestDisk::open(&self.path(id)).await;
+        self.faults.lock().unwrap().insert(id, disk.faults.clone());
+        let mut options = single(disk);
         options.member = id;
         options.address = Self::address(id);
         options.initialize = false;
@@ -229,13 +212,16 @@ impl Cluster {
             tail_bytes: 16 << 10,
             snapshot_events: 500,
             part_bytes: 300,
-            // A test that is slow must not find events that it did not write.
-            checkpoint_ms: 0,
-            ..Limits::default()
+            ..options.limits
         };
-        quick(&mut options);
+        options.timing = Timing { heartbeat_ms: 60, election_min_ms: 200, election_max_ms: 400 };
         (self.edit)(&mut options);
         options
+    }
+
+    /// The faults of the disk that was last opened for a member.
+    pub fn faults(&self, id: u64) -> Arc<Faults> {
+        self.faults.lock().unwrap()[&id].clone()
     }
 
     /// A member's folder.
@@ -247,16 +233,9 @@ impl Cluster {
     pub async fn open(&self, id: u64, edit: impl FnOnce(&mut Options<Counter>)) {
         let mut options = self.options(id).await;
         edit(&mut options);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
-        let net = Net { me: id, wires: self.wires.clone() };
-        let member = runtime.spawn(Counting::open(options, net)).await.unwrap().unwrap();
-        let up = Up { member, runtime: runtime.handle().clone() };
-        self.wires.lock().unwrap().members.insert(id, up);
-        self.runtimes.lock().unwrap().insert(id, runtime);
+        let (process, net) = (Process::default(), Net { me: id, wires: self.wires.clone() });
+        let member = process.spawn(Counting::open(options, net)).await.unwrap().unwrap();
+        self.wires.lock().unwrap().members.insert(id, Up { member, process });
     }
 
     pub async fn start(&self, id: u64) {
@@ -265,18 +244,14 @@ impl Cluster {
 
     /// Ends a member's process where it stands.
     pub async fn kill(&self, id: u64) {
-        let up = self.wires.lock().unwrap().members.remove(&id);
-        let runtime = self.runtimes.lock().unwrap().remove(&id).unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(5)))
-            .await
-            .unwrap();
-        drop(up);
+        let up = self.wires.lock().unwrap().members.remove(&id).unwrap();
+        up.process.kill().await;
     }
 
     /// Stops a member in order.
     pub async fn stop(&self, id: u64) {
         let up = self.wires.lock().unwrap().members.get(&id).cloned().unwrap();
-        up.runtime.spawn(async move { up.member.shutdown().await }).await.unwrap();
+        up.process.spawn(async move { up.member.shutdown().await }).await.unwrap();
         self.kill(id).await;
     }
 
@@ -313,7 +288,7 @@ impl Cluster {
     /// Who leads, as somebody who is not cut off knows.
     pub async fn leader(&self) -> u64 {
         let mut leader = None;
-        eventually("somebody leads", || {
+        until_true("somebody leads", || {
             let ids =
                 self.ids().into_iter().filter(|id| !self.wires.lock().unwrap().cut.contains(id));
             leader = ids.into_iter().find(|id| self.member(*id).status().writable);
@@ -328,19 +303,20 @@ impl Cluster {
         self.member(id).head().members.voters.iter().flatten().copied().collect()
     }
 
-    /// Adds, through a member. If an election leaves the outcome open, it may add twice.
+    /// Adds, through a member. Waits for a leader; any other error fails the test.
     pub async fn write(&self, id: u64, by: u64) {
+        self.submit(id, Command::add(by)).await;
+    }
+
+    /// Like [`Self::write`], for any command.
+    pub async fn submit(&self, id: u64, command: Command) {
         let member = self.member(id);
-        let (mut tries, term) = (0, member.status().term);
-        while let Err(error) = member.write(Command::add(by)).await {
-            tries += 1;
-            let status = member.status();
-            let elected = error == WriteError::OutcomeUnknown && status.term != term;
-            assert!(
-                tries < 20 && (elected || error == WriteError::NoLeader),
-                "{error}: {status:?}"
-            );
-        }
+        until("a leader takes the command", async || match member.write(command.clone()).await {
+            Ok(_) => Ok(()),
+            Err(WriteError::NoLeader) => Err(format!("{:?}", member.status())),
+            Err(error) => panic!("{error}: {:?}", member.status()),
+        })
+        .await;
     }
 
     /// The sum as the leader has it.
@@ -350,7 +326,7 @@ impl Cluster {
 
     /// Every member comes to one and the same state.
     pub async fn same(&self) {
-        eventually("all members are the same", || {
+        until_true("all members are the same", || {
             let heads: Vec<_> = self.ids().into_iter().map(|id| self.member(id).head()).collect();
             let leads = self.ids().into_iter().any(|id| self.member(id).status().writable);
             leads
@@ -363,15 +339,4 @@ impl Cluster {
             self.ids().into_iter().map(|id| self.member(id).head().digest::<Counter>()).collect();
         assert_eq!(digests.len(), 1);
     }
-}
-
-/// Waits until it is so; half a minute is for ever.
-pub async fn eventually(what: &str, mut so: impl FnMut() -> bool) {
-    for _ in 0..3_000 {
-        if so() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what}: never");
 }

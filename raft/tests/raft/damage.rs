@@ -1,39 +1,37 @@
 //! Data folders that are locked, newer, another member's, cut, flipped, full: a clear error that
 //! names what is wrong, or the same state as before; never something in between.
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, Counting, single};
+use crate::disk::{Gate, TestDisk};
+use crate::runtime::Rt;
+use crate::runtime::TokioClock;
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::{Machine, SystemFact};
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{
-    Disk, File, FileDisk, Files, Job, Lane, Limits, Member, NoTransport, OpenError, Options,
-    VerifyError, WriteError, verify_dir,
+    Disk, FileDisk, Member, NoTransport, OpenError, Options, VerifyError, WriteError, verify_dir,
 };
-use openraft_rt_tokio::TokioRuntime;
-use std::collections::BTreeMap;
-use std::io;
+use cvlan_testkit::{PATIENCE, until, until_true};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-
-type Counting = Member<Counter, TokioRuntime>;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 async fn open_with(
     disk: Arc<dyn Disk>,
     edit: impl FnOnce(&mut Options<Counter>),
 ) -> Result<Counting, OpenError> {
-    let mut options = Options::single(disk);
-    options.limits = Limits { segment_bytes: 16 << 10, tail_bytes: 4 << 10, ..Limits::default() };
+    let mut options = single(disk);
+    (options.limits.segment_bytes, options.limits.tail_bytes) = (16 << 10, 4 << 10);
     edit(&mut options);
     let member = Counting::open(options, NoTransport).await?;
-    assert!(member.writable(Duration::from_secs(10)).await);
+    assert!(member.writable(PATIENCE).await);
     Ok(member)
 }
 
 async fn open(folder: &Path) -> Result<Counting, OpenError> {
-    open_with(FileDisk::open(folder)?, |_| {}).await
+    open_with(TestDisk::open(folder).await, |_| {}).await
 }
 
 /// A folder with `n` commands in it, and the digest of its head.
@@ -76,20 +74,21 @@ async fn refuses(folder: &Path, code: &str, words: &str) {
     assert!(error.to_string().contains(words), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_folder_in_use_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let held = FileDisk::open(folder.path()).unwrap();
-    refuses(folder.path(), "data_folder_locked", "is locked by another process").await;
+    let error = FileDisk::open(folder.path()).err().expect("an error");
+    assert_eq!(error.code(), "data_folder_locked", "{error}");
+    assert!(error.to_string().contains("is locked by another process"), "{error}");
     drop(held);
     assert!(open(folder.path()).await.is_ok());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn another_members_or_a_newer_folder_is_refused() {
     let (folder, _) = filled(3).await;
-    let other =
-        open_with(FileDisk::open(folder.path()).unwrap(), |options| options.member = 2).await;
+    let other = open_with(TestDisk::open(folder.path()).await, |options| options.member = 2).await;
     assert_eq!(other.err().unwrap().code(), "data_folder_other_member");
     let segment = &segments(folder.path())[0];
     let whole = std::fs::read(segment).unwrap();
@@ -111,11 +110,11 @@ async fn another_members_or_a_newer_folder_is_refused() {
 
 /// Of nothing there is no snapshot: beside a log without a vote or an entry it would say that the
 /// log is gone.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_member_asked_for_a_snapshot_opens_again() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let mut options = Options::<Counter>::single(FileDisk::open(folder.path()).unwrap());
+        let mut options = single(TestDisk::open(folder.path()).await);
         options.initialize = false;
         let member = Counting::open(options, NoTransport).await.unwrap();
         member.snapshot().await.unwrap();
@@ -126,7 +125,7 @@ async fn a_new_member_asked_for_a_snapshot_opens_again() {
     member.snapshot().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_of_another_epoch_is_refused() {
     let (folder, _) = filled(30).await;
     let other = tempfile::tempdir().unwrap();
@@ -143,7 +142,7 @@ async fn a_snapshot_of_another_epoch_is_refused() {
     assert!(open(folder.path()).await.is_ok());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_torn_tail_is_cut_and_writing_goes_on() {
     let (folder, digest) = filled(100).await;
     let last = segments(folder.path()).pop().unwrap();
@@ -178,7 +177,7 @@ async fn a_torn_tail_is_cut_and_writing_goes_on() {
     assert_eq!(open(folder.path()).await.unwrap().head().digest::<Counter>(), digest);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
     let (folder, _) = filled(150).await;
     let segments = segments(folder.path());
@@ -195,8 +194,7 @@ async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
                 .unwrap_or_else(|| panic!("{name} byte {at} was not noticed"));
             assert_eq!(error.code(), "data_folder_damaged", "{error}");
             assert!(error.to_string().contains(&name), "byte {at} of {name} ({nth}): {error}");
-            let closed =
-                verify_dir::<Counter, TokioRuntime>(FileDisk::open(folder.path()).unwrap()).await;
+            let closed = verify_dir::<Counter, Rt>(TestDisk::open(folder.path()).await).await;
             assert!(closed.is_err(), "{name} byte {at}");
             flip(segment, at);
         }
@@ -208,7 +206,7 @@ async fn a_flipped_bit_before_the_end_is_an_error_that_names_the_record() {
     refuses(folder.path(), "data_folder_incomplete", "there is no snapshot").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn snapshots_without_their_log_are_refused_and_no_other_is_begun() {
     let (folder, _) = filled(5).await;
     let member = open(folder.path()).await.unwrap();
@@ -222,8 +220,7 @@ async fn snapshots_without_their_log_are_refused_and_no_other_is_begun() {
     }
     // One was begun, and nothing came into it.
     let other = tempfile::tempdir().unwrap();
-    let options =
-        Options { initialize: false, ..Options::single(FileDisk::open(other.path()).unwrap()) };
+    let options = Options { initialize: false, ..single(TestDisk::open(other.path()).await) };
     Counting::open(options, NoTransport).await.unwrap().shutdown().await;
     std::fs::rename(other.path().join("log"), folder.path().join("log")).unwrap();
     refuses(folder.path(), "data_folder_log_gone", "this member's log is gone").await;
@@ -231,7 +228,7 @@ async fn snapshots_without_their_log_are_refused_and_no_other_is_begun() {
     assert!(open(folder.path()).await.is_ok(), "without any it is a new one");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn files_that_were_not_completed_are_swept_away() {
     let (folder, digest) = filled(20).await;
     std::fs::write(folder.path().join("log/next.tmp"), [1; 100]).unwrap();
@@ -242,218 +239,14 @@ async fn files_that_were_not_completed_are_swept_away() {
     assert_eq!(member.head().digest::<Counter>(), digest);
 }
 
-/// A disk on which no file can be made while it is full, and no write is synced while it is broken.
-pub(crate) struct Narrow {
-    inner: Arc<dyn Disk>,
-    full: Arc<AtomicBool>,
-    /// It is too full for writes to files that are there, too: a file system that copies on write,
-    /// or sled.
-    copies: bool,
-    /// What it is too full for: names that begin so.
-    room: &'static str,
-    broken: Arc<AtomicBool>,
-    /// Syncs do not come to an end.
-    stalled: Arc<AtomicBool>,
-    /// Writes to files until all of them fail.
-    left: Arc<AtomicI64>,
-    gate: Arc<Gate>,
-}
-
-impl Narrow {
-    /// Waits for whoever had it before.
-    async fn on(folder: &Path) -> Self {
-        let mut disk = FileDisk::open(folder);
-        for _ in 0..1_000 {
-            if let Err(OpenError::Locked { .. }) = disk {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-                disk = FileDisk::open(folder);
-            }
-        }
-        Self::around(disk.unwrap())
-    }
-
-    fn around(inner: Arc<dyn Disk>) -> Self {
-        let left = Arc::new(AtomicI64::new(i64::MAX));
-        let (full, broken, stalled, gate) = Default::default();
-        Self { inner, full, copies: false, room: "", broken, stalled, left, gate }
-    }
-
-    /// One that copies what is written, and has no room for it.
-    pub(crate) fn without_room(inner: Arc<dyn Disk>) -> Self {
-        Self { full: Arc::new(AtomicBool::new(true)), copies: true, ..Self::around(inner) }
-    }
-
-    /// One that takes so many writes.
-    pub(crate) fn dying(inner: Arc<dyn Disk>, writes: i64) -> Self {
-        Self { left: Arc::new(AtomicI64::new(writes)), ..Self::around(inner) }
-    }
-}
-
-/// Three members, and what makes each one's disk go wrong.
-async fn three(
-    wrong: fn(&Narrow) -> Arc<AtomicBool>,
-) -> (Cluster, Arc<Mutex<BTreeMap<u64, Arc<AtomicBool>>>>) {
-    let disks: Arc<Mutex<BTreeMap<u64, Arc<AtomicBool>>>> = Arc::default();
-    let theirs = disks.clone();
-    let cluster = Cluster::with(3, move |options| {
-        let narrow = Narrow::around(options.disk.clone());
-        theirs.lock().unwrap().insert(options.member, wrong(&narrow));
-        options.disk = Arc::new(narrow);
-    });
-    (cluster.await, disks)
-}
-
-/// Holds up a job that is not of the log, by its number since the gate was set.
-#[derive(Default)]
-struct Gate {
-    left: AtomicI64,
-    reached: AtomicBool,
-    open: AtomicBool,
-}
-
-impl Gate {
-    fn set(&self, job: i64) {
-        self.reached.store(false, SeqCst);
-        self.open.store(false, SeqCst);
-        self.left.store(job, SeqCst);
-    }
-
-    fn pass(&self) {
-        if self.left.fetch_sub(1, SeqCst) == 1 {
-            self.reached.store(true, SeqCst);
-            for _ in 0..10_000 {
-                if self.open.load(SeqCst) {
-                    return;
-                }
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        }
-    }
-}
-
-/// "Too many open files", of Linux.
-const EMFILE: i32 = 24;
-const EDQUOT: i32 = 122;
-static TURN: AtomicUsize = AtomicUsize::new(0);
-
-struct NarrowFiles<'a> {
-    inner: &'a dyn Files,
-    full: &'a Arc<AtomicBool>,
-    copies: bool,
-    room: &'static str,
-    broken: &'a Arc<AtomicBool>,
-    stalled: &'a Arc<AtomicBool>,
-    left: &'a Arc<AtomicI64>,
-}
-
-impl NarrowFiles<'_> {
-    fn file(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
-        let full = self.copies.then(|| self.full.clone());
-        let (broken, stalled) = (self.broken.clone(), self.stalled.clone());
-        Arc::new(NarrowFile { inner, full, broken, stalled, left: self.left.clone() })
-    }
-}
-
-struct NarrowFile {
-    inner: Arc<dyn File>,
-    /// Where writes need room.
-    full: Option<Arc<AtomicBool>>,
-    broken: Arc<AtomicBool>,
-    stalled: Arc<AtomicBool>,
-    left: Arc<AtomicI64>,
-}
-
-impl File for NarrowFile {
-    fn len(&self) -> io::Result<u64> {
-        self.inner.len()
-    }
-    fn read_at(&self, at: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.inner.read_at(at, buf)
-    }
-    fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        if self.left.fetch_sub(1, SeqCst) <= 0 {
-            return Err(io::Error::other("the disk is gone"));
-        }
-        match &self.full {
-            Some(full) if full.load(SeqCst) => Err(io::Error::from_raw_os_error(EDQUOT)),
-            Some(_) | None => self.inner.write_at(at, bytes),
-        }
-    }
-    fn sync(&self) -> io::Result<()> {
-        while self.stalled.load(SeqCst) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        if self.broken.load(SeqCst) {
-            Err(io::Error::other("input/output error"))
-        } else {
-            self.inner.sync()
-        }
-    }
-}
-
-impl Disk for Narrow {
-    fn run(&self, lane: Lane, job: Job) {
-        let (full, room, broken, gate) =
-            (self.full.clone(), self.room, self.broken.clone(), self.gate.clone());
-        let (copies, left, stalled) = (self.copies, self.left.clone(), self.stalled.clone());
-        let job = move |inner: &dyn Files| {
-            if matches!(lane, Lane::Read | Lane::Work) {
-                gate.pass();
-            }
-            job(&NarrowFiles {
-                inner,
-                full: &full,
-                copies,
-                room,
-                broken: &broken,
-                stalled: &stalled,
-                left: &left,
-            });
-        };
-        self.inner.run(lane, Box::new(job));
-    }
-}
-
-impl Files for NarrowFiles<'_> {
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.inner.list(folder)
-    }
-    fn make_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.make_folder(folder)
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(self.file(self.inner.open(name)?))
-    }
-    fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
-        if self.full.load(SeqCst) && name.starts_with(self.room) {
-            // Or no descriptor is left, or a quota is reached: one as the other.
-            return Err(match TURN.fetch_add(1, SeqCst) % 3 {
-                0 => io::ErrorKind::StorageFull.into(),
-                1 => io::Error::from_raw_os_error(EMFILE),
-                _ => io::Error::from_raw_os_error(EDQUOT),
-            });
-        }
-        Ok(self.file(self.inner.create(name, len)?))
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.inner.remove(name)
-    }
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.sync_folder(folder)
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_refuses_writes_stays_readable_and_goes_on_once_there_is_room() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Narrow::on(folder.path()).await);
-    let full = disk.full.clone();
+    let disk = TestDisk::open(folder.path()).await;
+    let faults = disk.faults.clone();
     let member = open_with(disk.clone(), |_| {}).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-    full.store(true, SeqCst);
+    faults.full.store(true, SeqCst);
     let mut written = 1;
     let error = loop {
         match member.write(Command::add(1)).await {
@@ -470,50 +263,51 @@ async fn a_full_disk_refuses_writes_stays_readable_and_goes_on_once_there_is_roo
         "a snapshot without room is no reason to stop"
     );
     assert_eq!(member.history(Seq(1), 5).await.unwrap().len(), 5);
-    full.store(false, SeqCst);
-    let mut tries = 0;
-    while let Err(error) = member.write(Command::add(1)).await {
-        assert_eq!(error, WriteError::DiskFull);
-        tries += 1;
-        assert!(tries < 500, "never went on");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    faults.full.store(false, SeqCst);
+    until("a write succeeds", async || {
+        let written = member.write(Command::add(1)).await;
+        written
+            .inspect_err(|error| assert_eq!(*error, WriteError::DiskFull))
+            .map_err(|error| error.to_string())
+    })
+    .await;
     assert_eq!(member.head().machine.sum, written + 1);
     member.shutdown().await;
     drop((member, disk));
     assert_eq!(open(folder.path()).await.unwrap().head().machine.sum, written + 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_block_that_waited_for_room_is_read_back() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Narrow { copies: true, ..Narrow::on(folder.path()).await });
+    let disk = TestDisk::open(folder.path()).await;
+    disk.faults.copy_on_write.store(true, SeqCst);
     let member = Arc::new(open_with(disk.clone(), |_| {}).await.unwrap());
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
     // Blocks of every length beside their padding.
     for n in 0..8 {
-        disk.full.store(true, SeqCst);
+        disk.faults.full.store(true, SeqCst);
         let (writer, note) = (member.clone(), Bytes::from(vec![1; n]));
         let write = tokio::spawn(async move {
             writer.write(Command::Add { by: 1, times: 1, note, once: None }).await
         });
-        eventually("it waits for room", || member.status().disk_full).await;
-        disk.full.store(false, SeqCst);
+        until_true("it waits for room", || member.status().disk_full).await;
+        disk.faults.full.store(false, SeqCst);
         write.await.unwrap().unwrap();
-        eventually("there is room", || !member.status().disk_full).await;
+        until_true("there is room", || !member.status().disk_full).await;
     }
     member.shutdown().await;
     drop((member, disk));
     assert_eq!(open(folder.path()).await.unwrap().head().machine.sum, 9);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
-    let (cluster, disks) = three(|disk| disk.full.clone()).await;
+    let cluster = Cluster::of(3).await;
     let before = cluster.leader().await;
     let other = before % 3 + 1;
-    let full = disks.lock().unwrap()[&before].clone();
-    full.store(true, SeqCst);
+    let faults = cluster.faults(before);
+    faults.full.store(true, SeqCst);
     let (mut due, mut unknown) = (cluster.sum(), 0);
     while !cluster.member(before).status().disk_full {
         let note = Bytes::from(vec![1; 500]);
@@ -527,7 +321,7 @@ async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
         }
         assert!(due < 1_000, "it is never full");
     }
-    eventually("another one leads", || {
+    until_true("another one leads", || {
         [1, 2, 3].into_iter().any(|id| id != before && cluster.member(id).status().writable)
     })
     .await;
@@ -546,18 +340,18 @@ async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
         Some(WriteError::DiskFull)
     );
     assert!((due..=due + unknown).contains(&cluster.sum()));
-    full.store(false, SeqCst);
-    eventually("it goes on", || !cluster.member(before).status().disk_full).await;
+    faults.full.store(false, SeqCst);
+    until_true("it goes on", || !cluster.member(before).status().disk_full).await;
     cluster.same().await;
     assert!((due..=due + unknown).contains(&cluster.sum()));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
-    let (cluster, disks) = three(|disk| disk.full.clone()).await;
+    let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    disks.lock().unwrap()[&full].store(true, SeqCst);
+    cluster.faults(full).full.store(true, SeqCst);
     let last = |id| cluster.member(id).status().last_index;
     // A first part of its segment is left, and then nothing is.
     let mut written = 0;
@@ -580,15 +374,15 @@ async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
     assert!(stopped.is_ok(), "it waits for its disk");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_stalls_hands_over_and_follows_once_it_is_back() {
-    let (cluster, disks) = three(|disk| disk.stalled.clone()).await;
+    let cluster = Cluster::of(3).await;
     let before = cluster.leader().await;
     let other = before % 3 + 1;
-    let stalled = disks.lock().unwrap()[&before].clone();
-    stalled.store(true, SeqCst);
+    let faults = cluster.faults(before);
+    faults.stalled.store(true, SeqCst);
     let (mut written, mut unknown) = (cluster.sum(), 0);
-    let since = Instant::now();
+    let since = tokio::time::Instant::now();
     while cluster.member(other).status().leader.is_none_or(|leader| leader == before) {
         match cluster.member(other).write(Command::add(1)).await {
             Ok(_) => written += 1,
@@ -608,8 +402,8 @@ async fn a_leader_whose_disk_stalls_hands_over_and_follows_once_it_is_back() {
         cluster.member(other).write(Command::add(1)).await.unwrap();
         written += 1;
     }
-    stalled.store(false, SeqCst);
-    eventually("it follows", || {
+    faults.stalled.store(false, SeqCst);
+    until_true("it follows", || {
         let status = cluster.member(before).status();
         !status.disk_stalled && status.leader.is_some_and(|leader| leader != before)
     })
@@ -619,16 +413,16 @@ async fn a_leader_whose_disk_stalls_hands_over_and_follows_once_it_is_back() {
     assert!((written + 1..=written + 1 + unknown).contains(&cluster.sum()), "{written} {unknown}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_failed_sync_stops_the_member_and_a_restart_goes_on() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Narrow::on(folder.path()).await);
-    let broken = disk.broken.clone();
+    let disk = TestDisk::open(folder.path()).await;
+    let faults = disk.faults.clone();
     let member = open_with(disk.clone(), |_| {}).await.unwrap();
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-    broken.store(true, SeqCst);
+    faults.broken.store(true, SeqCst);
     assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Stopped));
-    broken.store(false, SeqCst);
+    faults.broken.store(false, SeqCst);
     assert_eq!(
         member.write(Command::add(1)).await.err(),
         Some(WriteError::Stopped),
@@ -646,7 +440,7 @@ async fn a_failed_sync_stops_the_member_and_a_restart_goes_on() {
     assert!((1..=2).contains(&sum), "{sum}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_differs_from_what_was_attested_serves_no_more() {
     let (folder, _) = filled(5).await;
     let member = open(folder.path()).await.unwrap();
@@ -658,12 +452,7 @@ async fn a_replica_that_differs_from_what_was_attested_serves_no_more() {
     let opened = member.write(Command::System(SystemFact::CheckpointOpened)).await.unwrap();
     let (seq, root) = (opened.checkpoint.seq, member.head().root);
     member.write(Command::System(SystemFact::Checkpointed { seq, root, digest })).await.unwrap();
-    for _ in 0..100 {
-        if member.status().diverged.is_some() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until_true("it has diverged", || member.status().diverged.is_some()).await;
     assert_eq!(member.status().diverged, Some(seq.0));
     assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Diverged));
     let VerifyError::Entry { seq: at, detail, .. } = member.log_verify(None).await.unwrap_err()
@@ -741,7 +530,7 @@ impl Machine for Older {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_event_of_an_unknown_kind_stops_the_member() {
     let (folder, _) = filled(5).await;
     let member = open(folder.path()).await.unwrap();
@@ -750,8 +539,11 @@ async fn an_event_of_an_unknown_kind_stops_the_member() {
     member.write(Command::add(1)).await.unwrap();
     member.shutdown().await;
     drop(member);
-    let options = Options::<Older>::single(FileDisk::open(folder.path()).unwrap());
-    let error = Member::<Older, TokioRuntime>::open(options, NoTransport).await.err().unwrap();
+    let options = Options {
+        clock: TokioClock::exact(),
+        ..Options::<Older>::single(TestDisk::open(folder.path()).await)
+    };
+    let error = Member::<Older, Rt>::open(options, NoTransport).await.err().unwrap();
     assert_eq!(error.code(), "data_folder_unreadable");
     assert!(error.to_string().contains("kind 13 is not known"), "{error}");
     assert!(open(folder.path()).await.is_ok(), "the newer version goes on");
@@ -776,17 +568,30 @@ async fn aged(member: &Counting) {
             member.snapshot().await.unwrap();
         }
     }
-    let end = Instant::now() + Duration::from_secs(20);
-    while member.head().machine.history_from <= member.status().history_from {
-        assert!(Instant::now() < end, "{:?}", member.status());
+    write_until(member, "the log allows a trim", || {
+        member.head().machine.history_from > member.status().history_from
+    })
+    .await;
+}
+
+/// Writes and takes snapshots until `holds`. Only both together move the limit of a trim.
+async fn write_until(member: &Counting, what: &str, holds: impl Fn() -> bool) {
+    until(what, async || {
+        if holds() {
+            return Ok(());
+        }
         member.write(Command::add(1)).await.unwrap();
         member.snapshot().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        Err(format!("{:?}", member.status()))
+    })
+    .await;
 }
 
 /// All that is left is there, and is what the log came to.
 async fn is_whole(member: &Counting) -> Seq {
+    // Prevents a trim between two reads.
+    let _reading = member.history_reading(Seq(1));
     let (from, head) = (Seq(member.status().history_from), member.head());
     let report = member.log_verify(Some(head.seq)).await.unwrap();
     assert!(report.from >= from && report.seq == head.seq, "{report:?}");
@@ -799,24 +604,21 @@ async fn is_whole(member: &Counting) -> Seq {
     from
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn history_stays_until_the_state_that_is_left_begins_with_can_be_written() {
     for room in ["snapshots/", "tiles/", ""] {
         let folder = tempfile::tempdir().unwrap();
-        let disk = Arc::new(Narrow { room, ..Narrow::on(folder.path()).await });
+        let disk = TestDisk::open(folder.path()).await;
+        *disk.faults.full_prefix.lock().unwrap() = room;
         let member = trimming(disk.clone()).await;
         member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
         aged(&member).await;
-        disk.full.store(true, SeqCst);
+        disk.faults.full.store(true, SeqCst);
         member.history_hold(Seq(u64::MAX));
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(is_whole(&member).await, Seq(1), "no room in {room}");
-        disk.full.store(false, SeqCst);
-        let end = Instant::now() + Duration::from_secs(20);
-        while member.status().history_from == 1 {
-            assert!(Instant::now() < end, "never went on");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        disk.faults.full.store(false, SeqCst);
+        until_true("history is trimmed", || member.status().history_from > 1).await;
         // What was said to go goes after that.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(is_whole(&member).await > Seq(1));
@@ -828,41 +630,43 @@ async fn history_stays_until_the_state_that_is_left_begins_with_can_be_written()
 /// before it.
 async fn held_up(member: &Counting, gate: &Gate, job: i64) -> bool {
     let from = member.status().history_from;
-    gate.set(job);
+    gate.close_at(job);
     member.history_hold(Seq(u64::MAX));
-    let end = Instant::now() + Duration::from_secs(20);
-    while !gate.reached.load(SeqCst) && member.status().history_from == from {
-        assert!(Instant::now() < end, "job {job} never came");
+    until("the job is held or the trim is done", async || {
+        if gate.is_reached() || member.status().history_from != from {
+            return Ok(());
+        }
         member.write(Command::add(1)).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+        Err(format!("job {job} has not come"))
+    })
+    .await;
     member.status().history_from == from
 }
 
 /// It is stopped while a trim reads, folds, writes the state and removes files: at each of its jobs
 /// in turn.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut stopped = Vec::new();
     for job in 1.. {
-        let disk = Arc::new(Narrow::on(folder.path()).await);
-        let gate = disk.gate.clone();
+        let disk = TestDisk::open(folder.path()).await;
+        let faults = disk.faults.clone();
         let member = trimming(disk.clone()).await;
         if job == 1 {
             member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
         }
         aged(&member).await;
         let from = is_whole(&member).await;
-        let before = held_up(&member, &gate, job).await;
+        let before = held_up(&member, &faults.gate, job).await;
         let sum = member.head().machine.sum;
         let stop = tokio::spawn(async move { member.shutdown().await });
         tokio::time::sleep(Duration::from_millis(30)).await;
-        gate.open.store(true, SeqCst);
+        faults.gate.open();
         tokio::time::timeout(Duration::from_secs(10), stop).await.expect("it stops").unwrap();
         drop(disk);
 
-        let member = trimming(Arc::new(Narrow::on(folder.path()).await)).await;
+        let member = trimming(TestDisk::open(folder.path()).await).await;
         assert!(is_whole(&member).await >= from, "job {job}");
         assert_eq!(member.head().machine.sum, sum);
         member.shutdown().await;
@@ -874,10 +678,10 @@ async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
     assert!(stopped.len() >= 6, "{stopped:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_somebody_reads_stays_until_they_are_through() {
     let folder = tempfile::tempdir().unwrap();
-    let member = trimming(Arc::new(Narrow::on(folder.path()).await)).await;
+    let member = trimming(TestDisk::open(folder.path()).await).await;
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
     aged(&member).await;
     let (reading, other) = (member.history_reading(Seq(1)), member.history_reading(Seq(60)));
@@ -888,13 +692,7 @@ async fn what_somebody_reads_stays_until_they_are_through() {
         assert!(is_whole(&member).await <= Seq(from));
     };
     let gone = async |from: u64| {
-        let end = Instant::now() + Duration::from_secs(20);
-        while member.status().history_from <= from {
-            assert!(Instant::now() < end, "{:?}", member.status());
-            member.write(Command::add(1)).await.unwrap();
-            member.snapshot().await.unwrap();
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        write_until(&member, "history is trimmed", || member.status().history_from > from).await;
         settled().await;
         is_whole(&member).await
     };
@@ -912,20 +710,20 @@ async fn what_somebody_reads_stays_until_they_are_through() {
 
 /// Somebody begins to read while a trim is on its way, at each of its jobs in turn: it is told that
 /// it is gone, or all of it stays.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_begins_to_read_in_the_middle_of_a_trim_is_told_or_has_it() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Narrow::on(folder.path()).await);
-    let gate = disk.gate.clone();
+    let disk = TestDisk::open(folder.path()).await;
+    let faults = disk.faults.clone();
     let member = trimming(disk).await;
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
     let (mut had, mut told) = (0, 0);
     for job in 1..=12 {
         aged(&member).await;
         let from = Seq(member.status().history_from);
-        held_up(&member, &gate, job).await;
+        held_up(&member, &faults.gate, job).await;
         let reading = member.history_reading(from);
-        gate.open.store(true, SeqCst);
+        faults.gate.open();
         match member.history(from, 1).await {
             Ok(_) => {
                 had += 1;

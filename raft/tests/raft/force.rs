@@ -1,13 +1,14 @@
 //! A majority is lost for good: one member goes on alone, in an epoch of its own, with all that it
 //! has.
 
-use crate::common::{Cluster, Counting, EPOCH, Rt, eventually};
-use crate::damage::Narrow;
+use crate::common::{Cluster, Counting, EPOCH};
+use crate::runtime::Rt;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::SystemFact;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{WriteError, force_new_cluster, verify_dir};
-use std::sync::Arc;
+use cvlan_testkit::{PATIENCE, until_true};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 const NEXT: Epoch = Epoch([9; 16]);
@@ -17,7 +18,7 @@ async fn force(cluster: &Cluster, id: u64, from: Option<Epoch>) -> cvlan_raft::F
     force_new_cluster::<Counter, Rt>(&options, from, NEXT).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     let cluster = Cluster::of(3).await;
     for by in 1..=50 {
@@ -42,7 +43,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
 
     cluster.start(2).await;
     let alone: Counting = cluster.member(2);
-    assert!(alone.writable(Duration::from_secs(10)).await);
+    assert!(alone.writable(PATIENCE).await);
     let head = alone.head();
     assert_eq!((head.epoch, head.seq), (NEXT, Seq(before.seq.0 + 1)));
     assert_eq!(head.machine.sum, before.machine.sum);
@@ -52,7 +53,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     // The others are there again, and are a majority of the old cluster; here they are nobody.
     cluster.start(1).await;
     cluster.start(3).await;
-    eventually("the old majority leads its own log", || {
+    until_true("the old majority leads its own log", || {
         cluster.member(1).status().leader.is_some()
     })
     .await;
@@ -74,11 +75,11 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     let offline = verify_dir::<Counter, Rt>(cluster.options(2).await.disk).await.unwrap();
     assert_eq!((offline.root, offline.digest), (report.root, report.digest));
     cluster.start(2).await;
-    assert!(cluster.member(2).writable(Duration::from_secs(10)).await);
+    assert!(cluster.member(2).writable(PATIENCE).await);
 }
 
 /// Whichever write was its last: the old log is as it was, or the new one takes writes.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
     let cluster = Cluster::of(3).await;
     cluster.write(1, 7).await;
@@ -88,8 +89,8 @@ async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
     }
     let mut writes = 0;
     loop {
-        let mut options = cluster.options(2).await;
-        options.disk = Arc::new(Narrow::dying(options.disk, writes));
+        let options = cluster.options(2).await;
+        *cluster.faults(2).writes_left.lock().unwrap() = Some(writes);
         let died = force_new_cluster::<Counter, Rt>(&options, Some(EPOCH), NEXT).await;
         assert!(died.is_err(), "it never died where the log is whole and the rest is not");
         drop(options);
@@ -107,12 +108,12 @@ async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
     }
     assert!(writes > 0);
     cluster.start(2).await;
-    assert!(cluster.member(2).writable(Duration::from_secs(10)).await);
+    assert!(cluster.member(2).writable(PATIENCE).await);
     cluster.write(2, 1).await;
     assert_eq!(cluster.member(2).head().machine.sum, 9);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
@@ -136,7 +137,7 @@ async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
     assert!(found.done && found.seq >= before.seq, "{found:?}");
     cluster.start(leader).await;
     let member = cluster.member(leader);
-    assert!(member.writable(Duration::from_secs(10)).await);
+    assert!(member.writable(PATIENCE).await);
     assert_eq!(member.head().seq.0, found.seq.0 + 1);
     assert_eq!(
         member.head().machine.sum,
@@ -145,7 +146,7 @@ async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
 }
 
 /// The log was not told yet of a snapshot that came when the process ended.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
@@ -169,7 +170,7 @@ async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
     assert_eq!((found.seq, found.done), (before.seq, true));
     for by in [1_000, 2_000] {
         cluster.start(behind).await;
-        assert!(cluster.member(behind).writable(Duration::from_secs(10)).await);
+        assert!(cluster.member(behind).writable(PATIENCE).await);
         cluster.write(behind, by).await;
         assert_eq!(cluster.member(behind).head().epoch, NEXT);
         cluster.stop(behind).await;
@@ -180,7 +181,7 @@ async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
     assert_eq!(head.members.voters, [[behind].into()]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn no_running_log_begins_an_epoch() {
     let cluster = Cluster::of(1).await;
     let fact = SystemFact::EpochBegun { previous: EPOCH, member: 1 };
@@ -191,7 +192,7 @@ async fn no_running_log_begins_an_epoch() {
     assert!(!found.done, "it is the only member already");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn without_room_it_ends_with_an_error_and_changes_nothing() {
     let cluster = Cluster::of(3).await;
     cluster.write(1, 7).await;
@@ -199,8 +200,9 @@ async fn without_room_it_ends_with_an_error_and_changes_nothing() {
     for id in [1, 2, 3] {
         cluster.stop(id).await;
     }
-    let mut options = cluster.options(2).await;
-    options.disk = Arc::new(Narrow::without_room(options.disk));
+    let options = cluster.options(2).await;
+    cluster.faults(2).copy_on_write.store(true, SeqCst);
+    cluster.faults(2).full.store(true, SeqCst);
     let forced = force_new_cluster::<Counter, Rt>(&options, Some(EPOCH), NEXT);
     let forced = tokio::time::timeout(Duration::from_secs(10), forced).await.expect("it ends");
     let error = forced.unwrap_err().to_string();

@@ -1,27 +1,32 @@
 //! One member on real files: what is acknowledged is there after a stop, a kill, damage to
 //! snapshots.
+//!
+//! The `multi_thread` tests cover the races between real threads, in real time. They start their
+//! checkpoints themselves, and their commands have no short time limit.
 
+use crate::common::{Counting, EPOCH, single};
+use crate::disk::{TestDisk, file_disk};
+use crate::runtime::Rt;
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
+use cvlan_core::id::Seq;
 use cvlan_core::machine::Once;
 use cvlan_raft::counter::{Body, Command, Count, Counter, Refused};
 use cvlan_raft::{
-    Applied, FileDisk, Limits, LogStore, Member, NoTransport, OpenError, Options, WriteError,
-    verify_dir,
+    Applied, Limits, LogStore, NoTransport, OpenError, Options, WriteError, verify_dir,
 };
-use openraft_rt_tokio::TokioRuntime;
+use cvlan_testkit::{PATIENCE, until_true};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-
-type Counting = Member<Counter, TokioRuntime>;
-const EPOCH: Epoch = Epoch([7; 16]);
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 fn small() -> Limits {
     Limits {
         segment_bytes: 64 << 10,
         tail_bytes: 16 << 10,
         snapshot_events: 500,
+        checkpoint_ms: 0,
+        leader_wait_ms: PATIENCE.as_millis() as u64,
         ..Limits::default()
     }
 }
@@ -30,18 +35,15 @@ async fn open_with(
     folder: &Path,
     edit: impl FnOnce(&mut Options<Counter>),
 ) -> Result<Counting, OpenError> {
-    // A killed runtime may leave a job on the disk's thread, which has the folder until it ends.
-    let disk = loop {
-        match FileDisk::open(folder) {
-            Err(OpenError::Locked { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
-            disk => break disk?,
-        }
+    let disk = file_disk(folder).await;
+    let mut options = match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => Options::single(disk),
+        _ => single(TestDisk::over(disk)),
     };
-    let mut options = Options::single(disk);
     options.limits = small();
     edit(&mut options);
     let member = Counting::open(options, NoTransport).await?;
-    assert!(member.writable(Duration::from_secs(10)).await, "{:?}", member.status());
+    assert!(member.writable(PATIENCE).await, "{:?}", member.status());
     Ok(member)
 }
 
@@ -84,7 +86,7 @@ async fn add(member: &Counting, callers: u64, n: u64) {
     assert_eq!(seqs.len(), count, "every command has its own number");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn concurrent_writers_share_syncs_and_everything_is_there_after_a_reopen() {
     let folder = tempfile::tempdir().unwrap();
     let member = fresh(folder.path()).await;
@@ -109,24 +111,25 @@ async fn concurrent_writers_share_syncs_and_everything_is_there_after_a_reopen()
     assert_eq!((report.events, report.digest), (2011, member.head().digest::<Counter>()));
     member.shutdown().await;
     drop(member);
-    let closed =
-        verify_dir::<Counter, TokioRuntime>(FileDisk::open(folder.path()).unwrap()).await.unwrap();
+    let closed = verify_dir::<Counter, Rt>(TestDisk::open(folder.path()).await).await.unwrap();
     assert_eq!(closed, report);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_folder_is_free_once_a_member_has_stopped_whoever_has_a_handle() {
     for store in [LogStore::Wal, LogStore::Sled] {
         let folder = tempfile::tempdir().unwrap();
         let disk = || LogStore::open(Some(store), folder.path());
-        let member = Counting::open(Options::single(disk().unwrap()), NoTransport).await.unwrap();
-        assert!(member.writable(Duration::from_secs(20)).await);
+        let open = async |disk| Counting::open(single(TestDisk::over(disk)), NoTransport).await;
+        let first_disk = disk().unwrap();
+        let member = open(first_disk.clone()).await.unwrap();
+        assert!(member.writable(PATIENCE).await);
         member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
         let handles = (member.clone(), disk().err().map(|error| error.code()));
         assert_eq!(handles.1, Some("data_folder_locked"), "{store}");
         member.shutdown().await;
-        let again = Counting::open(Options::single(disk().unwrap()), NoTransport).await.unwrap();
-        assert!(again.writable(Duration::from_secs(20)).await);
+        let again = open(disk().unwrap()).await.unwrap();
+        assert!(again.writable(PATIENCE).await);
         assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Stopped));
         assert_eq!((member.head().machine.sum, again.head().machine.sum), (1, 1));
         again.shutdown().await;
@@ -137,7 +140,7 @@ async fn the_folder_is_free_once_a_member_has_stopped_whoever_has_a_handle() {
 async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
     let folder = tempfile::tempdir().unwrap();
     let edit = |options: &mut Options<Counter>| {
-        options.limits = Limits { entry_bytes: 2048, checkpoint_ms: 5, ..small() };
+        options.limits = Limits { entry_bytes: 2048, ..small() };
     };
     let member = open_with(folder.path(), edit).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
@@ -146,6 +149,9 @@ async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
             let member = member.clone();
             tokio::spawn(async move {
                 for n in 1..=30u64 {
+                    if n == session + 7 {
+                        member.checkpoint().await.unwrap();
+                    }
                     let (times, note) =
                         (((session + n) % 5) as u32, Bytes::from(vec![session as u8; 40]));
                     let once = Some(Once { session, n });
@@ -184,8 +190,9 @@ async fn what_is_written_while_the_next_is_decided_is_what_everybody_folds() {
         (report.seq, report.root, report.digest),
         (head.seq, head.root, head.digest::<Counter>())
     );
-    assert!(
-        !report.checkpoints.is_empty(),
+    assert_eq!(
+        report.checkpoints.len(),
+        16,
         "digests of heads inside of entries were attested, and are right"
     );
     member.shutdown().await;
@@ -205,12 +212,12 @@ fn a_killed_member_has_lost_nothing() {
             sum = member.head().machine.sum;
         });
         // Every task is dropped where it stands.
-        runtime.shutdown_timeout(Duration::from_secs(5));
+        drop(runtime);
     }
     assert_eq!(sum, 1 + 5 * 160);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_numbered_command_is_carried_out_once_also_across_a_reopen() {
     let folder = tempfile::tempdir().unwrap();
     let member = fresh(folder.path()).await;
@@ -238,7 +245,7 @@ async fn a_numbered_command_is_carried_out_once_also_across_a_reopen() {
     assert_eq!(member.write(command).await.err(), Some(WriteError::OutcomeUnknown));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rejections_and_commands_without_effect_append_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let member = fresh(folder.path()).await;
@@ -255,7 +262,7 @@ async fn rejections_and_commands_without_effect_append_nothing() {
     assert_eq!(member.head().seq, Seq(2));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_bad_newest_snapshot_means_an_older_one_and_a_longer_replay() {
     let folder = tempfile::tempdir().unwrap();
     let member = fresh(folder.path()).await;
@@ -289,7 +296,7 @@ async fn a_bad_newest_snapshot_means_an_older_one_and_a_longer_replay() {
     assert_eq!(&member.head().digest::<Counter>(), digests.last().unwrap());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn observers_see_every_entry_once_in_order_and_history_serves_the_same_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let seen: Arc<Mutex<Vec<(Seq, Bytes)>>> = Arc::default();
@@ -376,7 +383,7 @@ async fn a_checkpoint_is_attested_and_the_log_replays_to_it() {
     assert_eq!(member.log_verify(None).await.unwrap().checkpoints.len(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_purge_moves_a_marker_and_history_stays() {
     let folder = tempfile::tempdir().unwrap();
     let edit = |options: &mut Options<Counter>| options.limits.purge_behind = 20;
@@ -386,12 +393,7 @@ async fn a_purge_moves_a_marker_and_history_stays() {
     member.snapshot().await.unwrap();
     add(&member, 1, 100).await;
     member.snapshot().await.unwrap();
-    let mut tries = 0;
-    while member.status().purged_index < 300 {
-        tries += 1;
-        assert!(tries < 200, "{:?}", member.status());
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until_true("the log is purged", || member.status().purged_index >= 300).await;
     let head = member.head();
     let history = member.history(Seq(1), 1000).await.unwrap();
     assert_eq!(history.len(), 401);
@@ -405,7 +407,7 @@ async fn a_purge_moves_a_marker_and_history_stays() {
     add(&member, 1, 5).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_full_queue_is_busy_and_a_stopped_member_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let member = open_with(folder.path(), |options| options.limits.queue = 4).await.unwrap();
@@ -420,16 +422,14 @@ async fn a_full_queue_is_busy_and_a_stopped_member_says_so() {
     assert_eq!(member.write(Command::add(1)).await.err(), Some(WriteError::Stopped));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn checkpoints_follow_changes_by_themselves() {
     let folder = tempfile::tempdir().unwrap();
     let member =
         open_with(folder.path(), |options| options.limits.checkpoint_ms = 20).await.unwrap();
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     let attested = async |seq: u64| {
-        while member.head().seq.0 < seq {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until_true("a checkpoint is attested", || member.head().seq.0 >= seq).await;
     };
     // Opened and attested once; then nothing changes, and nothing more comes.
     attested(3).await;

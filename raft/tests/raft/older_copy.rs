@@ -1,9 +1,10 @@
 //! A member that starts on an older copy of its folder, as a snapshot of a virtual machine gives it
 //! back: it has forgotten entries that it had acknowledged.
 
-use crate::common::{Cluster, eventually, quick, steady};
+use crate::common::Cluster;
 use cvlan_raft::counter::Command;
 use cvlan_raft::{NoTransport, Role, WriteError};
+use cvlan_testkit::until_true;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -19,10 +20,10 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     // Only the leader that the entries were acknowledged to notices their loss.
-    let cluster = Cluster::with(3, steady).await;
+    let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop(old).await;
@@ -33,7 +34,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
         cluster.write(leader, 1).await;
     }
     cluster.same().await;
-    eventually("all is acknowledged", || {
+    until_true("all is acknowledged", || {
         cluster.member(leader).status().peers.iter().all(|peer| peer.behind == Some(0))
     })
     .await;
@@ -42,10 +43,10 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
         let _ = fs::remove_dir_all(folder.join(name));
     }
     copy(kept.path(), &folder);
-    cluster.open(old, quick).await;
+    cluster.start(old).await;
 
-    eventually("it knows", || cluster.member(old).status().regressed).await;
-    eventually("the leader knows", || {
+    until_true("it knows", || cluster.member(old).status().regressed).await;
+    until_true("the leader knows", || {
         let peers = cluster.member(leader).status().peers;
         peers.iter().all(|peer| peer.regressed == (peer.id == old))
     })
@@ -54,8 +55,6 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     assert!(cluster.member(old).head().machine.sum < cluster.sum(), "it takes no entries");
     // With the leader alone there is no majority, and the others never make one without it.
     cluster.kill(leader).await;
-    cluster.stop(other).await;
-    cluster.open(other, quick).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     for id in [old, other] {
         assert_ne!(cluster.member(id).status().role, Role::Leader);
@@ -68,11 +67,11 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     let again = cvlan_raft::Member::open(cluster.options(old).await, NoTransport).await;
     let again: Result<crate::common::Counting, _> = again;
     assert_eq!(again.err().unwrap().code(), "data_folder_older_copy");
-    cluster.open(leader, quick).await;
+    cluster.start(leader).await;
     cluster.write(other, 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_member_says_how_far_it_is_behind() {
     let cluster = Cluster::of(1).await;
     for _ in 0..300 {
@@ -81,7 +80,7 @@ async fn a_new_member_says_how_far_it_is_behind() {
     cluster.slow(20_000);
     cluster.start(2).await;
     cluster.member(1).learner_add(2, Cluster::address(2)).await.unwrap();
-    eventually("it says how far it is behind", || cluster.member(2).status().behind > 200).await;
+    until_true("it says how far it is behind", || cluster.member(2).status().behind > 200).await;
     cluster.slow(u64::MAX / 1_000_000_000);
-    eventually("it has caught up", || cluster.member(2).status().behind == 0).await;
+    until_true("it has caught up", || cluster.member(2).status().behind == 0).await;
 }

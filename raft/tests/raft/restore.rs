@@ -1,40 +1,27 @@
 //! A log comes back out of its entries: the same history, a new epoch, this member alone.
 
-use crate::common::EPOCH;
+use crate::common::{Counting, EPOCH, single};
+use crate::disk::TestDisk;
+use crate::runtime::Rt;
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::entry_decode;
 use cvlan_raft::counter::{Command, Counter};
-use cvlan_raft::{
-    Base, FileDisk, Item, Member, NoTransport, OpenError, Options, Restored, restore, verify_dir,
-};
-use openraft_rt_tokio::TokioRuntime;
+use cvlan_raft::{Base, Item, NoTransport, OpenError, Options, Restored, restore, verify_dir};
+use cvlan_testkit::{PATIENCE, until};
 use sha2::{Digest, Sha256};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-type Counting = Member<Counter, TokioRuntime>;
 const NEXT: Epoch = Epoch([9; 16]);
 
-/// A job of one that has ended may have the folder for a moment.
-fn disk(folder: &Path) -> Arc<FileDisk> {
-    loop {
-        match FileDisk::open(folder) {
-            Err(OpenError::Locked { .. }) => std::thread::sleep(Duration::from_millis(5)),
-            disk => return disk.unwrap(),
-        }
-    }
-}
-
-fn options(folder: &Path, member: u64) -> Options<Counter> {
-    Options { member, ..Options::single(disk(folder)) }
+async fn options(folder: &Path, member: u64) -> Options<Counter> {
+    Options { member, ..single(TestDisk::open(folder).await) }
 }
 
 async fn open(folder: &Path, member: u64) -> Counting {
-    let log = Counting::open(options(folder, member), NoTransport).await.unwrap();
-    assert!(log.writable(Duration::from_secs(10)).await);
+    let log = Counting::open(options(folder, member).await, NoTransport).await.unwrap();
+    assert!(log.writable(PATIENCE).await);
     log
 }
 
@@ -75,17 +62,11 @@ async fn again(
     fits: Result<(), String>,
 ) -> Result<cvlan_raft::Forced, OpenError> {
     let mut all = all.iter().cloned();
-    restore::<Counter, TokioRuntime>(
-        &options(folder, member),
-        None,
-        || Ok(all.next()),
-        |_| fits,
-        NEXT,
-    )
-    .await
+    restore::<Counter, Rt>(&options(folder, member).await, None, || Ok(all.next()), |_| fits, NEXT)
+        .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn history_comes_back_in_a_new_epoch() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let log = open(old.path(), 1).await;
@@ -115,15 +96,15 @@ async fn history_comes_back_in_a_new_epoch() {
     log.write(Command::add(1)).await.unwrap();
     log.shutdown().await;
     drop(log);
-    let report = verify_dir::<Counter, TokioRuntime>(disk(new.path())).await.unwrap();
+    let report = verify_dir::<Counter, Rt>(TestDisk::open(new.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.events, report.checkpoints.len()), (NEXT, head.seq.0 + 2, 1));
 
     // A log of two epochs, once more.
     let third = tempfile::tempdir().unwrap();
     let mut items = two_epochs.iter().cloned();
     let next = || Ok(items.next());
-    let forced = restore::<Counter, TokioRuntime>(
-        &options(third.path(), 6),
+    let forced = restore::<Counter, Rt>(
+        &options(third.path(), 6).await,
         None,
         next,
         |_| Ok(()),
@@ -132,7 +113,7 @@ async fn history_comes_back_in_a_new_epoch() {
     .await;
     let forced = forced.unwrap();
     assert_eq!((forced.epoch, forced.seq.0, forced.done), (NEXT, head.seq.0 + 1, true));
-    let report = verify_dir::<Counter, TokioRuntime>(disk(third.path())).await.unwrap();
+    let report = verify_dir::<Counter, Rt>(TestDisk::open(third.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.events), (Epoch([11; 16]), head.seq.0 + 2));
 
     // Not over what is there; not where the state does not fit; an error of the file is said.
@@ -143,8 +124,7 @@ async fn history_comes_back_in_a_new_epoch() {
     let none = tempfile::tempdir().unwrap();
     let cut = || Err(io::Error::other("cut off"));
     let failed =
-        restore::<Counter, TokioRuntime>(&options(none.path(), 6), None, cut, |_| Ok(()), NEXT)
-            .await;
+        restore::<Counter, Rt>(&options(none.path(), 6).await, None, cut, |_| Ok(()), NEXT).await;
     assert!(failed.unwrap_err().to_string().contains("cut off"));
 }
 
@@ -157,24 +137,23 @@ fn forged(base: &Base) -> Base {
     Base { digest, packed: zstd::bulk::compress(&saved, 1).unwrap().into(), ..base.clone() }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn trimmed_history_comes_back_behind_the_state_before_it() {
     let old = tempfile::tempdir().unwrap();
-    let mut options_old = options(old.path(), 1);
+    let mut options_old = options(old.path(), 1).await;
     let limits = &mut options_old.limits;
     (limits.segment_bytes, limits.tail_bytes, limits.purge_behind) = (16 << 10, 4 << 10, 5);
     (limits.history_ms, limits.history_check_ms, limits.snapshot_events) = (300, 20, 20);
     let log = Counting::open(options_old, NoTransport).await.unwrap();
-    assert!(log.writable(Duration::from_secs(10)).await);
+    assert!(log.writable(PATIENCE).await);
     log.bootstrap(EPOCH, Command::add(1)).await.unwrap();
-    let end = Instant::now() + Duration::from_secs(60);
-    while log.status().history_from < 60 {
-        assert!(Instant::now() < end, "nothing was trimmed");
-        let command =
-            Command::Add { by: 3, times: 1, note: Bytes::from(vec![7; 1500]), once: None };
-        log.write(command).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("history is trimmed", async || {
+        let note = Bytes::from(vec![7; 1500]);
+        log.write(Command::Add { by: 3, times: 1, note, once: None }).await.unwrap();
+        let from = log.status().history_from;
+        if from >= 60 { Ok(()) } else { Err(format!("it begins with event {from}")) }
+    })
+    .await;
     log.history_hold(Seq(log.status().history_from));
     assert_eq!(log.backup_from(Seq(1), 1).await.unwrap_err().code(), "history_gone");
     let unsaid = log.backup_base().await.unwrap().unwrap();
@@ -182,16 +161,17 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     log.checkpoint().await.unwrap();
     log.write(Command::add(5)).await.unwrap();
     // What is old enough to go says so, in an event of its own: all of this is of one moment.
-    let (head, base, history_from, all, report) = loop {
+    let (head, base, history_from, all, report) = until("the log is at rest", async || {
         let (head, history_from) = (log.head(), log.status().history_from);
         let base = log.backup_base().await.unwrap().unwrap();
         let all = all_from(&log, Seq(base.seq.0 + 1), 10).await;
         let report = log.log_verify(None).await.unwrap();
         if (log.head().seq, log.status().history_from) == (head.seq, history_from) {
-            break (head, base, history_from, all, report);
+            return Ok((head, base, history_from, all, report));
         }
-        assert!(Instant::now() < end, "it never rests");
-    };
+        Err(format!("{:?}", log.status()))
+    })
+    .await;
     assert_eq!(base.seq.0 + 1, history_from, "what is gone is in the state, and nothing else");
     assert_eq!((report.from.0, report.seq, report.root), (base.seq.0 + 1, head.seq, head.root));
     assert_eq!(log.log_verify(Some(Seq(base.seq.0 - 1))).await.unwrap_err().code(), "history_gone");
@@ -203,7 +183,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
         let (mut items, base) = (all.iter().cloned(), Some(base.clone()));
         let next = || Ok(items.next());
         let done =
-            restore::<Counter, TokioRuntime>(&options(new.path(), 6), base, next, |_| Ok(()), NEXT)
+            restore::<Counter, Rt>(&options(new.path(), 6).await, base, next, |_| Ok(()), NEXT)
                 .await;
         (new, done)
     };
@@ -227,7 +207,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
         );
         log.shutdown().await;
     }
-    let report = verify_dir::<Counter, TokioRuntime>(disk(new.path())).await.unwrap();
+    let report = verify_dir::<Counter, Rt>(TestDisk::open(new.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.from.0), (NEXT, base.seq.0 + 1));
 
     let other = |change: &dyn Fn(&mut Base)| {

@@ -1,15 +1,15 @@
 //! History that need not be kept goes, in whole files, and nothing else with it; levels of features
 //! rise when all know them.
 
-use crate::common::{Cluster, Counting, eventually};
+use crate::common::{Cluster, Counting};
 use cvlan_core::id::Seq;
 use cvlan_core::log::proof::{continued, included};
 use cvlan_raft::VerifyReport;
 use cvlan_raft::counter::{Command, Counter};
-use cvlan_raft::disk::{Disk, Files, Job, Lane};
+use cvlan_testkit::{PATIENCE, until, until_true};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 fn files(cluster: &Cluster, id: u64, folder: &str) -> BTreeSet<String> {
     let Ok(all) = std::fs::read_dir(cluster.path(id).join(folder)) else { return BTreeSet::new() };
@@ -20,7 +20,7 @@ async fn fill(cluster: &Cluster, writes: u64) {
     for n in 0..writes {
         let id = 1 + n % cluster.ids().len() as u64;
         let command = Command::Add { by: n, times: 1, note: vec![9; 3000].into(), once: None };
-        while cluster.member(id).write(command.clone()).await.is_err() {}
+        cluster.submit(id, command).await;
     }
 }
 
@@ -38,19 +38,14 @@ async fn snapshots(cluster: &Cluster) {
 async fn replayed(member: &Counting) -> VerifyReport {
     // Time goes on: nothing more goes meanwhile.
     let _reading = member.history_reading(Seq(1));
-    let (from, end) = (member.status().history_from, Instant::now() + Duration::from_secs(20));
-    loop {
+    until("a replay begins where history does", async || {
         let report = member.log_verify(None).await.unwrap();
-        if report.from.0 == from {
-            return report;
+        match member.status().history_from {
+            from if from == report.from.0 => Ok(report),
+            from => Err(format!("a replay begins with event {}, history with {from}", report.from)),
         }
-        assert!(
-            Instant::now() < end,
-            "a replay begins with event {}, history with {from}",
-            report.from
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    })
+    .await
 }
 
 /// What is left can be read to the end, is proven, and nothing before it can be read.
@@ -78,7 +73,7 @@ async fn holds(member: &Counting) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     let cluster = Cluster::with(3, |options| {
         options.limits.purge_behind = 10;
@@ -93,22 +88,21 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     snapshots(&cluster).await;
     tokio::time::sleep(Duration::from_millis(1600)).await;
     cluster.write(1, 1).await;
-    // On a slow machine history goes in several steps, and the last may come at any time.
     let let_go = || cluster.member(1).head().machine.history_from;
     for id in [1, 2] {
-        eventually("history is trimmed", || cluster.member(id).status().history_from > 60).await;
+        until_true("history is trimmed", || cluster.member(id).status().history_from > 60).await;
         holds(&cluster.member(id)).await;
     }
     let after = files(&cluster, 1, "log");
     assert!(after.first() > Some(&first), "{first:?} {after:?}");
     assert!(files(&cluster, 1, "tiles").contains("partial"));
-    let (begins, trimmed) = (cluster.member(1).status().history_from, let_go());
-    assert!(begins <= trimmed, "whole files alone go");
-    eventually("it is held", || cluster.member(3).status().history_from > 1).await;
+    let trimmed = let_go();
+    assert!(cluster.member(1).status().history_from <= trimmed, "whole files alone go");
+    until_true("it is held", || cluster.member(3).status().history_from > 1).await;
     assert!(cluster.member(3).status().history_from <= 40, "no more than is held");
     holds(&cluster.member(3)).await;
     cluster.member(3).history_hold(Seq(u64::MAX));
-    eventually("it is not held any more", || cluster.member(3).status().history_from > 60).await;
+    until_true("it is not held any more", || cluster.member(3).status().history_from > 60).await;
     cluster.same().await;
 
     // Each opens again, with what it has; a fresh one gets what is kept, and no more.
@@ -117,18 +111,18 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
         cluster.stop(id).await;
         cluster.start(id).await;
         let member = cluster.member(id);
-        eventually("it is back", || cluster.member(id).status().leader.is_some()).await;
+        until_true("it is back", || cluster.member(id).status().leader.is_some()).await;
         assert!(member.status().history_from >= from, "{from}");
         holds(&member).await;
     }
     cluster.same().await;
-    assert!(let_go() >= trimmed, "the decision outlives the restarts");
+    assert_eq!(let_go(), trimmed);
     cluster.join(4).await;
     assert!(cluster.member(4).status().history_from > 1);
     let least =
         cluster.ids().into_iter().map(|id| cluster.member(id).status().history_from).min().unwrap();
     let trimmed = || cluster.member(4).head().machine.history_from;
-    eventually("the fourth has what is kept", || {
+    until_true("the fourth has what is kept", || {
         let from = cluster.member(4).status().history_from;
         from >= least && from <= trimmed().max(least)
     })
@@ -155,42 +149,27 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     assert!(!report.checkpoints.is_empty());
     cluster.stop(4).await;
     cluster.start(4).await;
-    eventually("it is back", || cluster.member(4).status().leader.is_some()).await;
+    until_true("it is back", || cluster.member(4).status().leader.is_some()).await;
     assert!(late(4).await >= fourth, "also after a restart");
     fill(&cluster, 30).await;
     cluster.same().await;
 }
 
-/// A disk that takes its time for snapshots and trims.
-struct Slow(Arc<dyn Disk>);
-
-impl Disk for Slow {
-    fn run(&self, lane: Lane, job: Job) {
-        let job = move |files: &dyn Files| {
-            if lane == Lane::Work {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            job(files);
-        };
-        self.0.run(lane, Box::new(job));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
     let cluster = Cluster::with(1, |options| {
-        options.disk = Arc::new(Slow(options.disk.clone()));
         options.limits.purge_behind = 10;
         options.limits.history_ms = 500;
         options.limits.history_check_ms = 10;
     })
     .await;
     let member = cluster.member(1);
+    cluster.faults(1).work_ms.store(20, SeqCst);
     fill(&cluster, 60).await;
     // One after the other: whenever the trim comes to the disk, the next one waits behind it.
-    let end = Instant::now() + Duration::from_secs(20);
+    let end = tokio::time::Instant::now() + PATIENCE;
     while member.status().history_from == 1 {
-        assert!(Instant::now() < end, "history is not trimmed");
+        assert!(tokio::time::Instant::now() < end, "history is not trimmed");
         fill(&cluster, 1).await;
         member.snapshot().await.unwrap();
     }
@@ -202,7 +181,7 @@ async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
     replayed(&member).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_there() {
     let old: fn(&mut cvlan_raft::Options<Counter>) = |options| options.limits.level = Some(1);
     let new: fn(&mut cvlan_raft::Options<Counter>) = |options| options.limits.level = Some(2);
@@ -233,7 +212,7 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
     tokio::time::sleep(Duration::from_millis(3500)).await;
     assert_eq!(level(1), 1, "one that is away may come back as it was");
     cluster.open(2, new).await;
-    eventually("the level rises", || cluster.ids().into_iter().map(level).all(|level| level == 2))
+    until_true("the level rises", || cluster.ids().into_iter().map(level).all(|level| level == 2))
         .await;
     cluster.same().await;
 
@@ -251,7 +230,7 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
     // Nor for one that never was there.
     cluster.open(4, old).await;
     cluster.member(cluster.leader().await).learner_add(4, Cluster::address(4)).await.unwrap();
-    eventually("it stops", || cluster.member(4).status().fatal.is_some()).await;
+    until_true("it stops", || cluster.member(4).status().fatal.is_some()).await;
     let why = cluster.member(4).status().fatal.unwrap();
     assert!(why.contains("feature level"), "{why}");
     cluster.write(cluster.leader().await, 1).await;

@@ -1,27 +1,23 @@
 //! The tree: what it proves is true, after a restart too, and whatever became of its files.
 
-use crate::common::EPOCH;
+use crate::common::{Counting, EPOCH, single};
+use crate::disk::TestDisk;
 use bytes::Bytes;
 use cvlan_core::id::Seq;
 use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
 use cvlan_core::log::proof::{continued, included};
-use cvlan_raft::counter::{Command, Counter};
-use cvlan_raft::{FileDisk, Member, NoTransport, Options};
-use openraft_rt_tokio::TokioRuntime;
+use cvlan_raft::NoTransport;
+use cvlan_raft::counter::Command;
+use cvlan_testkit::PATIENCE;
 use std::path::Path;
-use std::time::Duration;
-
-type Counting = Member<Counter, TokioRuntime>;
 
 /// One full file has so many leaves.
 const FILE: u64 = 1 << 16;
 
 async fn open(folder: &Path) -> Counting {
-    let mut options = Options::single(FileDisk::open(folder).unwrap());
-    // A checkpoint after a minute would add leaves that the test does not know.
-    options.limits.checkpoint_ms = 0;
+    let options = single(TestDisk::open(folder).await);
     let member = Counting::open(options, NoTransport).await.unwrap();
-    assert!(member.writable(Duration::from_secs(10)).await);
+    assert!(member.writable(PATIENCE).await);
     member
 }
 
@@ -29,25 +25,54 @@ async fn closed(member: Counting) {
     member.shutdown().await;
 }
 
-/// Root of each size, leaf of each event.
-async fn truth(member: &Counting) -> (Vec<Hash>, Vec<Hash>) {
-    let (mut tree, mut leaves) = (CompactRange::default(), Vec::new());
-    let mut roots = vec![tree.root()];
-    loop {
-        let page = member.history(Seq(leaves.len() as u64 + 1), 4096).await.unwrap();
-        if page.is_empty() {
-            return (roots, leaves);
+/// The leaf of each event, and the roots that follow from the leaves alone.
+struct Truth {
+    leaves: Vec<Hash>,
+    /// The tree after every 256 leaves, from the empty one on.
+    trees: Vec<CompactRange>,
+    /// The hashes of tile levels 1 and 2.
+    upper: [Vec<Hash>; 2],
+}
+
+impl Truth {
+    async fn of(member: &Counting) -> Self {
+        let mut leaves = Vec::new();
+        loop {
+            let page = member.history(Seq(leaves.len() as u64 + 1), 4096).await.unwrap();
+            if page.is_empty() {
+                break;
+            }
+            leaves.extend(page.iter().map(|(_, bytes)| leaf_hash(bytes)));
         }
-        for (_, bytes) in page {
-            let leaf = leaf_hash(&bytes);
-            tree.push_hash(leaf);
-            leaves.push(leaf);
-            roots.push(tree.root());
+        let mut trees = vec![CompactRange::default()];
+        for tile in leaves.chunks_exact(256) {
+            trees.push(grown(trees.last().unwrap().clone(), tile));
         }
+        let level_above = |hashes: &[Hash]| -> Vec<Hash> {
+            hashes
+                .chunks_exact(256)
+                .map(|tile| grown(CompactRange::default(), tile).root())
+                .collect()
+        };
+        let first = level_above(&leaves);
+        let second = level_above(&first);
+        Self { leaves, trees, upper: [first, second] }
+    }
+
+    /// The root of the first `size` events.
+    fn root(&self, size: u64) -> Hash {
+        let (tiles, size) = (size as usize / 256, size as usize);
+        grown(self.trees[tiles].clone(), &self.leaves[tiles * 256..size]).root()
     }
 }
 
-async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
+fn grown(mut tree: CompactRange, leaves: &[Hash]) -> CompactRange {
+    leaves.iter().for_each(|leaf| tree.push_hash(*leaf));
+    tree
+}
+
+async fn holds(member: &Counting, truth: &Truth) {
+    let Truth { leaves, upper, .. } = truth;
     let last = leaves.len() as u64;
     for (size, event, old) in [
         (last, 1, 0),
@@ -63,7 +88,7 @@ async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
         (1, 1, 1),
     ] {
         let proof = member.prove(Seq(size), Some(Seq(event)), Some(Seq(old))).await.unwrap();
-        let root = roots[size as usize];
+        let root = truth.root(size);
         assert_eq!(proof.root, root, "{size}");
         let inclusion = proof.inclusion.unwrap();
         assert_eq!(inclusion.leaf, leaves[event as usize - 1]);
@@ -72,7 +97,7 @@ async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
             "{event} in {size}"
         );
         let consistency = proof.consistency.unwrap();
-        assert_eq!(consistency.root, roots[old as usize]);
+        assert_eq!(consistency.root, truth.root(old));
         assert!(
             continued(old, &consistency.root, size, &root, &consistency.path),
             "{old} → {size}"
@@ -89,15 +114,10 @@ async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
         let found = member.hide(Seq(to), since.iter().copied().map(Seq).collect()).await.unwrap();
         for (level, root) in found {
             assert!(tree.push_subtree(level, root));
-            assert_eq!(tree.root(), roots[tree.size() as usize], "none across a cut");
+            assert_eq!(tree.root(), truth.root(tree.size()), "none across a cut");
         }
         assert_eq!(tree.size(), to);
     }
-    let root_of = |leaves: &[Hash]| {
-        let mut tree = CompactRange::default();
-        leaves.iter().for_each(|leaf| tree.push_hash(*leaf));
-        tree.root()
-    };
     // In the files, behind them, across, and above.
     for (level, index, width) in [
         (0, 0, 256),
@@ -111,9 +131,12 @@ async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
         (2, 0, 2),
     ] {
         let tile = member.tile(level, index, width).await.unwrap().unwrap();
-        let first = (index << 8 << (8 * level)) as usize;
-        let due = leaves[first..].chunks(1 << (8 * level)).take(width as usize).map(root_of);
-        assert!(tile.into_iter().eq(due), "{level}/{index}, {width}");
+        let hashes = [leaves, &upper[0], &upper[1]][level as usize];
+        assert_eq!(
+            tile,
+            hashes[index as usize * 256..][..width as usize],
+            "{level}/{index}, {width}"
+        );
     }
     for (level, index, width) in [
         (0, last >> 8, last as u32 % 256 + 1),
@@ -140,13 +163,43 @@ async fn holds(member: &Counting, (roots, leaves): &(Vec<Hash>, Vec<Hash>)) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn what_it_proves_is_true_whatever_became_of_its_files() {
+/// A name, and a change of the first tile file.
+type Harm = (&'static str, fn(&Path));
+
+fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = std::fs::read(path).unwrap();
+    change(&mut bytes);
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn proofs_are_true_after_a_restart_and_without_a_readable_tile_file() {
+    check(&[
+        ("nothing", |_| {}),
+        ("gone", |path| std::fs::remove_file(path).unwrap()),
+        ("short", |path| edit(path, |bytes| bytes.truncate(4096))),
+        ("header", |path| edit(path, |bytes| bytes[9] ^= 1)),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn proofs_are_true_although_a_hash_in_a_tile_file_is_wrong() {
+    check(&[
+        ("a leaf", |path| edit(path, |bytes| bytes[32 + 2 * 32] ^= 1)),
+        ("a root of 256", |path| edit(path, |bytes| bytes[32 + (FILE as usize + 5) * 32] ^= 1)),
+        ("its root", |path| edit(path, |bytes| *bytes.last_mut().unwrap() ^= 1)),
+    ])
+    .await;
+}
+
+/// Fills two tile files, and checks all proofs again after each harm and a restart.
+async fn check(harms: &[Harm]) {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path()).await;
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
-    let few = truth(&member).await;
-    assert_eq!(member.prove(Seq(1), Some(Seq(1)), None).await.unwrap().root, few.0[1]);
+    let few = Truth::of(&member).await;
+    assert_eq!(member.prove(Seq(1), Some(Seq(1)), None).await.unwrap().root, few.root(1));
     // In pieces that end in no full file.
     let many = Command::Add { by: 1, times: 13_000, note: Bytes::new(), once: None };
     for n in 0..11 {
@@ -158,32 +211,17 @@ async fn what_it_proves_is_true_whatever_became_of_its_files() {
     }
     // An entry that begins behind the last file, and says what comes before it.
     member.write(Command::add(1)).await.unwrap();
-    let truth = truth(&member).await;
-    assert!(truth.1.len() as u64 > 2 * FILE);
+    let truth = Truth::of(&member).await;
+    assert!(truth.leaves.len() as u64 > 2 * FILE);
     holds(&member, &truth).await;
+    // Spares each start below a replay of all events.
+    member.snapshot().await.unwrap();
     closed(member).await;
 
     let tiles = dir.path().join("tiles");
     let file = |n: u64| tiles.join(format!("{n:010}.tile"));
     assert!(file(0).exists() && file(1).exists() && !file(2).exists());
     let whole = std::fs::read(file(0)).unwrap();
-    type Harm<'a> = &'a dyn Fn(&Path);
-    let flip = |at: usize| {
-        move |path: &Path| {
-            let mut bytes = std::fs::read(path).unwrap();
-            bytes[at] ^= 1;
-            std::fs::write(path, bytes).unwrap();
-        }
-    };
-    let harms: [(&str, Harm); 7] = [
-        ("nothing", &|_| {}),
-        ("gone", &|path| std::fs::remove_file(path).unwrap()),
-        ("short", &|path| std::fs::write(path, &whole[..4096]).unwrap()),
-        ("header", &flip(9)),
-        ("a leaf", &flip(32 + 2 * 32)),
-        ("a root of 256", &flip(32 + (FILE as usize + 5) * 32)),
-        ("its root", &flip(whole.len() - 1)),
-    ];
     for (what, harm) in harms {
         harm(&file(0));
         let member = open(dir.path()).await;

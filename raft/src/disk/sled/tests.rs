@@ -5,6 +5,7 @@ use crate::fault_injection::FaultInjection;
 use crate::options::Limits;
 use crate::store::raw_log::BareLog;
 use bytes::Bytes;
+use cvlan_testkit::until_blocking;
 use std::collections::BTreeMap;
 use std::sync::mpsc::sync_channel;
 
@@ -149,6 +150,11 @@ fn another_folder_is_in_files_and_the_log_is_not() {
     assert_eq!(blobs, 0, "what lies there, no sync of ours reaches");
 }
 
+/// Every start scans the whole last segment, so tests use the smallest one that stays half empty.
+fn segments_of(segment_bytes: u64) -> Limits {
+    Limits { segment_bytes, ..Limits::default() }
+}
+
 /// What a process that is killed leaves: what it had handed to the system.
 #[test]
 fn what_was_acknowledged_is_there_whenever_the_process_ends() {
@@ -157,7 +163,7 @@ fn what_was_acknowledged_is_there_whenever_the_process_ends() {
     for _life in 0..6 {
         let log = BareLog::open(
             SledDisk::open(folder.path()).unwrap(),
-            &Limits::default(),
+            &segments_of(8 << 20),
             FaultInjection::default(),
         )
         .unwrap();
@@ -194,13 +200,10 @@ fn a_folder_has_one_store() {
     let (wal, sled) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     // The one before lets go of the folder once its threads have ended.
     let open = |asked, folder: &Path| {
-        for _ in 0..2000 {
-            match LogStore::open(asked, folder).err().map(|error| error.code()) {
-                Some("data_folder_locked") => std::thread::sleep(LOOK),
-                other => return other,
-            }
-        }
-        Some("data_folder_locked")
+        until_blocking("the directory is unlocked", || match LogStore::open(asked, folder) {
+            Err(error @ OpenError::Locked { .. }) => Err(error.to_string()),
+            opened => Ok(opened.err().map(|error| error.code())),
+        })
     };
     for (folder, store, other) in
         [(&wal, LogStore::Wal, LogStore::Sled), (&sled, LogStore::Sled, LogStore::Wal)]
@@ -216,11 +219,10 @@ fn a_folder_has_one_store() {
         assert_eq!((open(None, folder.path()), open(Some(store), folder.path())), (None, None));
     }
     // Who does not ask finds no empty log either.
-    let disk = (0..2000).find_map(|_| {
-        std::thread::sleep(LOOK);
-        crate::disk::FileDisk::open(sled.path()).ok()
+    let disk = until_blocking("the directory is unlocked", || {
+        crate::disk::FileDisk::open(sled.path()).map_err(|error| error.to_string())
     });
-    let files = BareLog::open(disk.unwrap(), &Limits::default(), FaultInjection::default());
+    let files = BareLog::open(disk, &Limits::default(), FaultInjection::default());
     assert_eq!(files.err().map(|error| error.code()), Some("data_folder_other_store"));
     assert_eq!(open(Some(LogStore::Sled), wal.path()), Some("data_folder_other_store"));
     assert_eq!(
@@ -231,13 +233,11 @@ fn a_folder_has_one_store() {
 
 #[test]
 fn a_database_that_was_damaged_is_refused_or_ends_early_and_gives_nothing_wrong() {
+    let limits = segments_of(256 << 10);
     let folder = tempfile::tempdir().unwrap();
-    let log = BareLog::open(
-        SledDisk::open(folder.path()).unwrap(),
-        &Limits::default(),
-        FaultInjection::default(),
-    )
-    .unwrap();
+    let log =
+        BareLog::open(SledDisk::open(folder.path()).unwrap(), &limits, FaultInjection::default())
+            .unwrap();
     let (tx, rx) = sync_channel(1);
     log.append((0..200).map(|n| Bytes::from(Rng(n).bytes(300))), move |result| {
         tx.send(result).unwrap()
@@ -254,7 +254,7 @@ fn a_database_that_was_damaged_is_refused_or_ends_early_and_gives_nothing_wrong(
         bytes[at] ^= 0x10;
         fs::write(&db, bytes).unwrap();
         let opened = SledDisk::open(hurt.path())
-            .and_then(|disk| BareLog::open(disk, &Limits::default(), FaultInjection::default()));
+            .and_then(|disk| BareLog::open(disk, &limits, FaultInjection::default()));
         match opened {
             Ok(log) => {
                 let read = log.read(|n, bytes| assert_eq!(bytes, Rng(n).bytes(300), "entry {n}"));
