@@ -22,7 +22,7 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 /// Between two looks whether it is time: a machine that sleeps does not count the hours, and its clock may be set.
@@ -69,6 +69,7 @@ async fn run(
     store: &RefCell<Store>,
 ) -> Result<Infallible, StoreError> {
     let mut pins = store.borrow().authorities()?;
+    let mut authorities = store.borrow().watch_authorities();
     let mut rests_until = Instant::now();
     loop {
         let (identity, urls) = (store.borrow().identity()?, store.borrow().urls()?);
@@ -83,7 +84,7 @@ async fn run(
         let due_s = u64::try_from(due(identity.node_id, &life) - now).unwrap_or_default();
         let wait = Duration::from_secs(due_s).max(rests_until - Instant::now());
         if !wait.is_zero() && untold.is_none() {
-            sleep(wait.min(LOOK)).await;
+            let _ = timeout(wait.min(LOOK), authorities.changed()).await;
             continue;
         }
         match next(path, &identity, (&pins, untold), &urls).await {
@@ -103,7 +104,7 @@ async fn run(
                 tls_set(controller, &Identity { certificate, ca_chain, ..identity }, &pins);
                 tracing::info!("the certificate was renewed");
                 rests_until = Instant::now() + RENEWED_REST;
-                sleep(LOOK).await;
+                let _ = timeout(LOOK, authorities.changed()).await;
             }
             Err(error) => {
                 let left = Duration::from_secs(u64::try_from(life.end - now).unwrap_or_default());

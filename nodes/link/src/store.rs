@@ -28,6 +28,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 pub use exit::Exit;
@@ -191,6 +192,7 @@ pub struct Store {
     sql: Connection,
     behind: Option<Behind>,
     learns: bool,
+    authorities_changed: watch::Sender<()>,
     _lock: Option<File>,
 }
 
@@ -224,7 +226,8 @@ impl Store {
         offers::prepare(&sql)?;
         refusal::prepare(&sql)?;
         let learns = features::learns(&sql)?;
-        Ok(Self { sql, behind: None, learns, _lock: Some(lock) })
+        let authorities_changed = watch::Sender::default();
+        Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })
     }
 
     /// Opens `folder` to look at it, beside a running daemon; None where no daemon has made it yet.
@@ -241,7 +244,16 @@ impl Store {
         sql.pragma_update(None, "query_only", true)?;
         match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => Ok(None),
-            FORMAT => Ok(Some(Self { sql, behind: None, learns: false, _lock: None })),
+            FORMAT => {
+                let authorities_changed = watch::Sender::default();
+                Ok(Some(Self {
+                    sql,
+                    behind: None,
+                    learns: false,
+                    authorities_changed,
+                    _lock: None,
+                }))
+            }
             other => Err(StoreError::Format(other)),
         }
     }

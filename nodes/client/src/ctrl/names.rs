@@ -98,8 +98,13 @@ impl Names {
         let mut altered = shared.altered.subscribe();
         let mut worked = false;
         let mut replaced = None::<Instant>;
+        let mut rechecks = false;
         loop {
-            let look = match self.write(shared) {
+            let is_recheck = std::mem::take(&mut rechecks);
+            let during_write = FileWatch::new(&self.block.path);
+            let written = self.write(shared);
+            let is_done = matches!(written, Ok(Ok(Written::Done)));
+            let look = match written {
                 Ok(Ok(Written::Done)) => {
                     shared.names_trouble.replace(None);
                     worked = true;
@@ -125,6 +130,7 @@ impl Names {
             // Not from before: this daemon has written there itself.
             let file = FileWatch::new(&self.block.path);
             tokio::select! {
+                biased;
                 () = sleep(look) => {}
                 // Kubernetes writes the hosts file anew before it starts a container of the pod. Its program needs the
                 // names at once.
@@ -132,6 +138,12 @@ impl Names {
                     let is_again = replaced.is_some_and(|at| at.elapsed() < LOOK_SOON);
                     sleep(if is_again { GATHER } else { WRITTEN }).await;
                     replaced = Some(Instant::now());
+                }
+                // Another program may have written the file before `file` began to watch it. Usually
+                // the change was this daemon's own, and the next pass finds nothing to write.
+                () = during_write.changed(), if is_done => {
+                    sleep(if is_recheck { GATHER } else { WRITTEN }).await;
+                    rechecks = true;
                 }
                 _ = altered.changed() => sleep(GATHER).await,
             }

@@ -5,6 +5,7 @@ use super::{Store, StoreError};
 use crate::tls::pin_parse;
 use cvlan_proto::v1::CaPins;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
+use tokio::sync::watch;
 
 /// `told` is the epoch of the log that has it: a controller that was restored may not know it any more. `signs` is 0 for
 /// what only a token names, which may be of another cluster.
@@ -84,7 +85,14 @@ impl Store {
                 tx.execute("UPDATE identity SET ca_pin = ? WHERE ca_pin = ?", params![signs, pin])?;
             }
             Ok(())
-        })
+        })?;
+        self.authorities_changed.send_replace(());
+        Ok(())
+    }
+
+    /// Notifies the receiver whenever [`Store::authorities_learn`] changes the trusted authorities.
+    pub(crate) fn watch_authorities(&self) -> watch::Receiver<()> {
+        self.authorities_changed.subscribe()
     }
 
     /// True if the machine registered with this authority, or a controller has named it.
