@@ -14,6 +14,7 @@ use cvlan_link::local::{self, Config, Proof, Reply, Request};
 use cvlan_link::sync::codec::{self, Decoder};
 use cvlan_link::tls::spki_sha256;
 use cvlan_proto::v1::{self, SyncFrame, TokenClaims, sync_frame::Frame};
+use cvlan_testkit::{PATIENCE, until};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -29,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
@@ -39,7 +40,6 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 const EPOCH: &str = "000102030405060708090a0b0c0d0e0f";
 const NODE: Uuid = Uuid::from_bytes([0xaa; 16]);
-const SOON: Duration = Duration::from_secs(15);
 
 fn at(seq: u64) -> String {
     format!("{EPOCH}.{seq}")
@@ -370,7 +370,8 @@ impl Stream {
             if let Some(frame) = self.decoder.next_frame().unwrap() {
                 return frame.frame.unwrap();
             }
-            let length = timeout(SOON, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
+            let length =
+                timeout(PATIENCE, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
             assert!(length > 0, "the agent closed the stream");
             self.decoder.push(&buffer[..length]);
         }
@@ -444,7 +445,7 @@ async fn plane_answer(request: Request, asked: mpsc::Sender<Request>) -> Reply {
 }
 
 async fn asked(requests: &mut mpsc::Receiver<Request>) -> Request {
-    timeout(SOON, requests.recv()).await.expect("a request to the data daemon").unwrap()
+    timeout(PATIENCE, requests.recv()).await.expect("a request to the data daemon").unwrap()
 }
 
 /// The whole configuration that comes next.
@@ -484,14 +485,8 @@ impl Agent {
     }
 
     async fn ends(&mut self) -> Option<i32> {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(started.elapsed() < SOON, "cvlan-ctrl does not end");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let check = async || self.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
+        until("cvlan-ctrl ends", check).await.code()
     }
 }
 
@@ -510,12 +505,22 @@ async fn status(folder: &Path) -> Status {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
+/// Waits until the running agent reports an error that contains `text`.
+async fn until_error(folder: &Path, text: &str) -> Status {
+    until(&format!("the agent reports an error with {text:?}"), async || {
+        let shown = status(folder).await;
+        let is_reported = shown.running && !shown.error.is_empty() && shown.error.contains(text);
+        if is_reported { Ok(shown) } else { Err(format!("{shown:?}")) }
+    })
+    .await
+}
+
 fn run(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
 }
 
 async fn opened(streams: &mut mpsc::Receiver<Stream>) -> Stream {
-    timeout(SOON, streams.recv()).await.expect("a sync stream").unwrap()
+    timeout(PATIENCE, streams.recv()).await.expect("a sync stream").unwrap()
 }
 
 #[test]
@@ -658,13 +663,12 @@ fn a_certificate_that_is_over_is_renewed_and_shown() {
         let urls = vec![format!("https://127.0.0.1:{port}"), format!("https://127.0.0.1:{port}/")];
         let agent = Agent::start(folder.path(), Some(&controller.token_of(2, urls)));
         // TLS takes no certificate that is over.
-        opened(&mut streams).await.hello().await;
+        let mut stream = opened(&mut streams).await;
+        stream.hello().await;
         let shown = status(folder.path()).await;
         assert!(shown.certificate_until.as_str() > "2100", "{}", shown.certificate_until);
         // It is kept.
-        drop(agent);
-        // The agent may have come more than once.
-        while streams.try_recv().is_ok() {}
+        drop((agent, stream));
         let _agent = Agent::start(folder.path(), None);
         opened(&mut streams).await.hello().await;
         assert!(!controller.ahead.load(Ordering::Relaxed));
@@ -680,21 +684,28 @@ fn a_new_token_tells_a_registered_machine_where_the_controllers_went() {
         let (port, door) = controller.open(0).await;
         let _requests = plane(folder.path().join("cvland.sock"));
         let agent = Agent::start(folder.path(), Some(&controller.token(port)));
-        opened(&mut streams).await.hello().await;
-        drop(agent);
+        let mut stream = opened(&mut streams).await;
+        stream.hello().await;
+        // In this order: an agent whose stream closes opens another one.
+        drop((agent, stream));
         door.abort();
         let _ = door.await;
+        let old_port = format!(":{port}");
 
         let (port, door) = controller.open(0).await;
         let token = controller.token_of(7, vec![format!("https://127.0.0.1:{port}")]);
         // One that names another certificate authority takes nothing away.
         let other_ca = Controller::new(&[]).0.token_of(8, vec!["https://127.0.0.1:1".into()]);
-        for (token, comes) in [(other_ca, false), ("cvj_nonsense".into(), false), (token, true)] {
+        for token in [other_ca, "cvj_nonsense".into()] {
             let _agent = Agent::start(folder.path(), Some(&token));
-            let came =
-                timeout(if comes { SOON } else { Duration::from_secs(1) }, streams.recv()).await;
-            assert_eq!(came.is_ok(), comes);
+            let shown = until_error(folder.path(), "").await;
+            assert!(shown.controller.ends_with(":1") || shown.controller.ends_with(&old_port));
+            assert!(streams.try_recv().is_err());
         }
+        let agent = Agent::start(folder.path(), Some(&token));
+        let mut stream = opened(&mut streams).await;
+        stream.hello().await;
+        drop((agent, stream));
         // It is kept.
         let _agent = Agent::start(folder.path(), None);
         opened(&mut streams).await.hello().await;
@@ -744,17 +755,12 @@ fn a_deleted_machine_joins_again_with_a_new_token_alone() {
 
 /// Waits until the hosts file has these names, and none of those.
 async fn named(folder: &Path, names: &[&str], others: &[&str]) -> String {
-    let started = Instant::now();
-    loop {
+    until(&format!("the hosts file has {names:?} and not {others:?}"), async || {
         let text = std::fs::read_to_string(folder.join("hosts")).unwrap_or_default();
-        if names.iter().all(|name| text.contains(name))
-            && !others.iter().any(|name| text.contains(name))
-        {
-            return text;
-        }
-        assert!(started.elapsed() < SOON, "{names:?} and not {others:?}:\n{text}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        let has = |name: &&str| text.contains(name);
+        if names.iter().all(has) && !others.iter().any(has) { Ok(text) } else { Err(text) }
+    })
+    .await
 }
 
 #[test]
@@ -779,8 +785,16 @@ fn machines_have_names_until_the_machine_leaves() {
         let text = named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
         assert!(text.starts_with(system), "{text}");
         // Another program, such as Kubernetes' kubelet, writes the file anew.
-        std::fs::write(folder.path().join("hosts"), system).unwrap();
-        named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
+        // The agent's periodic check, every 30 s, could not restore it four times within the limit.
+        let restores = async {
+            for _ in 0..4 {
+                std::fs::write(folder.path().join("hosts.new"), system).unwrap();
+                std::fs::rename(folder.path().join("hosts.new"), folder.path().join("hosts"))
+                    .unwrap();
+                named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
+            }
+        };
+        timeout(PATIENCE, restores).await.expect("the agent watches the file");
 
         // It leaves for good, and comes back with another token alone.
         let leave = async || {
@@ -856,15 +870,7 @@ fn who_asks_during_the_registration_hears_why_it_waits() {
         let token = controller.token_of(2, vec![url.clone()]);
         let broken = format!("\u{feff}{}\r\n{}\r\n", &token[..80], &token[80..]);
         let _agent = Agent::start(folder.path(), Some(&broken));
-        let started = Instant::now();
-        let shown = loop {
-            let shown = status(folder.path()).await;
-            if shown.error.contains("no_leader") {
-                break shown;
-            }
-            assert!(started.elapsed() < SOON, "{shown:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        };
+        let shown = until_error(folder.path(), "no_leader").await;
         assert_eq!((shown.controller.as_str(), shown.running), (url.as_str(), true));
         assert!(shown.to_string().starts_with("registering with https://127.0.0.1:"), "{shown}");
         door.abort();
@@ -964,7 +970,7 @@ fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
         let (base, patch) = patched(&mut requests).await;
         assert_eq!((base, patch.checkpoint, patch.peers.len()), (at(10), at(12), 1));
         // Nothing new: the checkpoint moves, the data daemon is left alone.
-        let (request, answer) = timeout(SOON, held.recv()).await.expect("a poll").unwrap();
+        let (request, answer) = timeout(PATIENCE, held.recv()).await.expect("a poll").unwrap();
         assert_eq!(request.checkpoint, at(15));
         let shown = status(folder.path()).await;
         assert_eq!(
@@ -1008,7 +1014,7 @@ fn what_is_refused_ends_with_its_own_code() {
         let (other, _streams) = Controller::new(&[]);
         let (other_port, other_door) = other.open(0).await;
         let mut agent = Agent::start(folder.path(), Some(&controller.token(other_port)));
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        until_error(folder.path(), "pinned").await;
         assert!(other.seen.lock().unwrap().is_empty());
         assert!(agent.0.try_wait().unwrap().is_none(), "it keeps trying");
         door.abort();

@@ -7,13 +7,7 @@
 //! ```
 //! Needs root, iproute2, nftables and ping, and `cvlan-api` and `cvlanctl` beside the tested
 //! programs; says so and passes where it cannot run.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    clippy::explicit_write
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod connect_proxy;
 mod namespaces;
@@ -26,16 +20,15 @@ mod web_page;
 use cvlan_client::ctrl::status::{PeerStatus, Status};
 use cvlan_link::local::{Client, Config, Reply, Request, StatusQuestion};
 use cvlan_proto::v1;
-use namespaces::{Netns, ip, missing, tool};
+use cvlan_testkit::{skip, until_blocking};
+use namespaces::{Netns, ip, tool, wait_for};
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use uuid::Uuid;
-
-const SOON: Duration = Duration::from_secs(20);
 
 /// A daemon, killed with -9 when this is dropped.
 struct Running(Child);
@@ -49,17 +42,6 @@ impl Drop for Running {
 
 fn program(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_cvland")).with_file_name(name)
-}
-
-fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(started.elapsed() < SOON, "not within {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// A router that masquerades, as at home; `ports` = options of the rule.
@@ -99,11 +81,11 @@ fn filter(netns: &Netns, rules: &str) {
 fn net() -> Option<Netns> {
     let here = ["cvlan-api", "cvlanctl"].iter().all(|name| program(name).exists());
     if !here || !tool("nft", &["--version"]) || !tool("ping", &["-V"]) {
-        missing("it needs nft, ping, and cargo build -p cvlan-api -p cvlan-cli");
+        skip("it needs nft, ping, and cargo build -p cvlan-api -p cvlan-cli");
         return None;
     }
     let Some(net) = Netns::new("net") else {
-        missing("no network namespaces here");
+        skip("no network namespaces here");
         return None;
     };
     ip(&format!("-n {} link add br0 type bridge", net.0));
@@ -153,19 +135,23 @@ impl<'a> Controller<'a> {
         command.args(["--advertise-node", &format!("https://192.0.2.1:{port}")]);
         command.stdin(Stdio::null()).stdout(file("api.out")).stderr(file("api.log"));
         self.process = Some(Running(command.spawn().unwrap()));
-        until("the controller is ready", || {
+        wait_for("the controller is ready", || {
             let listener = format!("sport = :{port}");
             let ready = self.net.command("ss").args(["-Htln", &listener]).output().unwrap();
-            (!ready.stdout.is_empty()).then_some(())
+            !ready.stdout.is_empty()
         });
     }
 
     fn login(&self) {
-        let (pin, password) = until("the first password", || {
+        let (pin, password) = until_blocking("the first password", || {
             let text = std::fs::read_to_string(self.folder.join("api.out")).unwrap();
-            let pin = text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
-            let line = text.lines().find(|line| line.trim_start().starts_with("superadmin"))?;
-            Some((pin, line.split_whitespace().nth(2)?.to_owned()))
+            let parse = || {
+                let pin =
+                    text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
+                let line = text.lines().find(|line| line.trim_start().starts_with("superadmin"))?;
+                Some((pin, line.split_whitespace().nth(2)?.to_owned()))
+            };
+            parse().ok_or_else(|| text.clone())
         });
         std::fs::write(self.folder.join("password"), password).unwrap();
         let mut login = self.net.command(program("cvlanctl").to_str().unwrap());
@@ -182,6 +168,13 @@ impl<'a> Controller<'a> {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "cvlanctl {args}: {error}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn wait_for_nodes(&self, count: usize) {
+        until_blocking(&format!("{count} nodes have joined"), || {
+            let names = self.ctl("-t acme node list -o name");
+            if names.lines().count() == count { Ok(()) } else { Err(names) }
+        });
     }
 
     fn address(&self, node: &str) -> String {
@@ -223,7 +216,9 @@ impl<'a> Machine<'a> {
         cvland.arg("--socket").arg(folder.path().join("cvland.sock"));
         cvland.arg("--state-dir").arg(folder.path().join("cvland"));
         let cvland = Running(cvland.stdin(Stdio::null()).spawn().unwrap());
-        until("cvland listens", || folder.path().join("cvland.sock").exists().then_some(()));
+        wait_for("cvland listens", || {
+            UnixStream::connect(folder.path().join("cvland.sock")).is_ok()
+        });
         Self { netns, folder, daemons: vec![cvland] }
     }
 
@@ -280,8 +275,9 @@ impl<'a> Machine<'a> {
     }
 
     fn path_is(&self, peer: &str, path: &str) {
-        until(&format!("{peer} is {path}"), || {
-            self.status(peer).filter(|(peer, well)| peer.path == path && *well).map(drop)
+        until_blocking(&format!("{peer} is {path}"), || match self.status(peer) {
+            Some((peer, true)) if peer.path == path => Ok(()),
+            other => Err(format!("{other:?}")),
         });
     }
 }
@@ -308,15 +304,12 @@ fn check(ports: &str, path: &str) {
 
     let a = Machine::start(&host_a, "a", &token);
     let b = Machine::start(&host_b, "b", &token);
-    let (address_a, address_b) = until("both have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == 3).then(|| (controller.address("a"), controller.address("b")))
-    });
+    controller.wait_for_nodes(3);
+    let (address_a, address_b) = (controller.address("a"), controller.address("b"));
     // The handshake needs no direct path; the first data looks for one.
     a.path_is("b", "relayed");
-    let took = host_a.pings_within(&address_b, SOON);
-    writeln!(std::io::stderr(), "masquerade {ports}: the first answer after {took:?}").unwrap();
-    host_b.pings_within(&address_a, SOON);
+    host_a.reaches(&address_b);
+    host_b.reaches(&address_a);
     a.path_is("b", path);
     b.path_is("a", path);
 
@@ -331,16 +324,18 @@ fn check(ports: &str, path: &str) {
     let (own, peers) = (Some(own), peers.to_vec());
     let config = Config { checkpoint: "x.1".into(), own, peers, ..Config::default() };
     assert_eq!(c.ask(Request::Configure(Box::new(config))), Reply::Done(()));
-    host_a.pings_within(&address_c, SOON);
+    host_a.reaches(&address_c);
     a.path_is("c", "direct");
 
     // The relay is killed, and back: so are the packets.
     controller.process = None;
-    assert_eq!(host_a.pings(&address_b), path == "direct", "by which way?");
-    assert!(host_a.pings(&address_c), "a direct path needs no controller");
+    match path {
+        "direct" => assert!(host_a.first_ping_succeeds(&address_b)),
+        _ => assert!(!host_a.pings(&address_b), "the path does not use the relay"),
+    }
+    assert!(host_a.first_ping_succeeds(&address_c), "a direct path needs no controller");
     controller.start();
-    let took = host_a.pings_within(&address_b, SOON);
-    writeln!(std::io::stderr(), "back {took:?} after the controller").unwrap();
+    host_a.reaches(&address_b);
     a.path_is("b", path);
 }
 
@@ -388,12 +383,10 @@ fn a_proxy_or_port_443_is_enough() {
     let variables = [("CVLAN_PROXY", url), ("CVLAN_LOG", "trace")];
     let a = Machine::start_with(&host_a, "a", &token, &variables);
     let b = Machine::start(&host_b, "b", &token);
-    let (address_a, address_b) = until("both have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == 2).then(|| (controller.address("a"), controller.address("b")))
-    });
-    host_a.pings_within(&address_b, SOON);
-    host_b.pings_within(&address_a, SOON);
+    controller.wait_for_nodes(2);
+    let (address_a, address_b) = (controller.address("a"), controller.address("b"));
+    host_a.reaches(&address_b);
+    host_b.reaches(&address_a);
     a.path_is("b", "relayed");
     b.path_is("a", "relayed");
     for log in ["ctrl.log", "cvland.log"] {

@@ -6,71 +6,88 @@
 //!        veth 192.0.2.1/24 ───────────────────────────────────────── 192.0.2.2/24
 //! ```
 //! Needs root, iproute2 and ping (iputils-ping); says so and passes where it cannot run.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    clippy::explicit_write
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod namespaces;
 mod web_page;
 
 use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuestion};
 use cvlan_proto::v1;
-use namespaces::{Netns, ip, missing, tool};
+use cvlan_testkit::{skip, until_blocking};
+use namespaces::{Netns, Pings, ip, tool, wait_for};
+use std::cell::Cell;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tempfile::TempDir;
 use uuid::Uuid;
 
-/// The clocks of the data daemon that is started with this folder: they say what the system's say,
-/// and some seconds more.
-struct Clocks(PathBuf);
+/// The clocks of the data daemon that is started with this directory. They stand still until the
+/// test moves them, so a slow timer cannot do the work of a quick mechanism.
+struct Clocks {
+    file: PathBuf,
+    /// Seconds of the wall clock, and of all other clocks.
+    seconds: Cell<[i64; 2]>,
+}
 
 impl Clocks {
-    /// A library that comes before the C library; None where there is no C compiler.
-    fn new(folder: &Path) -> Option<Self> {
+    /// Builds a library for `LD_PRELOAD`. Returns `None` if a tool is missing.
+    fn new(machine: &Machine) -> Option<Self> {
         const SOURCE: &str = r#"
             #include <fcntl.h>
             #include <stdlib.h>
             #include <sys/mman.h>
-            #include <sys/syscall.h>
             #include <time.h>
-            #include <unistd.h>
-            static volatile const long long *more;
+            static volatile const long long *seconds;
             int clock_gettime(clockid_t clock, struct timespec *now) {
-                if (!more) more = mmap(0, 16, PROT_READ, MAP_SHARED, open(getenv("CLOCKS"), O_RDONLY), 0);
-                int failed = syscall(SYS_clock_gettime, clock, now);
-                now->tv_sec += more[clock == CLOCK_REALTIME ? 0 : 1];
-                return failed;
+                if (!seconds) seconds = mmap(0, 16, PROT_READ, MAP_SHARED, open(getenv("CLOCKS"), O_RDONLY), 0);
+                now->tv_sec = seconds[clock == CLOCK_REALTIME ? 0 : 1];
+                now->tv_nsec = 0;
+                return 0;
             }
         "#;
+        if !tool("nft", &["--version"]) {
+            skip("nft is missing (apt-get install nftables)");
+            return None;
+        }
+        // Path discovery depends on timers. Without its messages ("CVP1") the peers use plain WireGuard.
+        let rules = "table inet plain { chain input { type filter hook input priority 0; \
+                     udp dport 51820 @th,64,32 0x43565031 drop; }; }";
+        assert!(machine.netns.command("nft").arg(rules).status().unwrap().success());
+
+        let folder = machine.folder.path();
         let (source, library) = (folder.join("clocks.c"), folder.join("clocks.so"));
         std::fs::write(&source, SOURCE).unwrap();
-        let clocks = Self(folder.join("clocks"));
-        clocks.set(0, 0);
+        // The monotonic clock is far ahead of the kernel's. Otherwise threads with a deadline would spin.
+        let now = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
+        let clocks = Self { file: folder.join("clocks"), seconds: Cell::default() };
+        clocks.add(now, now);
         let [source, library] = [source, library].map(|path| path.to_str().unwrap().to_owned());
         let made = tool("cc", &["-D_GNU_SOURCE", "-shared", "-fPIC", "-o", &library, &source]);
         if !made {
-            missing("there is no C compiler (apt-get install gcc)");
+            skip("there is no C compiler (apt-get install gcc)");
         }
         made.then_some(clocks)
     }
 
-    /// Seconds that the wall clock, and all others, are ahead.
-    fn set(&self, wall: i64, others: i64) {
-        // In place: a daemon looks at it as memory.
-        let file = std::fs::OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&self.0)
-            .unwrap();
-        file.write_all_at(&[wall.to_ne_bytes(), others.to_ne_bytes()].concat(), 0).unwrap();
+    /// Adds seconds to the wall clock, and to all other clocks.
+    fn add(&self, wall: i64, others: i64) {
+        let [wall_before, others_before] = self.seconds.get();
+        self.seconds.set([wall_before + wall, others_before + others]);
+        // In place, because the daemon has mapped the file.
+        let mut options = std::fs::OpenOptions::new();
+        let file = options.create(true).truncate(false).write(true).open(&self.file).unwrap();
+        file.write_all_at(&self.seconds.get().map(i64::to_ne_bytes).concat(), 0).unwrap();
+    }
+
+    /// Lets `seconds` pass for the daemon, one at a time. Each request wakes its event loop.
+    fn run(&self, daemon: &Daemon, seconds: u32) {
+        for _ in 0..seconds {
+            daemon.status();
+            self.add(1, 1);
+        }
+        daemon.status();
     }
 }
 
@@ -94,12 +111,10 @@ impl Daemon {
                 .env("CLOCKS", folder.join("clocks"));
         }
         let mut child = command.stdin(Stdio::null()).spawn().unwrap();
-        let started = Instant::now();
-        while std::os::unix::net::UnixStream::connect(&socket).is_err() {
+        wait_for("cvland listens", || {
             assert!(child.try_wait().unwrap().is_none(), "cvland ended");
-            assert!(started.elapsed() < Duration::from_secs(10), "cvland does not listen");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            std::os::unix::net::UnixStream::connect(&socket).is_ok()
+        });
         Self { child, socket }
     }
 
@@ -199,14 +214,14 @@ fn change(base: &str, checkpoint: &str, peers: Vec<v1::Peer>) -> Config {
 
 fn machines() -> Option<(Machine, Machine)> {
     if !tool("ping", &["-V"]) {
-        missing("ping is missing (apt-get install iputils-ping)");
+        skip("ping is missing (apt-get install iputils-ping)");
         return None;
     }
     let machine = |n: u8, name: &str| {
         Some(Machine { netns: Netns::new(name)?, folder: tempfile::tempdir().unwrap(), n })
     };
     let (Some(a), Some(b)) = (machine(1, "a"), machine(2, "b")) else {
-        missing("no network namespaces can be made here (needs root and iproute2)");
+        skip("no network namespaces can be made here (needs root and iproute2)");
         return None;
     };
     ip(&format!("-n {} link add veth type veth peer name veth netns {}", a.netns.0, b.netns.0));
@@ -217,24 +232,20 @@ fn machines() -> Option<(Machine, Machine)> {
     Some((a, b))
 }
 
-const SOON: Duration = Duration::from_secs(5);
-
 #[test]
 fn two_machines_talk_and_come_back_from_their_last_configuration() {
     let Some((a, b)) = machines() else { return };
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
 
-    // The first candidate leads nowhere and the second into the tunnel itself; the on-link one is
-    // taken at once.
+    // The first candidate leads nowhere and the second into the tunnel itself.
     let candidates = ["198.51.100.9:51820", "10.77.0.2:51820", "192.0.2.2:51820"];
     daemon_a.done(a.config("x.1", vec![b.peer(key_b.clone(), &candidates)]));
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["198.51.100.9:51820", "192.0.2.1:51820"])]));
-    let took = a.netns.pings_within("10.77.0.2", SOON);
-    assert!(took < Duration::from_secs(2), "the first answer took {took:?}");
-    a.netns.pings_within("fd77::2", SOON);
-    b.netns.pings_within("10.77.0.1", SOON);
-    b.netns.pings_within("fd77::1", SOON);
+    a.netns.reaches("10.77.0.2");
+    a.netns.reaches("fd77::2");
+    b.netns.reaches("10.77.0.1");
+    b.netns.reaches("fd77::1");
     let stats = daemon_a.status().peers;
     assert_eq!(stats.len(), 1);
     assert_eq!(stats[0].endpoint.as_deref(), Some("192.0.2.2:51820"));
@@ -252,14 +263,9 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     assert!(!a.netns.pings("10.77.0.2"));
     assert!(!b.netns.pings("fd77::1"));
     daemon_a.done(change("x.2", "x.3", vec![b.peer(key_b.clone(), &candidates)]));
-    a.netns.pings_within("10.77.0.2", SOON);
-    let flood = a
-        .netns
-        .command("ping")
-        .args(["-n", "-c", "80", "-i", "0.05", "-W", "1", "10.77.0.2"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    a.netns.reaches("10.77.0.2");
+    let pings = Pings::start(&a.netns, "10.77.0.2");
+    pings.assert_no_loss(1);
     for n in 0..30u8 {
         let other = v1::Peer {
             node_id: id(100 + n),
@@ -270,12 +276,9 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
         };
         daemon_a.done(change(&format!("x.{}", 3 + n), &format!("x.{}", 4 + n), vec![other]));
     }
-    let flood = flood.wait_with_output().unwrap();
-    assert!(
-        String::from_utf8_lossy(&flood.stdout).contains(" 0% packet loss"),
-        "{}",
-        String::from_utf8_lossy(&flood.stdout)
-    );
+    // Long enough for the search to try another candidate, if it still ran.
+    pings.assert_no_loss(150);
+    drop(pings);
 
     // kill -9: nothing was said; the device is gone with the process, and all of it comes back from
     // the file alone.
@@ -285,9 +288,8 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     );
     let daemon_b = b.start();
     assert_eq!(daemon_b.public_key(), key_b);
-    let took = a.netns.pings_within("10.77.0.2", SOON);
-    assert!(took < Duration::from_secs(3), "back after {took:?}");
-    a.netns.pings_within("fd77::2", SOON);
+    a.netns.reaches("10.77.0.2");
+    a.netns.reaches("fd77::2");
 
     // SIGTERM ends it cleanly and takes the device away; Down forgets.
     assert_eq!(daemon_b.terminate(), Some(0));
@@ -298,6 +300,26 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     assert!(
         !a.netns.command("ip").args(["link", "show", "cvlan0"]).output().unwrap().status.success()
     );
+}
+
+#[test]
+fn a_daemon_that_starts_connects_to_the_on_link_endpoint_without_a_timer() {
+    let Some((a, b)) = machines() else { return };
+    let Some(clocks_a) = Clocks::new(&a) else { return };
+    let Some(clocks_b) = Clocks::new(&b) else { return };
+    let (daemon_a, daemon_b) = (a.start(), b.start());
+    let candidates = ["198.51.100.9:51820", "10.77.0.2:51820", "192.0.2.2:51820"];
+    daemon_b.done(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
+    daemon_a.done(a.config("x.1", vec![b.peer(daemon_b.public_key(), &candidates)]));
+    // b has no endpoint of a, so a must have initiated the handshake.
+    b.netns.reaches("10.77.0.1");
+
+    // b would notice the restart only after 15 s.
+    daemon_a.kill();
+    clocks_a.add(1, 1);
+    clocks_b.add(1, 1);
+    let _daemon_a = a.start();
+    b.netns.reaches("10.77.0.1");
 }
 
 #[test]
@@ -313,14 +335,14 @@ fn a_path_that_is_not_on_link_is_found_by_rotation_and_a_lost_device_is_made_aga
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &candidates)]));
     // b knows of no way to a: it answers where a's handshake came from.
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
-    a.netns.pings_within("10.77.0.2", Duration::from_secs(8));
-    b.netns.pings_within("fd77::1", SOON);
+    a.netns.reaches("10.77.0.2");
+    b.netns.reaches("fd77::1");
     assert_eq!(daemon_b.status().peers[0].endpoint.as_deref(), Some("192.0.2.1:51820"));
 
     // Again and again: the port of the one before may be held for a moment longer.
     for _ in 0..4 {
         ip(&format!("-n {} link del cvlan0", a.netns.0));
-        a.netns.pings_within("10.77.0.2", Duration::from_secs(15));
+        a.netns.reaches("10.77.0.2");
     }
 }
 
@@ -332,22 +354,29 @@ fn connected() -> Option<(Machine, Machine, Daemon, Daemon)> {
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
     for address in ["10.77.0.2", "fd77::2"] {
-        a.netns.pings_within(address, SOON);
+        a.netns.reaches(address);
     }
     Some((a, b, daemon_a, daemon_b))
 }
 
-fn until(what: &str, mut look: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !look() {
-        assert!(since.elapsed() < SOON, "not within {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
+/// Two machines that reach each other. The clocks of a stand still, and b has no endpoint of a.
+fn connected_with_clocks() -> Option<(Machine, Machine, Daemon, Daemon, Clocks)> {
+    let (a, b) = machines()?;
+    let clocks = Clocks::new(&a)?;
+    let (daemon_a, daemon_b) = (a.start(), b.start());
+    daemon_b.done(b.config("x.1", vec![a.peer(daemon_a.public_key(), &[])]));
+    daemon_a.done(a.config("x.1", vec![b.peer(daemon_b.public_key(), &["192.0.2.2:51820"])]));
+    for address in ["10.77.0.2", "fd77::2"] {
+        a.netns.reaches(address);
     }
+    // The daemon handles the netlink messages about its own device.
+    clocks.run(&daemon_a, 2);
+    Some((a, b, daemon_a, daemon_b, clocks))
 }
 
 #[test]
 fn what_others_take_off_the_device_is_put_back() {
-    let Some((a, _b, _daemon_a, _daemon_b)) = connected() else { return };
+    let Some((a, _b, daemon_a, _daemon_b, clocks)) = connected_with_clocks() else { return };
     let shown = || {
         let show = |what: &[&str]| {
             let output = a.netns.command("ip").args(what).output().unwrap();
@@ -375,9 +404,11 @@ fn what_others_take_off_the_device_is_put_back() {
         "link set cvlan0 down",
     ] {
         ip(&format!("-n {} {what}", a.netns.0));
-        until(what, || shown() == before);
+        // Without a message from the kernel the daemon would check only after 30 s.
+        clocks.run(&daemon_a, 3);
+        wait_for(what, || shown() == before);
         for address in ["10.77.0.2", "fd77::2"] {
-            a.netns.pings_within(address, SOON);
+            a.netns.reaches(address);
         }
     }
 }
@@ -443,11 +474,7 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
     let lan = Lan::new(&a.netns);
     lan.others(&["10.77.0.9/16", "10.77.0.2/32", "fd77::9/64", "fd77::2/128"]);
     // While it comes and goes: what is for the other machine never goes there.
-    let ping = |address: &str| {
-        let args = ["-n", "-i", "0.02", "-w", "30", address];
-        a.netns.command("ping").args(args).stdout(Stdio::null()).spawn().unwrap()
-    };
-    let mut pings = [ping("10.77.0.2"), ping("fd77::2")];
+    let pings = ["10.77.0.2", "fd77::2"].map(|address| Pings::start(&a.netns, address));
     for (network, other, peer) in [
         ("10.77.0.8/24", "10.77.0.9", "10.77.0.2"),
         ("10.77.0.8/16", "10.77.0.9", "10.77.0.2"),
@@ -456,29 +483,26 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
         ("fd77::8/120", "fd77::9", "fd77::2"),
     ] {
         lan.join(network);
-        until(&format!("{other} by {network}"), || device(&a.netns, other) == "lan");
+        wait_for(&format!("{other} by {network}"), || device(&a.netns, other) == "lan");
         assert_eq!(device(&a.netns, peer), "cvlan0", "{network}");
-        a.netns.pings_within(peer, SOON);
+        a.netns.reaches(peer);
         lan.leave();
-        until(&format!("all is the tunnel's after {network}"), || {
+        wait_for(&format!("all is the tunnel's after {network}"), || {
             device(&a.netns, other) == "cvlan0"
         });
     }
-    for ping in &mut pings {
-        ping.kill().unwrap();
-        ping.wait().unwrap();
-    }
+    drop(pings);
     assert_eq!(lan.pinged(), 0, "the other network was pinged");
 
     // A cloud: the address alone says nothing of the network around it.
     lan.join("10.77.0.8/32");
     ip(&format!("-n {} route add 10.77.0.9 dev lan", a.netns.0));
     ip(&format!("-n {} route add default via 10.77.0.9 dev lan", a.netns.0));
-    until("the router", || device(&a.netns, "10.77.0.9") == "lan");
-    until("a neighbour", || device(&a.netns, "10.77.0.99") == "lan");
-    a.netns.pings_within("10.77.0.9", SOON);
-    a.netns.pings_within("10.77.0.2", SOON);
-    b.netns.pings_within("10.77.0.1", SOON);
+    wait_for("the router", || device(&a.netns, "10.77.0.9") == "lan");
+    wait_for("a neighbour", || device(&a.netns, "10.77.0.99") == "lan");
+    a.netns.reaches("10.77.0.9");
+    a.netns.reaches("10.77.0.2");
+    b.netns.reaches("10.77.0.1");
     let warnings = daemon_a.status().warnings;
     assert_eq!(warnings[0].code, "range_overlaps", "{warnings:?}");
 }
@@ -506,7 +530,7 @@ fn routed(
 #[test]
 fn a_network_behind_a_machine_is_reached_through_it_alone() {
     if !tool("nft", &["--version"]) {
-        missing("nft is missing (apt-get install nftables)");
+        skip("nft is missing (apt-get install nftables)");
         return;
     }
     let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
@@ -535,7 +559,7 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     let behind = ["192.168.7.0/24", "192.168.8.0/24"];
     daemon_a.done(routed(&a, &peer_b, (&behind, &[]), false));
     daemon_b.done(routed(&b, &peer_a, (&[], &behind[..1]), false));
-    a.netns.pings_within("192.168.7.9", SOON);
+    a.netns.reaches("192.168.7.9");
     assert!(!a.netns.pings("192.168.8.9"));
     assert!(has_rules() && forwards("conf/lan/forwarding") && !forwards("ip_forward"));
     // Nor does the router forward what comes from there.
@@ -554,29 +578,28 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     // A machine's own network goes before one with the same addresses.
     let home = Lan::new(&a.netns);
     home.join("192.168.7.5/24");
-    until("the own network", || device(&a.netns, "192.168.7.9") == "lan");
+    wait_for("the own network", || device(&a.netns, "192.168.7.9") == "lan");
     let warnings = daemon_a.status().warnings;
     assert_eq!(warnings[0].code, "network_is_own", "{warnings:?}");
     home.leave();
-    a.netns.pings_within("192.168.7.9", SOON);
+    a.netns.reaches("192.168.7.9");
 
     // A firewall that starts anew removes all rules.
     assert!(b.netns.command("nft").args(["flush", "ruleset"]).status().unwrap().success());
-    assert!(!a.netns.pings("192.168.7.9"), "the other side knows no way back");
-    a.netns.pings_within("192.168.7.9", Duration::from_secs(15));
-    assert!(has_rules());
+    wait_for("the rules are back", has_rules);
+    a.netns.reaches("192.168.7.9");
 
     // Killed, it leaves its rules; it finds them, and takes them away with the route.
     daemon_b.kill();
     assert!(has_rules());
     let daemon_b = b.start();
-    a.netns.pings_within("192.168.7.9", SOON);
+    a.netns.reaches("192.168.7.9");
     daemon_b.done(routed(&b, &peer_a, (&[], &[]), false));
-    until("nothing is left", all_is_undone);
+    wait_for("nothing is left", all_is_undone);
     assert!(!a.netns.pings("192.168.7.9"));
 
     daemon_b.done(routed(&b, &peer_a, (&[], &behind[..1]), false));
-    a.netns.pings_within("192.168.7.9", SOON);
+    a.netns.reaches("192.168.7.9");
     assert_eq!(daemon_b.terminate(), Some(0));
     assert!(all_is_undone());
 }
@@ -587,7 +610,7 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
 #[test]
 fn internet_traffic_goes_through_the_exit_or_nowhere() {
     if !tool("nft", &["--version"]) {
-        missing("nft is missing (apt-get install nftables)");
+        skip("nft is missing (apt-get install nftables)");
         return;
     }
     let Some((a, b)) = machines() else { return };
@@ -633,20 +656,20 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     let controllers = vec!["203.0.113.77".into()];
     daemon_a.done(Config { controllers, ..exit(&["0.0.0.0/0"], false) });
     daemon_b.done(routed(&b, &peer_a, (&[], &["0.0.0.0/0"]), false));
-    a.netns.pings_within("10.77.0.2", SOON);
+    a.netns.reaches("10.77.0.2");
     assert_eq!(device(&a.netns, "203.0.113.9"), "lan", "no machine uses an exit by itself");
     let pinged = old.pinged();
 
     daemon_a.done(exit(&["0.0.0.0/0"], true));
-    until("the exit is used", || device(&a.netns, "203.0.113.9") == "cvlan0");
-    a.netns.pings_within("203.0.113.9", SOON);
+    wait_for("the exit is used", || device(&a.netns, "203.0.113.9") == "cvlan0");
+    a.netns.reaches("203.0.113.9");
     assert!(web_page::comes(&a.netns, "203.0.113.9"));
     assert_eq!(old.pinged(), pinged, "a packet left by the old way");
     // The exit has no IPv6.
     assert_eq!(device(&a.netns, "2001:db8::9"), "");
     for near in ["192.168.7.1", "10.5.0.9", "203.0.113.77"] {
         assert_eq!(device(&a.netns, near), "lan");
-        a.netns.pings_within(near, SOON);
+        a.netns.reaches(near);
     }
     let pinged = old.pinged();
 
@@ -656,13 +679,13 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     daemon_a.kill();
     assert!(!a.netns.pings("203.0.113.9"));
     let (daemon_a, _daemon_b) = (a.start(), b.start());
-    a.netns.pings_within("203.0.113.9", SOON);
+    a.netns.reaches("203.0.113.9");
     // An administrator takes the exit back.
     daemon_a.done(exit(&[], true));
-    until("it is used no more", || device(&a.netns, "203.0.113.9").is_empty());
+    wait_for("it is used no more", || device(&a.netns, "203.0.113.9").is_empty());
     assert!(!a.netns.pings("203.0.113.9"));
     assert_eq!(old.pinged(), pinged, "a packet left by the old way");
-    a.netns.pings_within("10.77.0.2", SOON);
+    a.netns.reaches("10.77.0.2");
 
     let all_is_undone = || {
         let show = |what: &[&str]| a.netns.command("ip").args(what).output().unwrap().stdout;
@@ -676,21 +699,21 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     };
     assert!(!all_is_undone());
     daemon_a.done(exit(&["0.0.0.0/0"], false));
-    until("the old way is back", all_is_undone);
-    a.netns.pings_within("203.0.113.9", SOON);
+    wait_for("the old way is back", all_is_undone);
+    a.netns.reaches("203.0.113.9");
     daemon_a.done(exit(&["0.0.0.0/0"], true));
-    until("the exit is used again", || device(&a.netns, "203.0.113.9") == "cvlan0");
+    wait_for("the exit is used again", || device(&a.netns, "203.0.113.9") == "cvlan0");
     assert_eq!(daemon_a.terminate(), Some(0));
     assert!(all_is_undone());
 
     // A killed one that starts with nothing tidies up, too.
     let daemon_a = a.start();
-    until("the exit is used once more", || device(&a.netns, "203.0.113.9") == "cvlan0");
+    wait_for("the exit is used once more", || device(&a.netns, "203.0.113.9") == "cvlan0");
     daemon_a.kill();
     assert!(!all_is_undone());
     std::fs::remove_file(a.folder.path().join("state/config.json")).unwrap();
     let _daemon_a = a.start();
-    until("nothing is left", all_is_undone);
+    wait_for("nothing is left", all_is_undone);
 }
 
 /// ```text
@@ -699,7 +722,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
 #[test]
 fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
     if !tool("nft", &["--version"]) {
-        missing("nft is missing (apt-get install nftables)");
+        skip("nft is missing (apt-get install nftables)");
         return;
     }
     let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
@@ -728,7 +751,7 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
     daemon_b.done(routed(&b, &peer_a, (&[], &all), false));
     daemon_a.done(routed(&a, &peer_b, (&all, &[]), true));
     for address in internet {
-        a.netns.pings_within(address, SOON);
+        a.netns.reaches(address);
     }
     for address in private {
         assert!(!a.netns.pings(address), "{address} answers without a route");
@@ -742,14 +765,14 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
     let forwards = routed(&b, &peer_a, (&[], &all), false);
     daemon_b.done(forwards.clone());
     for address in [private[0], private[1], internet[0], internet[1]] {
-        a.netns.pings_within(address, SOON);
+        a.netns.reaches(address);
     }
 
     // The exit uses an exit itself, which is off: that is its own affair.
     daemon_b.done(Config { exit: Some(id(3)), ..forwards });
-    until("its own packets go nowhere", || device(&b.netns, "203.0.113.9").is_empty());
+    wait_for("its own packets go nowhere", || device(&b.netns, "203.0.113.9").is_empty());
     for address in ["203.0.113.9", "2001:db8::9"] {
-        a.netns.pings_within(address, SOON);
+        a.netns.reaches(address);
     }
 }
 
@@ -760,7 +783,7 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
 #[test]
 fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() {
     if !tool("nft", &["--version"]) {
-        missing("nft is missing (apt-get install nftables)");
+        skip("nft is missing (apt-get install nftables)");
         return;
     }
     let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
@@ -800,24 +823,24 @@ fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() 
     daemon_a.done(routed(&a, &peer_b, (&networks, &[]), false));
     daemon_b.done(forwards(&networks));
     for host in ["192.168.7.9", "fd07::9"] {
-        a.netns.pings_within(host, SOON);
+        a.netns.reaches(host);
     }
     for machine in ["10.77.0.1", "fd77::1"] {
         assert!(!lan.there.pings(machine), "a host reaches {machine}");
     }
     assert!(web_page::comes(&a.netns, "10.77.0.2"), "a published port");
-    assert!(container.pings("10.77.0.1"), "from a container");
+    assert!(container.first_ping_succeeds("10.77.0.1"), "from a container");
 
     daemon_b.done(forwards(&open));
     for machine in ["10.77.0.1", "fd77::1"] {
-        lan.there.pings_within(machine, SOON);
+        lan.there.reaches(machine);
     }
     // The operator switches forwarding off: cvland needs it for its route alone.
     set(&b.netns, "net.ipv4.ip_forward=0");
-    lan.there.pings_within("10.77.0.1", Duration::from_secs(15));
+    lan.there.reaches("10.77.0.1");
     daemon_b.done(forwards(&networks));
-    until("hosts only answer", || !lan.there.pings("10.77.0.1"));
-    a.netns.pings_within("192.168.7.9", SOON);
+    wait_for("hosts only answer", || !lan.there.pings("10.77.0.1"));
+    a.netns.reaches("192.168.7.9");
 }
 
 /// ```text
@@ -825,8 +848,10 @@ fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() 
 /// ```
 #[test]
 fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
+    /// After this time `cvland` replies to a status request with its old counters.
+    const READING_MAX: Duration = Duration::from_secs(2);
     if !tool("nft", &["--version"]) {
-        missing("nft is missing (apt-get install nftables)");
+        skip("nft is missing (apt-get install nftables)");
         return;
     }
     let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
@@ -835,42 +860,49 @@ fn a_router_says_whether_packets_get_into_its_network_and_out_of_it() {
     lan.others(&["192.168.7.9/24", "192.168.7.10/24"]);
     let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
     let peer_b = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
-    daemon_a.done(routed(&a, &peer_b, (&network, &[]), false));
-    daemon_b.done(routed(&b, &peer_a, (&[], &network), false));
-    a.netns.pings_within("192.168.7.9", SOON);
     let nft = |netns: &Netns, rules: &str| {
         assert!(netns.command("nft").arg(rules).status().unwrap().success(), "{rules}");
     };
     let says = |code: &str| {
-        let warnings = daemon_b.status().warnings;
+        let warnings = until_blocking("a status with current counters", || {
+            let asked = Instant::now();
+            let warnings = daemon_b.status().warnings;
+            let took = asked.elapsed();
+            if took >= READING_MAX { Err(format!("it took {took:?}")) } else { Ok(warnings) }
+        });
         warnings.iter().any(|warning| warning.code == code && warning.networks == network)
     };
-    assert!(!says("firewall_drops") && !says("network_silent"));
 
-    // Packets that passed a moment ago would show that the firewall drops some kinds alone.
-    std::thread::sleep(Duration::from_secs(6));
+    // Before the first packet: packets that passed would show that it drops only some kinds.
     nft(
         &b.netns,
         "table inet wall { chain forward { type filter hook forward priority 10; reject; }; }",
     );
-    assert!(!a.netns.pings("192.168.7.9"));
+    daemon_a.done(routed(&a, &peer_b, (&network, &[]), false));
+    daemon_b.done(routed(&b, &peer_a, (&[], &network), false));
+    wait_for("the router forwards", || {
+        let switch = "/proc/sys/net/ipv4/conf/cvlan0/forwarding";
+        b.netns.command("cat").arg(switch).output().unwrap().stdout.starts_with(b"1")
+    });
+    assert!(!says("firewall_drops"));
+    assert!(!a.netns.first_ping_succeeds("192.168.7.9"));
     assert!(says("firewall_drops"), "the very next status names the firewall");
     nft(&b.netns, "delete table inet wall");
     assert!(!says("firewall_drops"), "the firewall was mended");
+    a.netns.reaches("192.168.7.9");
+    assert!(!says("firewall_drops") && !says("network_silent"));
 
     // A firewall behind the router.
     nft(
         &lan.there,
         "table inet wall { chain input { type filter hook input priority 0; drop; }; }",
     );
-    assert!(!a.netns.pings("192.168.7.9") && !a.netns.pings("192.168.7.10"));
-    let since = Instant::now();
-    while !says("network_silent") {
-        assert!(since.elapsed() < Duration::from_secs(15), "two silent hosts are no alarm");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    wait_for("two silent hosts raise a warning", || {
+        assert!(!a.netns.pings("192.168.7.9") && !a.netns.pings("192.168.7.10"));
+        says("network_silent")
+    });
     nft(&lan.there, "delete table inet wall");
-    a.netns.pings_within("192.168.7.9", SOON);
+    a.netns.reaches("192.168.7.9");
     assert!(!says("network_silent"), "a packet came back");
 }
 
@@ -897,10 +929,10 @@ fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvl
     for (needed, peer, own) in
         [("10.77.0.1", "10.77.0.2", "10.77.0.1"), ("fd77::1", "fd77::2", "fd77::1")]
     {
-        a.netns.pings_within(peer, SOON);
-        b.netns.pings_within(own, SOON);
+        a.netns.reaches(peer);
+        b.netns.reaches(own);
         // The kernel makes an IPv6 address usable late, and its route with that; `cvland` takes it away.
-        until(&format!("{needed} is not this machine"), || {
+        wait_for(&format!("{needed} is not this machine"), || {
             let before = lan.pinged();
             a.netns.pings(needed) && lan.pinged() > before
         });
@@ -914,21 +946,18 @@ fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvl
 
 #[test]
 fn an_idle_machine_that_gets_another_address_says_so_at_once() {
-    let Some((a, b)) = machines() else { return };
-    let (daemon_a, daemon_b) = (a.start(), b.start());
-    let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["192.0.2.1:51820"])]));
-    a.netns.pings_within("10.77.0.2", SOON);
-    ip(&format!("-n {} addr del 192.0.2.2/24 dev veth", b.netns.0));
-    ip(&format!("-n {} addr add 192.0.2.77/24 dev veth", b.netns.0));
-    a.netns.pings_within("10.77.0.2", SOON);
+    let Some((a, b, daemon_a, _daemon_b, clocks)) = connected_with_clocks() else { return };
+    ip(&format!("-n {} addr del 192.0.2.1/24 dev veth", a.netns.0));
+    ip(&format!("-n {} addr add 192.0.2.77/24 dev veth", a.netns.0));
+    // Its next keepalive is due only after 10 s.
+    clocks.run(&daemon_a, 3);
+    b.netns.reaches("10.77.0.1");
 }
 
 #[test]
 fn an_idle_machine_comes_back_by_itself_after_an_outage() {
     let Some((a, b)) = machines() else { return };
-    let Some(clocks) = Clocks::new(a.folder.path()) else { return };
+    let Some(clocks) = Clocks::new(&a) else { return };
     let daemon_a = a.start();
     let daemon_b = b.start();
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
@@ -936,57 +965,48 @@ fn an_idle_machine_comes_back_by_itself_after_an_outage() {
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
     daemon_b.kill();
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    // Two minutes in which nobody answers, with time for a to give up.
-    std::thread::sleep(Duration::from_secs(1));
-    clocks.set(120, 120);
-    std::thread::sleep(Duration::from_secs(1));
+    // WireGuard gives up on a handshake after 90 s.
+    clocks.run(&daemon_a, 120);
 
     let _daemon_b = b.start();
-    // Shorter than a sleep, after which a asks at once.
-    let came = (1..=20).any(|step| {
-        clocks.set(120 + 15 * step, 120 + 15 * step);
-        std::thread::sleep(Duration::from_secs(2));
+    wait_for("a initiates a handshake again", || {
+        clocks.run(&daemon_a, 15);
         b.netns.pings("10.77.0.1")
     });
-    assert!(came, "a does not call b again");
 }
 
 #[test]
 fn a_machine_that_has_slept_asks_its_peers_at_once() {
-    let Some((a, b)) = machines() else { return };
-    let Some(clocks) = Clocks::new(a.folder.path()) else { return };
-    let (daemon_a, daemon_b) = (a.start(), b.start());
-    let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
-    daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
-    daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    a.netns.pings_within("10.77.0.2", SOON);
-    let age_ms = || {
-        let status = daemon_a.status();
-        status.peers.first().and_then(|peer| peer.handshake_age_ms).unwrap_or_default()
-    };
+    let Some((_a, _b, daemon_a, daemon_b, clocks)) = connected_with_clocks() else { return };
+    let age_ms = |daemon: &Daemon| daemon.status().peers[0].handshake_age_ms;
     // b, which does not sleep, drops handshakes that come 20 ms apart.
-    until("the first handshake is some time ago", || age_ms() >= 100);
+    wait_for("the first handshake is some time ago", || age_ms(&daemon_b) >= Some(100));
 
     // Longer than a session lasts.
-    clocks.set(200, 200);
-    until("a has a new session", || (1..100_000).contains(&age_ms()));
+    clocks.add(200, 200);
+    wait_for("a has a new session", || age_ms(&daemon_a).is_some_and(|age| age < 100_000));
 }
 
 #[test]
 fn a_machine_that_started_with_a_clock_of_the_past_talks_once_it_is_put_right() {
     let Some((a, b)) = machines() else { return };
-    let Some(clocks) = Clocks::new(a.folder.path()) else { return };
+    let Some(clocks_a) = Clocks::new(&a) else { return };
+    let Some(clocks_b) = Clocks::new(&b) else { return };
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
-    a.netns.pings_within("10.77.0.2", SOON);
+    a.netns.reaches("10.77.0.2");
 
     daemon_a.kill();
-    clocks.set(-86_400, 0);
-    let _daemon_a = a.start();
-    std::thread::sleep(Duration::from_secs(1));
+    clocks_a.add(-86_400, 0);
+    clocks_b.add(1, 1);
+    let daemon_a = a.start();
+    // The tunnel is up before the first reply.
+    daemon_a.status();
     assert!(!a.netns.pings("10.77.0.2"), "b takes a handshake from before the last one");
-    clocks.set(0, 0);
-    a.netns.pings_within("10.77.0.2", Duration::from_secs(15));
+    clocks_a.add(86_401, 1);
+    daemon_a.status();
+    // From b: a packet from a would make a repeat its handshake anyway.
+    b.netns.reaches("10.77.0.1");
 }

@@ -428,6 +428,7 @@ impl Resolve for Addresses {
 pub(crate) mod tests {
     use super::*;
     use crate::tls;
+    use cvlan_testkit::{PATIENCE, until_blocking};
     use rustls::pki_types::{PrivatePkcs8KeyDer, UnixTime};
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -464,13 +465,16 @@ pub(crate) mod tests {
     /// As a machine has it whose first name server is dead: slower than connecting may be.
     fn slow_lookup(_: String, port: u16) -> Looked {
         Box::pin(async move {
-            tokio::time::sleep(OPTIONS.connect_max + Duration::from_millis(300)).await;
+            tokio::time::advance(OPTIONS.connect_max * 2).await;
             Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))])
         })
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_name_look_up_does_not_count_as_a_silent_server() {
+        // While a blocking task runs, only `advance` moves the paused clock.
+        let (_hold_clock, held) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
         let ca = tls::tests::ca();
         let (address, server) = server_that_closes(&ca, "controller.test").await;
         let tls = tls::client_config(tls::spki_sha256(&ca.der).unwrap(), None).unwrap();
@@ -519,13 +523,14 @@ pub(crate) mod tests {
         let book = Arc::new(AddressBook::default());
         book.reached("controller.test", [127, 0, 0, 1].into());
         let dialling = Dialling { lookup: no_lookup, book, ..Dialling::default() };
-        let client = HttpsClient::with(&tls, OPTIONS, dialling).unwrap();
+        let options = HttpsOptions { connect_max: PATIENCE, ..OPTIONS };
+        let client = HttpsClient::with(&tls, options, dialling).unwrap();
         // The second time the question of the first one is still on its way.
         for _ in 0..2 {
             let (address, server) = server_that_closes(&ca, "controller.test").await;
             let url = format!("https://controller.test:{}/", address.port());
             let request = client.request(reqwest::Method::GET, url);
-            let error = client.send(request, OPTIONS.connect_max).await.unwrap_err();
+            let error = client.send(request, PATIENCE).await.unwrap_err();
             assert!(matches!(error, RequestError::Broken(_)), "it was reached: {error:?}");
             server.await.unwrap();
         }
@@ -549,7 +554,7 @@ pub(crate) mod tests {
         assert!(addresses.book.addresses("192.0.2.9").is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_address_that_is_silent_does_not_hold_up_the_next() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
@@ -561,7 +566,8 @@ pub(crate) mod tests {
             held.push(tcp.unwrap());
             assert!(held.len() < 64, "its queue is never full");
         }
-        let listener = TcpListener::bind(("127.0.0.1", silent.port())).await.unwrap();
+        let listener = std::net::TcpListener::bind(("127.0.0.1", silent.port())).unwrap();
+        listener.set_nonblocking(true).unwrap();
         let tls = tls::client_config([0; 32], None).unwrap();
         let client = HttpsClient::new(&tls, OPTIONS, None).unwrap();
         let found = Found {
@@ -572,13 +578,11 @@ pub(crate) mod tests {
         client.addresses.known().insert("controller.test".to_owned(), found);
         let url = format!("https://controller.test:{}/", silent.port());
         let request = client.request(reqwest::Method::GET, url);
-        let sent = client.send(request, OPTIONS.connect_max);
-        let accepted = async { timeout(OPTIONS.connect_max, listener.accept()).await.is_ok() };
-        let reached = tokio::select! {
-            error = sent => panic!("{error:?}"),
-            reached = accepted => reached,
-        };
-        assert!(reached, "the second address was tried in time");
+        // The second address never completes TLS, but the kernel keeps its connection in the queue.
+        client.send(request, OPTIONS.connect_max).await.unwrap_err();
+        until_blocking("the second address was tried before the timeout", || {
+            listener.accept().map_err(|error| error.to_string())
+        });
     }
 
     #[test]

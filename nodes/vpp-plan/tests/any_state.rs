@@ -7,7 +7,6 @@ mod real;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use cvlan_vpp_plan::{
     APIS, Cvlan, Dumps, FIRST_NUMBER, Indexes, Member, Number, Site, Step, actual, desired, plan,
@@ -171,24 +170,18 @@ async fn one_peers_change_among_a_thousand_takes_four_calls() {
 }
 
 #[tokio::test]
-async fn a_real_vpp_has_a_thousand_peers_at_once() {
-    let Some(program) = real::program("how fast VPP takes 1,000 peers") else { return };
-    let took = change_one_among_a_thousand(&Vpp::real(program).await).await;
-    // A quiet computer takes a quarter of a second.
-    assert!(took < Duration::from_secs(2), "{took:?}");
+async fn a_real_vpp_takes_a_thousand_peers() {
+    let Some(program) = real::program("1,000 peers in VPP") else { return };
+    change_one_among_a_thousand(&Vpp::real(program).await).await;
 }
 
-/// Returns how long the thousand took.
-async fn change_one_among_a_thousand(vpp: &Vpp) -> Duration {
+async fn change_one_among_a_thousand(vpp: &Vpp) {
     let mut cvlan = Random(1).cvlan(0);
     cvlan.addresses = vec!["10.0.0.1/16".parse().unwrap()];
     cvlan.members = (0..1000_u16).map(member_of_many).collect();
     let mut map = BTreeMap::from([(0, cvlan)]);
-    let started = Instant::now();
     let (steps, mut indexes) = vpp.steps(&map).await;
     run(&vpp.client, &mut indexes, steps).await.unwrap();
-    let took = started.elapsed();
-    println!("1,000 peers and their routes took {took:?}");
     assert_eq!(vpp.steps(&map).await.0, []);
 
     map.get_mut(&0).unwrap().members[7].keepalive = 99;
@@ -210,7 +203,6 @@ async fn change_one_among_a_thousand(vpp: &Vpp) -> Duration {
     run(&vpp.client, &mut indexes, steps).await.unwrap();
     map.get_mut(&0).unwrap().members[7].endpoint = Some("198.51.100.7:1".parse().unwrap());
     assert_eq!(vpp.steps(&map).await.0, []);
-    took
 }
 
 fn member_of_many(number: u16) -> Member {

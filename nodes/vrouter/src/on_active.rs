@@ -46,6 +46,7 @@ async fn run_within(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_testkit::PATIENCE;
 
     #[tokio::test]
     async fn the_command_knows_the_gateway_and_its_failure_is_explained() {
@@ -56,13 +57,13 @@ mod tests {
             ..VRouterGateway::default()
         };
         let knows = r#"test "$CVLAN_GATEWAY $CVLAN_GATEWAY_NUMBER $CVLAN_GATEWAY_PORT" = "acme/office 3 7""#;
-        for (command, wanted) in [
-            (knows, ""),
-            ("exit 3", "exit status: 3"),
-            ("sleep 60", "took longer than 1 s"),
-            ("/nowhere/command", "exit status: 127"),
+        for (command, limit, wanted) in [
+            (knows, PATIENCE, ""),
+            ("exit 3", PATIENCE, "exit status: 3"),
+            ("exec sleep 600", Duration::from_secs(1), "took longer than 1 s"),
+            ("/nowhere/command", PATIENCE, "exit status: 127"),
         ] {
-            let done = run_within(Duration::from_secs(1), command, &gateway, 7).await;
+            let done = run_within(limit, command, &gateway, 7).await;
             let said = done.err().unwrap_or_default();
             assert!(said.contains(wanted) && said.is_empty() == wanted.is_empty(), "{said}");
         }

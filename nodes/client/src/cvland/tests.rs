@@ -4,6 +4,7 @@ use super::save::ENDPOINTS_AGE_MAX;
 use super::*;
 use cvlan_core::id::{TenantId, TokenId};
 use cvlan_link::local::{Challenge, Proof};
+use cvlan_testkit::until;
 use cvlan_tunnel::Conflict;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
@@ -124,7 +125,7 @@ fn daemon(folder: &Path, fake: &Fake) -> Daemon<Fake> {
 }
 
 fn run<O>(future: impl Future<Output = O>) -> O {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(future)
 }
 
 #[test]
@@ -177,29 +178,22 @@ fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
 #[test]
 fn a_tunnel_that_fails_is_tried_again_and_takes_no_patch_before() {
     let folder = tempfile::tempdir().unwrap();
-    let fake = Fake::default();
+    let (fake, now) = (Fake::default(), Instant::now());
     let mut daemon = daemon(folder.path(), &fake);
     run(async {
         *fake.fails.lock().unwrap() = true;
-        let reply =
-            daemon.handle(config("a.1", vec![peer(1, 11, "10.0.0.3")]), Instant::now()).await;
+        let reply = daemon.handle(config("a.1", vec![peer(1, 11, "10.0.0.3")]), now).await;
         assert_eq!(code(&reply), "tunnel_down");
-        assert_eq!(daemon.tick(Instant::now()).await, RETRY);
+        assert_eq!(daemon.tick(now).await, RETRY);
         assert_eq!(
-            code(&daemon.handle(patch("a.1", "a.2", vec![], &[]), Instant::now()).await),
+            code(&daemon.handle(patch("a.1", "a.2", vec![], &[]), now).await),
             "out_of_step"
         );
         *fake.fails.lock().unwrap() = false;
-        assert!(
-            daemon.tick(Instant::now()).await <= RETRY && fake.peers().is_empty(),
-            "not before its time"
-        );
-        daemon.tick(Instant::now() + RETRY).await;
+        assert!(daemon.tick(now).await <= RETRY && fake.peers().is_empty(), "not before its time");
+        daemon.tick(now + RETRY).await;
         assert_eq!(fake.peers().len(), 1);
-        assert_eq!(
-            code(&daemon.handle(patch("a.1", "a.2", vec![], &[1]), Instant::now()).await),
-            "done"
-        );
+        assert_eq!(code(&daemon.handle(patch("a.1", "a.2", vec![], &[1]), now).await), "done");
         assert!(fake.peers().is_empty());
     });
 }
@@ -465,9 +459,11 @@ fn access_rules_are_in_force_before_a_controller_says_them_again() {
         assert_eq!(code(&daemon.handle(request, Instant::now()).await), "done");
         let rest = daemon.tick(Instant::now()).await;
         assert!(rest <= Duration::from_millis(300) || !passes(&fake, 22), "{rest:?}");
-        std::thread::sleep(rest + Duration::from_millis(2));
-        daemon.tick(Instant::now()).await;
-        assert!(!passes(&fake, 22), "the rule has ended");
+        until("the rule has expired", async || {
+            daemon.tick(Instant::now()).await;
+            if passes(&fake, 22) { Err("port 22 is open".to_owned()) } else { Ok(()) }
+        })
+        .await;
         assert_eq!(code(&daemon.handle(Request::Down(()), Instant::now()).await), "done");
         assert!(fake.filter.lock().unwrap().is_none());
     });

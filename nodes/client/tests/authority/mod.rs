@@ -2,6 +2,7 @@
 
 use crate::{Agent, plane, run, status};
 use cvlan_client::ctrl::status::Status;
+use cvlan_link::store::Store;
 use cvlan_testkit::{AgentListener as _, Member, announced, http_client, until};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -43,7 +44,6 @@ impl People<'_> {
             body if body["waitingCount"] == count => Ok(()),
             body => Err(body.to_string()),
         };
-        // A machine hears of it with the next heartbeat, and looks for it some time later.
         until(&format!("{count} need the former authority"), look).await;
     }
 }
@@ -54,6 +54,18 @@ async fn until_connected(folder: &Path) -> Status {
         if shown.connected { Ok(shown) } else { Err(shown.to_string()) }
     };
     until("the machine is connected", look).await
+}
+
+/// Waits until the machine has saved the certificate that the controller signed for it.
+async fn until_renewed(folder: &Path) {
+    let check = async || {
+        let store = Store::open_to_read(&folder.join("state")).unwrap().unwrap();
+        match store.authority_untold().unwrap() {
+            None => Ok(()),
+            Some(pin) => Err(format!("it has no certificate of {pin:?}")),
+        }
+    };
+    until("the machine has saved its certificate", check).await;
 }
 
 #[test]
@@ -80,10 +92,19 @@ fn a_machine_follows_another_certificate_authority_and_comes_back_after_it_misse
         people.until_needed_by(1).await;
         let agent = Agent::start(folder.path(), None);
         people.until_needed_by(0).await;
+        until_renewed(folder.path()).await;
         people.done("/cluster/ca/retire", json!({})).await;
         // The next one comes right after the machine's renewal.
         people.done("/cluster/ca", Value::Null).await;
+        let token = people.token;
+        // The machine learns of it when it reconnects. The next heartbeat takes up to 50 s for that.
+        if std::env::var_os("CVLAN_SOAK").is_none() {
+            member.kill();
+            member.again();
+        }
+        let people = People { member: &member, token };
         people.until_needed_by(0).await;
+        until_renewed(folder.path()).await;
         people.done("/cluster/ca/retire", json!({})).await;
         let token = people.token.clone();
         member.kill();

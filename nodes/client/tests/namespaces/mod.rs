@@ -1,10 +1,21 @@
 //! Network namespaces to test real daemons in.
 
-use std::io::Write;
+// Three test programs share this module, and each uses a part of it.
+#![allow(dead_code)]
+
+use cvlan_testkit::{PATIENCE, until_blocking};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::UNIX_EPOCH;
+use tempfile::NamedTempFile;
+
+/// [`until_blocking`] for a condition that has nothing to report.
+#[track_caller]
+pub fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
+    until_blocking(what, || if holds() { Ok(()) } else { Err("false".to_owned()) });
+}
 
 pub fn tool(program: &str, args: &[&str]) -> bool {
     let status = Command::new(program)
@@ -29,8 +40,10 @@ impl Netns {
     /// None where namespaces cannot be made.
     pub fn new(name: &str) -> Option<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
+        // All processes share these names, and a killed test leaves its namespaces behind.
+        let (process, second) = (std::process::id(), UNIX_EPOCH.elapsed().unwrap().as_secs());
         let name =
-            format!("cvt{}-{}{name}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+            format!("cvt{process}-{second:x}-{}{name}", MADE.fetch_add(1, Ordering::Relaxed));
         tool("ip", &["netns", "add", &name]).then(|| {
             let netns = Self(name);
             ip(&format!("-n {netns} link set lo up", netns = netns.0));
@@ -42,7 +55,6 @@ impl Netns {
     }
 
     /// A file that programs in the namespace see in /etc, where the system has one of that name.
-    #[allow(dead_code)]
     pub fn etc(&self, name: &str, text: &str) -> PathBuf {
         let folder = Path::new("/etc/netns").join(&self.0);
         std::fs::create_dir_all(&folder).unwrap();
@@ -60,29 +72,33 @@ impl Netns {
         command
     }
 
-    // Not every test program asks it.
-    #[allow(dead_code)]
+    /// Sends one ping and waits briefly. Assert only that it fails: a busy machine may reply later.
     pub fn pings(&self, to: &str) -> bool {
-        self.pings_in(to, "1")
+        self.ping_once(to, "0.5")
     }
 
-    fn pings_in(&self, to: &str, seconds: &str) -> bool {
+    /// Sends one ping and waits for its reply or for an ICMP error.
+    pub fn first_ping_succeeds(&self, to: &str) -> bool {
+        self.ping_once(to, &PATIENCE.as_secs().to_string())
+    }
+
+    fn ping_once(&self, to: &str, seconds: &str) -> bool {
         let ping = ["-n", "-c", "1", "-W", seconds, to];
         self.command("ping").args(ping).output().unwrap().status.success()
     }
 
-    /// How long until `to` answers.
-    pub fn pings_within(&self, to: &str, limit: Duration) -> Duration {
-        let started = Instant::now();
-        // Often, for an answer that says when it worked again.
-        while !self.pings_in(to, "0.3") {
-            assert!(
-                started.elapsed() < limit,
-                "{to} does not answer from {} within {limit:?}",
-                self.0
-            );
-        }
-        started.elapsed()
+    /// Pings until `to` replies.
+    #[track_caller]
+    pub fn reaches(&self, to: &str) {
+        wait_for(&format!("{to} replies to {}", self.0), || self.pings(to));
+    }
+
+    /// Drops the WireGuard handshake initiations that this namespace sends to port 51820. Its peer
+    /// can then get a new session only if the other side initiates one.
+    pub fn block_handshake_initiations(&self) {
+        let rules = "table inet passive { chain output { type filter hook output priority 0; \
+                     udp dport 51820 @th,64,32 0x01000000 drop; }; }";
+        assert!(self.command("nft").arg(rules).status().unwrap().success());
     }
 }
 
@@ -93,7 +109,44 @@ impl Drop for Netns {
     }
 }
 
-/// Past the test harness, which keeps what a passing test prints to itself.
-pub fn missing(what: &str) {
-    writeln!(std::io::stderr(), "\n*** SKIPPED: {what}; nothing was tested ***\n").unwrap();
+/// A ping every 20 ms, until this value is dropped.
+pub struct Pings {
+    ping: Child,
+    output: NamedTempFile,
+}
+
+impl Pings {
+    pub fn start(from: &Netns, to: &str) -> Self {
+        let output = NamedTempFile::new().unwrap();
+        let mut ping = from.command("ping");
+        // The count ends a ping whose test was killed.
+        ping.args(["-n", "-i", "0.02", "-c", "20000", to]).stdin(Stdio::null());
+        Self { ping: ping.stdout(output.reopen().unwrap()).spawn().unwrap(), output }
+    }
+
+    /// The sequence numbers of the replies so far.
+    fn replies(&self) -> BTreeSet<u32> {
+        let text = std::fs::read_to_string(self.output.path()).unwrap();
+        let replies = text.lines().filter(|line| line.contains("bytes from"));
+        let number = |line: &str| line.split_once("icmp_seq=")?.1.split_once(' ')?.0.parse().ok();
+        replies.filter_map(number).collect()
+    }
+
+    /// Waits until every ping since the start has its reply, and `more` further pings too.
+    #[track_caller]
+    pub fn assert_no_loss(&self, more: u32) {
+        let last = self.replies().last().unwrap_or(&0) + more;
+        until_blocking("every ping has a reply", || {
+            let replies = self.replies();
+            let lost: Vec<u32> = (1..=last).filter(|number| !replies.contains(number)).collect();
+            if lost.is_empty() { Ok(()) } else { Err(format!("{lost:?} of {last} are lost")) }
+        });
+    }
+}
+
+impl Drop for Pings {
+    fn drop(&mut self) {
+        let _ = self.ping.kill();
+        let _ = self.ping.wait();
+    }
 }

@@ -1,38 +1,23 @@
 //! Pairs of machines behind routers of different kinds, and long packets. The benchmark `pairs`
 //! measures all pairs.
 
-use crate::namespaces::{Netns, ip};
-use crate::{Controller, Machine, filter, net, router, until, wire};
+use crate::namespaces::{Netns, Pings, ip};
+use crate::{Controller, Machine, filter, net, router, wire};
+use cvlan_testkit::{PATIENCE, until_blocking};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::time::Duration;
 
 /// Bytes that a connection carries in each direction.
 const LOAD: usize = 2_000_000;
 
-/// Pings ten times a second, all of which must be answered.
-fn pings_all(from: &Netns, to: &str, count: &str) {
-    let ping = ["-n", "-q", "-i", "0.1", "-W", "2", "-c", count, to];
-    let output = from.command("ping").args(ping).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains(" 0% packet loss"), "{} to {to}: {text}", from.0);
-}
-
-fn joined(controller: &Controller, count: usize) {
-    until("all have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == count).then_some(())
-    });
-}
-
 fn reaches(machine: &Machine, peer: &str) {
-    until(&format!("{peer} is reached"), || {
-        let (peer, _) = machine.status(peer)?;
-        ["direct", "relayed"].contains(&peer.path.as_str()).then_some(())
+    until_blocking(&format!("{peer} is reached"), || match machine.status(peer) {
+        Some((peer, _)) if ["direct", "relayed"].contains(&peer.path.as_str()) => Ok(()),
+        other => Err(format!("{other:?}")),
     });
 }
 
@@ -78,13 +63,15 @@ fn routers_of_different_kinds() {
     let full_cone = start(&full_cone, "full-cone");
     let no_udp = start(&no_udp, "no-udp");
     let firewall = start(&firewall, "firewall");
-    joined(&controller, 5);
+    controller.wait_for_nodes(5);
     let check = |from: &(&Netns, &str, Machine), to: &(&Netns, &str, Machine), path: &str| {
         reaches(&from.2, to.1);
+        let pings = Pings::start(from.0, &controller.address(to.1));
         // As long as both look for a path.
-        pings_all(from.0, &controller.address(to.1), "30");
+        pings.assert_no_loss(150);
         from.2.path_is(to.1, path);
         to.2.path_is(from.1, path);
+        pings.assert_no_loss(5);
     };
     std::thread::scope(|scope| {
         scope.spawn(|| check(&symmetric, &full_cone, "direct"));
@@ -133,15 +120,20 @@ fn long_packets_pass_a_link_for_short_ones() {
     let singly = [("CVLAN_OFFLOADS_OFF", "udp-send")];
     let machine = Machine::start_with(&a, "a", &token, &singly);
     let _b = Machine::start_with(&b, "b", &token, &singly);
-    joined(&controller, 2);
+    controller.wait_for_nodes(2);
     let address = controller.address("b");
     reaches(&machine, "b");
-    pings_all(&a, &address, "5");
+    let pings = Pings::start(&a, &address);
     machine.path_is("b", "direct");
+    pings.assert_no_loss(5);
+    drop(pings);
     loads(&a, &b, &address);
     // As long as the tunnel takes, and longer: the sender is told.
+    let patience = PATIENCE.as_secs().to_string();
     for (size, passes) in [("1392", true), ("1393", false)] {
-        let ping = ["-n", "-c", "1", "-W", "2", "-M", "do", "-s", size, &address];
+        // After a local error, ping still waits for a reply.
+        let wait = if passes { patience.as_str() } else { "0.1" };
+        let ping = ["-n", "-c", "1", "-W", wait, "-M", "do", "-s", size, &address];
         let output = a.command("ping").args(ping).output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr).contains("message too long, mtu=1420");
         assert_eq!((output.status.success(), told), (passes, !passes), "{size}: {output:?}");
@@ -163,7 +155,7 @@ fn long_packets_pass_a_link_for_short_ones() {
            chain forward { type filter hook forward priority 1; meta l4proto udp drop; }
          }\n",
     );
-    a.pings_within(&address, crate::SOON);
+    a.reaches(&address);
     machine.path_is("b", "relayed");
     loads(&a, &b, &address);
 }
@@ -176,7 +168,7 @@ fn loads(from: &Netns, to: &Netns, address: &str) {
     };
     let carry = |mut stream: TcpStream, first: bool| {
         for timeout in [TcpStream::set_read_timeout, TcpStream::set_write_timeout] {
-            timeout(&stream, Some(Duration::from_secs(10))).unwrap();
+            timeout(&stream, Some(PATIENCE)).unwrap();
         }
         let mut buffer = vec![7; LOAD];
         for writes in [first, !first] {
@@ -197,7 +189,7 @@ fn loads(from: &Netns, to: &Netns, address: &str) {
         started.recv().unwrap();
         scope.spawn(move || {
             enter(from);
-            carry(TcpStream::connect_timeout(&address, Duration::from_secs(10)).unwrap(), true);
+            carry(TcpStream::connect_timeout(&address, PATIENCE).unwrap(), true);
         });
     });
 }

@@ -7,11 +7,10 @@
 //! ```
 //! The printer knows nothing of the CVLAN.
 
-use crate::namespaces::{Netns, ip};
-use crate::rules::{connected, echo_serve, echoes};
-use crate::{Controller, Machine, SOON, net, until, web_page, wire};
-use std::io::{ErrorKind, Write};
-use std::net::TcpStream;
+use crate::namespaces::{Netns, ip, wait_for};
+use crate::rules::{connected, echo_serve, echoes, wait_for_reset};
+use crate::{Controller, Machine, net, web_page, wire};
+use cvlan_testkit::until_blocking;
 
 const LAN: &str = "192.168.7.0/24";
 const PRINTER: &str = "192.168.7.9";
@@ -55,47 +54,36 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     let _laptop = machine(&laptop, "laptop");
     let router = machine(&nas, "nas");
     let _spare = machine(&spare, "spare");
-    until("all have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == 3).then_some(())
-    });
+    controller.wait_for_nodes(3);
     assert!(!laptop.pings(PRINTER));
 
     controller.ctl(&format!("-t acme route add {LAN} --via nas"));
-    let took = laptop.pings_within(PRINTER, SOON);
-    writeln!(std::io::stderr(), "a new route: the first answer after {took:?}").unwrap();
+    laptop.reaches(PRINTER);
     assert!(web_page::comes(&laptop, PRINTER));
     assert!(has_rules(&nas) && !has_rules(&spare));
 
     controller.ctl(&format!("-t acme route add {LAN} --via spare"));
-    assert!(laptop.pings(PRINTER));
+    assert!(laptop.first_ping_succeeds(PRINTER));
     drop(router);
-    let took = laptop.pings_within(PRINTER, SOON);
-    writeln!(std::io::stderr(), "its router killed: an answer after {took:?}").unwrap();
+    laptop.reaches(PRINTER);
     assert!(web_page::comes(&laptop, PRINTER));
     assert!(has_rules(&spare));
 
     // The packets of a connection that a rule or the end of a route closes do not leave by another network.
-    let closes = |stream: &mut TcpStream| {
-        until("the connection is closed", || {
-            let error = echoes(stream).err()?;
-            (error.kind() == ErrorKind::ConnectionReset).then_some(())
-        });
-    };
     let mut stream = connected(&laptop, PRINTER).unwrap();
     echoes(&mut stream).unwrap();
     controller.ctl("-t acme policy deny node:laptop node:nas,node:spare all --name shut");
-    closes(&mut stream);
+    wait_for_reset(stream);
     controller.ctl("-t acme policy delete shut --yes");
-    let mut stream = until("the network is reached again", || connected(&laptop, PRINTER));
+    let mut stream = until_blocking("the network is reached again", || connected(&laptop, PRINTER));
     echoes(&mut stream).unwrap();
     for via in ["nas", "spare"] {
         controller.ctl(&format!("-t acme route delete {LAN} --via {via} --yes"));
     }
-    closes(&mut stream);
-    until("the rules are gone", || (!has_rules(&spare)).then_some(()));
+    wait_for_reset(stream);
+    wait_for("the rules are gone", || !has_rules(&spare));
     assert!(!laptop.pings(PRINTER));
-    assert!(!web_page::comes(&laptop, PRINTER));
+    assert!(!web_page::accepts(&laptop, PRINTER));
 }
 
 /// ```text
@@ -126,29 +114,32 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
     let offers = [("CVLAN_OFFER_ROUTE", "192.168.7.0/24,0.0.0.0/0")];
     let mut router = Machine::start_with(&gw, "gw", &token, &offers);
     let offered = || controller.ctl("-t acme route list").matches("offered").count();
-    until("gw offers two routes", || (offered() == 2).then_some(()));
+    wait_for("gw offers two routes", || offered() == 2);
     assert!(!has_rules(&gw) && !laptop.pings(PRINTER));
     controller.ctl(&format!("-t acme route approve {LAN} --via gw"));
-    laptop.pings_within(PRINTER, SOON);
+    laptop.reaches(PRINTER);
     assert!(machine.cli(&["exit", "gw"]).contains("gw is no exit"));
     controller.ctl("-t acme route approve 0.0.0.0/0 --via gw");
-    until("gw is an exit", || machine.cli(&["exit"]).starts_with("NAME").then_some(()));
-    assert!(laptop.pings(SERVER) && !web_page::comes(&laptop, SERVER), "nobody has chosen it");
+    wait_for("gw is an exit", || machine.cli(&["exit"]).starts_with("NAME"));
+    assert!(
+        laptop.first_ping_succeeds(SERVER) && !web_page::accepts(&laptop, SERVER),
+        "nobody has chosen it"
+    );
 
     assert_eq!(machine.cli(&["exit", "gw"]), "");
-    until("the web server answers", || web_page::comes(&laptop, SERVER).then_some(()));
-    let says = |what: &str| machine.cli(&["status"]).contains(what).then_some(());
-    until("status names the exit", || says("internet     through gw"));
+    wait_for("the web server accepts", || web_page::accepts(&laptop, SERVER));
+    assert!(web_page::comes(&laptop, SERVER));
+    let says = |what: &str| machine.cli(&["status"]).contains(what);
+    wait_for("status names the exit", || says("internet     through gw"));
 
     // gw starts again, and offers nothing any more.
     router.daemons.pop();
     router.ctrl_start("gw", &token, &[]);
-    until("its routes end", || {
-        (!controller.ctl("-t acme route list").contains("gw")).then_some(())
-    });
-    until("the laptop's traffic is blocked", || says("internet traffic is blocked"));
-    assert!(!laptop.pings(SERVER) && !laptop.pings(PRINTER));
+    wait_for("its routes end", || !controller.ctl("-t acme route list").contains("gw"));
+    wait_for("the laptop's traffic is blocked", || says("internet traffic is blocked"));
+    // The status comes from cvlan-ctrl, which may not have configured cvland yet.
+    wait_for("no ping has a reply", || !laptop.pings(SERVER) && !laptop.pings(PRINTER));
     assert_eq!(machine.cli(&["exit", "off"]), "");
-    laptop.pings_within(SERVER, SOON);
-    assert!(!web_page::comes(&laptop, SERVER));
+    laptop.reaches(SERVER);
+    assert!(!web_page::accepts(&laptop, SERVER));
 }

@@ -6,17 +6,15 @@
 //! ```
 
 use crate::namespaces::Netns;
-use crate::{Controller, Machine, SOON, net, until, web_page, wire};
-use std::io::{self, Read, Write};
+use crate::{Controller, Machine, net, web_page, wire};
+use cvlan_testkit::{PATIENCE, until_blocking};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::channel;
 use std::thread;
-use std::time::{Duration, Instant};
 
 /// A server at this port sends back what it gets.
 const ECHO: u16 = 7;
-/// How soon a new rule counts.
-const AT_ONCE: Duration = Duration::from_secs(1);
 
 pub fn echo_serve(netns: &Netns) {
     let (ready, started) = channel();
@@ -31,12 +29,12 @@ pub fn echo_serve(netns: &Netns) {
     started.recv().unwrap();
 }
 
-pub fn connected(netns: &Netns, address: &str) -> Option<TcpStream> {
+pub fn connected(netns: &Netns, address: &str) -> Result<TcpStream, String> {
     let server = SocketAddr::new(address.parse().unwrap(), ECHO);
-    let stream = web_page::run(netns, move || TcpStream::connect_timeout(&server, AT_ONCE).ok());
-    let stream = stream.join().unwrap()?;
-    stream.set_read_timeout(Some(AT_ONCE)).unwrap();
-    Some(stream)
+    let stream = web_page::run(netns, move || TcpStream::connect_timeout(&server, PATIENCE));
+    let stream = stream.join().unwrap().map_err(|error| error.to_string())?;
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    Ok(stream)
 }
 
 pub fn echoes(stream: &mut TcpStream) -> io::Result<()> {
@@ -44,8 +42,17 @@ pub fn echoes(stream: &mut TcpStream) -> io::Result<()> {
     stream.read_exact(&mut [0])
 }
 
+/// Keeps sending until the connection is reset. It does not wait for echoes, which may be dropped.
+pub fn wait_for_reset(mut stream: TcpStream) {
+    stream.set_nonblocking(true).unwrap();
+    until_blocking("the connection is reset", || match echoes(&mut stream) {
+        Err(error) if error.kind() == ErrorKind::ConnectionReset => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
 #[test]
-fn a_rule_closes_a_port_at_once_also_for_an_open_connection() {
+fn a_rule_closes_a_port_also_for_an_open_connection() {
     let Some(net) = net() else { return };
     let [laptop, db] = ["laptop", "db"].map(|name| Netns::new(name).unwrap());
     wire(&net, &laptop, "192.0.2.50/24");
@@ -57,29 +64,26 @@ fn a_rule_closes_a_port_at_once_also_for_an_open_connection() {
     let (controller, token) = Controller::new(&net, folder.path(), 8444);
     let machine = Machine::start(&laptop, "laptop", &token);
     let _db = Machine::start(&db, "db", &token);
-    let address = until("both have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == 2).then(|| controller.address("db"))
-    });
-    laptop.pings_within(&address, SOON);
+    controller.wait_for_nodes(2);
+    let address = controller.address("db");
+    laptop.reaches(&address);
     let mut stream = connected(&laptop, &address).unwrap();
     echoes(&mut stream).unwrap();
 
     controller.ctl(&format!("-t acme policy deny any node:db tcp/{ECHO} --name no-echo"));
-    let denied = Instant::now();
-    while echoes(&mut stream).is_ok() {
-        assert!(denied.elapsed() < AT_ONCE, "the connection goes on");
-        thread::sleep(Duration::from_millis(10));
-    }
-    writeln!(io::stderr(), "a new rule counts after {:?}", denied.elapsed()).unwrap();
-    assert!(connected(&laptop, &address).is_none(), "the port is open");
-    assert!(laptop.pings(&address) && web_page::comes(&laptop, &address), "the others are closed");
-    let status = machine.cli(&["status"]);
+    wait_for_reset(stream);
     let names_it = |line: &str| {
         line.contains("from laptop to db, tcp/7, ") && line.ends_with("rule no-echo denies that")
     };
-    assert!(status.lines().any(names_it), "{status}");
+    // db may have the rule first. The laptop reports only the packets that it dropped itself.
+    until_blocking("the status names the rule", || {
+        assert!(connected(&laptop, &address).is_err(), "the port is open");
+        let status = machine.cli(&["status"]);
+        if status.lines().any(names_it) { Ok(()) } else { Err(status) }
+    });
+    assert!(laptop.first_ping_succeeds(&address), "ICMP is closed");
+    assert!(web_page::comes(&laptop, &address), "another port is closed");
 
     controller.ctl("-t acme policy delete no-echo --yes");
-    until("the port is open again", || connected(&laptop, &address).map(drop));
+    until_blocking("the port is open again", || connected(&laptop, &address));
 }

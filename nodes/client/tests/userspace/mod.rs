@@ -5,8 +5,9 @@
 //!                  db 192.0.2.60 ──────┘
 //! ```
 
-use crate::namespaces::{Netns, missing, tool};
-use crate::{Controller, Machine, Running, SOON, net, program, until, web_page, wire};
+use crate::namespaces::{Netns, tool, wait_for};
+use crate::{Controller, Machine, Running, net, program, web_page, wire};
+use cvlan_testkit::{PATIENCE, skip, until_blocking};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{Ipv6Addr, TcpListener, TcpStream};
@@ -15,7 +16,6 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 use std::sync::mpsc::channel;
 use std::thread;
-use std::time::Instant;
 
 /// `nobody`, who has no rights.
 const USER: u32 = 65_534;
@@ -64,7 +64,8 @@ fn start<'a>(netns: &'a Netns, name: &str, token: &str) -> Machine<'a> {
     fs::create_dir(folder.path().join("bin")).unwrap();
     for name in ["cvland", "cvlan-ctrl"] {
         // The user may not read the folder in which they were built.
-        fs::copy(program(name), folder.path().join("bin").join(name)).unwrap();
+        let (from, to) = (program(name), folder.path().join("bin").join(name));
+        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
     }
     let mut machine = Machine { netns, folder, daemons: Vec::new() };
     cvland_start(&mut machine);
@@ -102,13 +103,14 @@ fn cvland_start(machine: &mut Machine<'_>) {
         command.args(["--publish", &format!("{WEB}:3000,{COUNT}:127.0.0.1:{COUNT},{CLOSED}")]);
     });
     machine.daemons.insert(0, cvland);
-    until("cvland listens", || UnixStream::connect(folder.join("cvland.sock")).ok());
+    wait_for("cvland listens", || UnixStream::connect(folder.join("cvland.sock")).is_ok());
 }
 
 /// What curl prints by this way: the length of the page, or why there is none.
 fn curl(netns: &Netns, way: &[&str], url: &str) -> String {
     let mut curl = netns.command("curl");
-    curl.args(["-sS", "--max-time", "60", "-o", "/dev/null", "-w", "%{size_download}\n"]);
+    curl.args(["--max-time", &PATIENCE.as_secs().to_string()]);
+    curl.args(["-sS", "-o", "/dev/null", "-w", "%{size_download}\n"]);
     let output = curl.args(way).arg(url).output().unwrap();
     // Many transfers show their progress there, too.
     let errors = if output.status.success() { Vec::new() } else { output.stderr };
@@ -125,9 +127,9 @@ fn comes(netns: &Netns, way: &[&str], url: &str) {
 
 /// Waits until the machine knows the other one.
 fn joined(machine: &Machine<'_>) {
-    until("the page comes", || {
+    until_blocking("the page comes", || {
         let page = curl(machine.netns, &SOCKS, "http://db.lab.internal/");
-        (page == format!("{PAGE}\n")).then_some(())
+        if page == format!("{PAGE}\n") { Ok(()) } else { Err(page) }
     });
 }
 
@@ -159,7 +161,7 @@ fn address_ipv6(controller: &Controller<'_>, node: &str) -> String {
 /// A network with the machines `ci`, which has no rights, and `db`.
 fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
     if !tool("curl", &["--version"]) || !tool("setpriv", &["--version"]) {
-        return missing("it needs curl and setpriv (apt-get install curl util-linux)");
+        return skip("it needs curl and setpriv (apt-get install curl util-linux)");
     }
     let Some(net) = net() else { return };
     let [ci, db] = ["ci", "db"].map(|name| Netns::new(name).unwrap());
@@ -179,10 +181,7 @@ fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
     let token = controller.ctl(token);
     let mut ci = start(&ci, "ci", &token);
     let db = Machine::start(&db, "db", &token);
-    until("both have joined", || {
-        let names = controller.ctl("-t acme node list -o name");
-        (names.lines().count() == 2).then_some(())
-    });
+    controller.wait_for_nodes(2);
     test(&controller, &mut ci, &db);
 }
 
@@ -208,8 +207,8 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         assert!(refused.contains("(5)"), "{refused}");
 
         // Out of the CVLAN.
-        db.netns.pings_within(&ci4, SOON);
-        db.netns.pings_within(&ci6, SOON);
+        db.netns.reaches(&ci4);
+        db.netns.reaches(&ci6);
         comes(db.netns, &[], &format!("http://{ci4}/"));
         comes(db.netns, &[], &format!("http://[{ci6}]/"));
         for port in [CLOSED, ECHO] {
@@ -233,9 +232,9 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
             controller.ctl(&rule);
         }
         for (machine, host) in [(&*ci, "db"), (db, "ci")] {
-            until("the rule counts", || {
+            until_blocking("the rule counts", || {
                 let answer = nc_answer(machine, host, COUNT, b"x");
-                answer.to_lowercase().contains("refused").then_some(())
+                if answer.to_lowercase().contains("refused") { Ok(()) } else { Err(answer) }
             });
         }
         comes(ci.netns, &SOCKS, "http://db.lab.internal/");
@@ -248,10 +247,8 @@ fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
     check(|controller, ci, _db| {
         joined(ci);
         let all = ["-Z", "--parallel-max", "200", "--parallel-immediate"];
-        let began = Instant::now();
         let pages = curl(ci.netns, &[&SOCKS[..], &all].concat(), "http://db.lab.internal/[1-200]");
         assert_eq!(pages, format!("{PAGE}\n").repeat(200));
-        writeln!(io::stderr(), "200 pages after {:?}", began.elapsed()).unwrap();
 
         for signal in ["-TERM", "-KILL"] {
             let mut open = nc(ci, "db", ECHO);

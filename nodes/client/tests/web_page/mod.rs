@@ -1,6 +1,7 @@
 //! A long page on a web server in one namespace, and a client in another.
 
 use crate::namespaces::Netns;
+use cvlan_testkit::PATIENCE;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -13,8 +14,6 @@ use std::time::Duration;
 
 /// Its length: many packets.
 const PAGE: usize = 300_000;
-/// How long a client waits for a connection, and for each part of the page.
-const WAIT: Duration = Duration::from_secs(3);
 
 /// Runs `task` in the namespace, on a thread of its own; those that it starts are there, too.
 pub fn run<O: Send + 'static>(
@@ -50,12 +49,20 @@ fn answer(mut client: TcpStream) -> Option<()> {
     write!(client, "HTTP/1.0 200 OK\r\n\r\n{}", "x".repeat(PAGE)).ok()
 }
 
-/// True where the whole page comes from this address.
+/// Tries briefly to connect. Assert only that it fails: a busy machine may accept later.
+#[allow(dead_code)]
+pub fn accepts(netns: &Netns, address: &str) -> bool {
+    let server = SocketAddr::new(address.parse().unwrap(), 80);
+    let connect = move || TcpStream::connect_timeout(&server, Duration::from_millis(500)).is_ok();
+    run(netns, connect).join().unwrap()
+}
+
+/// Returns true if the whole page comes from this address.
 pub fn comes(netns: &Netns, address: &str) -> bool {
     let server = SocketAddr::new(address.parse().unwrap(), 80);
     let answer = run(netns, move || {
-        let mut stream = TcpStream::connect_timeout(&server, WAIT).ok()?;
-        stream.set_read_timeout(Some(WAIT)).ok()?;
+        let mut stream = TcpStream::connect_timeout(&server, PATIENCE).ok()?;
+        stream.set_read_timeout(Some(PATIENCE)).ok()?;
         write!(stream, "GET / HTTP/1.0\r\n\r\n").ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;

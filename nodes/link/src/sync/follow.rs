@@ -629,13 +629,17 @@ mod tests {
         (follow, Ends { endpoints, running, health })
     }
 
+    fn paused_runtime() -> tokio::runtime::Runtime {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().start_paused(true).build().unwrap()
+    }
+
     /// Runs the agent's loop beside `controller`, which has the other end.
     fn check<F: Future<Output = ()>>(
         have: Option<u64>,
         controller: impl FnOnce(Wire<DuplexStream>, Ends) -> F,
     ) -> (Ended, Fake) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
+        paused_runtime().block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let (mut follow, ends) = follow_new();
             let fake = Fake { have: RefCell::new(have.map(cp)), ..Fake::default() };
@@ -728,17 +732,17 @@ mod tests {
 
     #[test]
     fn it_speaks_in_silence_and_gives_up_on_it() {
-        let started = std::time::Instant::now();
         let (ended, _) = check(Some(7), |mut wire, _ends| async move {
+            let started = Instant::now();
             for _ in 0..3 {
                 let Frame::Heartbeat(heartbeat) = next(&mut wire).await else { panic!() };
                 assert_eq!(heartbeat.checkpoint, cp(7).to_string());
             }
             // Reads on, says nothing.
             while wire.read().await.is_ok() {}
+            assert_eq!(started.elapsed(), QUICK.dead);
         });
         assert!(matches!(ended, Ended::Broken { heard: false, .. }), "{ended:?}");
-        assert!(started.elapsed() >= QUICK.dead);
     }
 
     #[test]
@@ -793,8 +797,7 @@ mod tests {
 
     #[test]
     fn another_checksum_of_the_controllers_has_them_asked_for() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
+        paused_runtime().block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
             let ((mut follow, _ends), fake, learned) =
                 (follow_new(), Fake::default(), Learned::default());

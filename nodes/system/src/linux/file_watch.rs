@@ -44,6 +44,7 @@ fn subscribe(path: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_testkit::PATIENCE;
     use std::fs;
     use std::time::Duration;
     use tokio::time::timeout;
@@ -64,7 +65,7 @@ mod tests {
             let early = timeout(Duration::from_millis(20), watch.changed()).await;
             assert!(early.is_err(), "{at}: nothing has changed yet");
             change().unwrap();
-            timeout(Duration::from_secs(10), watch.changed()).await.expect("a change");
+            timeout(PATIENCE, watch.changed()).await.expect("a change");
         }
         let missing = FileWatch::new(&path);
         assert!(timeout(Duration::from_millis(20), missing.changed()).await.is_err());

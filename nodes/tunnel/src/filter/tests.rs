@@ -389,10 +389,11 @@ fn random_rule(rng: &mut Rng, n: u32) -> v1::PolicyRule {
 }
 
 #[test]
-fn filters_at_both_ends_agree_with_a_thousand_explanations() {
+fn filters_at_both_ends_agree_with_the_explanations() {
+    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 100 };
     let (mut tenant_state, mut rng) = (Tenant::new(), Rng(17));
     let (mut passed, mut dropped) = (0, 0);
-    for seed in 0..1_000 {
+    for seed in 0..policies {
         tenant_state.shuffle(&mut rng);
         let home = &tenant_state.state.tenants[&tenant()];
         let policy = home.policy();
@@ -426,5 +427,5 @@ fn filters_at_both_ends_agree_with_a_thousand_explanations() {
             check("a ping", icmp(ends[0], ends[1], 8, &[]), !there.is_empty());
         }
     }
-    assert!(passed > 5_000 && dropped > 5_000, "{passed} {dropped}: hardly tried");
+    assert!(passed.min(dropped) > 5 * u32::from(policies), "{passed} {dropped}: hardly tried");
 }

@@ -188,7 +188,7 @@ mod tests {
         let any: IpAddr =
             if called.is_ipv4() { [127, 0, 0, 1].into() } else { Ipv6Addr::LOCALHOST.into() };
         let peer = UdpSocket::bind((any, 0)).unwrap();
-        peer.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        peer.set_read_timeout(Some(cvlan_testkit::PATIENCE)).unwrap();
         peer.connect(called).unwrap();
         peer
     }

@@ -122,6 +122,7 @@ fn unix_seconds(age: Duration) -> u64 {
 mod tests {
     use super::*;
     use crate::called_address::CalledAddresses;
+    use cvlan_testkit::{skip, until_blocking};
     use std::process::Command;
 
     /// Two planes that know each other, each with the key `[n; 32]` and the address 10.0.0.n.
@@ -152,8 +153,7 @@ mod tests {
         let [a, _b] = pair(&name);
         let path = Path::new(FOLDER).join(format!("{name}1.sock"));
         if !path.exists() {
-            eprintln!("SKIPPED: wg show: this process may not write to {FOLDER}");
-            return;
+            return skip(&format!("wg show: this process may not write to {FOLDER}"));
         }
         let keys: Vec<PublicKey> = a.plane.views().iter().map(|view| view.key).collect();
         a.plane.call(keys.into_iter());
@@ -162,13 +162,14 @@ mod tests {
             socket.write_all(question.as_bytes()).unwrap();
             io::read_to_string(socket).unwrap()
         };
-        let described = loop {
+        let described = until_blocking("the peers have a session", || {
             let described = ask("get=1\n\n");
             if described.contains("last_handshake_time_sec") {
-                break described;
+                Ok(described)
+            } else {
+                Err(described)
             }
-            std::thread::yield_now();
-        };
+        });
         assert!(
             described.contains("allowed_ip=10.0.0.2/32\n") && described.ends_with("errno=0\n\n")
         );
@@ -176,11 +177,12 @@ mod tests {
         assert_eq!(ask("set=1\n\n"), "errno=95\n\n");
         match Command::new("wg").args(["show", &format!("{name}1"), "allowed-ips"]).output() {
             Ok(shown) => assert!(String::from_utf8_lossy(&shown.stdout).contains("10.0.0.2/32")),
-            Err(error) => eprintln!("SKIPPED: wg: {error}"),
+            Err(error) => skip(&format!("wg: {error}")),
         }
         drop(a);
-        while path.exists() {
-            std::thread::yield_now();
-        }
+        until_blocking("the socket is removed", || match path.exists() {
+            true => Err("it exists".to_owned()),
+            false => Ok(()),
+        });
     }
 }

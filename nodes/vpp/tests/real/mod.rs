@@ -3,23 +3,18 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
 
+use cvlan_testkit::{skip, until};
 use vpp_api_client::{Api, Client, Error};
 
 /// The program, or a line that says what was not tested.
 pub fn program(tests: &str) -> Option<OsString> {
     let program = std::env::var_os("VPP_BIN").filter(|program| !program.is_empty());
     if program.is_none() {
-        // Written past the test runner, which keeps back what a passing test prints.
-        let _ = writeln!(
-            std::io::stderr(),
-            "\n*** SKIPPED: {tests}: set VPP_BIN to the program `vpp` of 24.10 ***\n"
-        );
+        skip(&format!("{tests}: set VPP_BIN to the program `vpp` of 24.10"));
     }
     program
 }
@@ -75,13 +70,9 @@ impl Drop for RealVpp {
 
 /// A client of the VPP in this folder, which may still be starting.
 pub async fn connect(folder: &Path, apis: &[Api]) -> Client {
-    let started = Instant::now();
-    loop {
-        match Client::connect(folder.join("api.sock"), apis).await {
-            Err(Error::Unreachable { .. }) if started.elapsed() < Duration::from_secs(60) => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            connected => return connected.unwrap(),
-        }
-    }
+    until("VPP listens", async || match Client::connect(folder.join("api.sock"), apis).await {
+        Err(error @ Error::Unreachable { .. }) => Err(error.to_string()),
+        connected => Ok(connected.unwrap()),
+    })
+    .await
 }

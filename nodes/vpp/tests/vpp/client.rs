@@ -1,8 +1,9 @@
 //! The client against the fake: what a program meets when all is well, and when it is not.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use cvlan_testkit::{PATIENCE, until_true};
+use tokio::time::timeout;
 use vpp_api_client::control::{ControlPing, ShowVersion};
 use vpp_api_client::fake::Fake;
 use vpp_api_client::interface::{
@@ -18,9 +19,6 @@ use vpp_api_client::wireguard::{
 use vpp_api_client::{Client, Code, Error, Prefix, Secret, acl, ikev2, interface, wireguard};
 
 use crate::common::{self, pair};
-
-/// Long enough for a machine that is busy with other things.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn a_client_asks_and_lists() {
@@ -41,7 +39,6 @@ async fn a_thousand_requests_are_under_way_at_once() {
     vpp.call(IpTableAddDel { is_add: true, table: table.clone() }).await.unwrap();
 
     let address = |number: u32| Prefix::host((0x0a00_0000 + number).to_be_bytes().into());
-    let start = Instant::now();
     let peers = (1..=1000_u32).map(|number| {
         let mut public_key = [0; 32];
         public_key[..4].copy_from_slice(&number.to_be_bytes());
@@ -60,7 +57,6 @@ async fn a_thousand_requests_are_under_way_at_once() {
         IpRouteAddDel { is_add: true, route, ..Default::default() }
     });
     assert!(vpp.call_all(routes).await.iter().all(Result::is_ok));
-    println!("1,000 peers and 1,000 routes took {:?}", start.elapsed());
 
     // Three dumps at once: each gets its own objects.
     let (peers, routes, interfaces) = tokio::join!(
@@ -243,12 +239,7 @@ async fn keepalives_are_answered() {
     let common::Pair { fake, vpp, .. } = pair().await;
     fake.send_keepalives();
     fake.send_keepalives();
-    let answered = async {
-        while fake.keepalives_answered() < 2 {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(PATIENCE, answered).await.unwrap();
+    until_true("both keepalives are answered", || fake.keepalives_answered() >= 2).await;
     vpp.call(ControlPing {}).await.unwrap();
 }
 

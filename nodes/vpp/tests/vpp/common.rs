@@ -1,9 +1,9 @@
 //! Shared by the tests.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::{Command, Stdio};
 
+use cvlan_testkit::skip;
 use tempfile::TempDir;
 use vpp_api_client::Client;
 use vpp_api_client::fake::Fake;
@@ -28,7 +28,7 @@ pub async fn pair() -> Pair {
 pub fn variable(name: &str, what: &str) -> Option<OsString> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
     if value.is_none() {
-        skipped(&format!("set {name} to {what}"));
+        skip(&format!("set {name} to {what}"));
     }
     value
 }
@@ -41,12 +41,6 @@ pub fn python_with_papi() -> Option<OsString> {
     if import.status().is_ok_and(|status| status.success()) {
         return Some(python);
     }
-    skipped("no Python with vpp_papi: `pip install vpp-papi`, or set VPP_PAPI_PYTHON");
+    skip("no Python with vpp_papi: `pip install vpp-papi`, or set VPP_PAPI_PYTHON");
     None
-}
-
-#[allow(clippy::explicit_write)]
-pub fn skipped(why: &str) {
-    // Written past the test runner, which keeps back what a passing test prints.
-    writeln!(std::io::stderr(), "\n*** SKIPPED: {why}; nothing was tested ***\n").unwrap();
 }

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
+use cvlan_testkit::PATIENCE;
 use vpp_api_client::Client;
 use vpp_api_client::fake::Fake;
 
@@ -33,8 +33,8 @@ async fn vpps_own_client_hears_the_same_from_the_fake() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vpp/scenario/papi.py");
     let mut command = tokio::process::Command::new(python);
     command.arg(script).arg(fake.path()).arg(definitions).kill_on_drop(true);
-    let told = tokio::time::timeout(Duration::from_secs(60), command.output()).await;
-    let told = told.expect("the script ends within a minute").unwrap();
+    let told = tokio::time::timeout(PATIENCE, command.output()).await;
+    let told = told.expect("the script ends").unwrap();
     let errors = String::from_utf8_lossy(&told.stderr);
     assert!(told.status.success(), "{errors}");
     assert_eq!(String::from_utf8_lossy(&told.stdout), EXPECTED, "\n{errors}");

@@ -40,9 +40,6 @@ fn every_kind_of_counter_is_read() {
     }
     assert_eq!(segment.read("/if/none").unwrap(), None);
     assert_eq!(segment.names("/if/").unwrap(), ["/if/drops", "/if/names", "/if/rx", "/if/tx"]);
-    let start = std::time::Instant::now();
-    segment.read("/if/rx").unwrap();
-    println!("one reading took {:?}", start.elapsed());
 }
 
 #[test]

@@ -7,6 +7,7 @@ use cvlan_core::vrouter::{key_proof_check, vrouter_token_make};
 use cvlan_link::sync::codec::{self, Decoder};
 use cvlan_link::tls::spki_sha256;
 use cvlan_proto::v1::{self, SyncFrame, VRouterTokenClaims, sync_frame::Frame};
+use cvlan_testkit::PATIENCE;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, upgrade::Upgraded};
@@ -32,7 +33,6 @@ pub const VROUTER: Uuid = Uuid::from_bytes([7; 16]);
 pub const CVLAN: Uuid = Uuid::from_bytes([3; 16]);
 pub const NODE: Uuid = Uuid::from_bytes([0xaa; 16]);
 const SECRET: [u8; 32] = [5; 32];
-const SOON: Duration = Duration::from_secs(15);
 
 type Response = hyper::Response<Full<Bytes>>;
 
@@ -235,7 +235,8 @@ impl Stream {
             if let Some(frame) = self.decoder.next_frame().unwrap() {
                 return frame.frame.unwrap();
             }
-            let length = timeout(SOON, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
+            let length =
+                timeout(PATIENCE, self.io.read(&mut buffer)).await.expect("a frame").unwrap();
             assert!(length > 0, "the gateway closed the stream");
             self.decoder.push(&buffer[..length]);
         }

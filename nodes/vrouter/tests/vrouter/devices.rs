@@ -1,13 +1,15 @@
 //! Plain WireGuard devices, as phones are: real sessions over loopback, without a TUN device.
 
-use etherparse::PacketBuilder;
+use cvlan_testkit::{PATIENCE, until};
+use etherparse::{Icmpv4Type, PacketBuilder, SlicedPacket, TransportSlice};
 use gotatun::device::{Device as GotaTun, DeviceBuilder, Peer as WgPeer};
+use gotatun::noise::TimerParams;
 use gotatun::packet::{Ip, Packet, PacketBufPool};
 use gotatun::tun::{IpRecv, IpSend, MtuWatcher};
 use gotatun::udp::socket::UdpSocketFactory;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use x25519_dalek::{PublicKey, StaticSecret};
@@ -20,8 +22,8 @@ pub const GATEWAY: &str = "10.9.0.1";
 pub const LAN: &str = "192.168.9.0/24";
 /// A network of the internet (RFC 5737).
 pub const INTERNET: &str = "203.0.113.0/24";
-/// An answer must come within this.
-pub const SOON: Duration = Duration::from_secs(15);
+/// The ICMP identifier of the pings of [`Device::answered`].
+const PROBE_ID: u16 = 2;
 
 pub struct Inbox(mpsc::Sender<Vec<u8>>);
 pub struct Outbox(mpsc::Receiver<Vec<u8>>);
@@ -47,12 +49,15 @@ impl IpRecv for Outbox {
     }
 }
 
-/// A device whose only peer is the gateway.
+/// A device whose only peer is the gateway. Unlike a phone, it does not initiate a new handshake after
+/// 15 s without a reply: a gateway that has lost the session must do that.
 pub struct Device {
     pub address: IpAddr,
     _gotatun: GotaTun<(UdpSocketFactory, Inbox, Outbox)>,
     outbox: mpsc::Sender<Vec<u8>>,
     inbox: mpsc::Receiver<Vec<u8>>,
+    /// The sequence number of the last probe.
+    probes: u16,
 }
 
 impl Device {
@@ -62,14 +67,19 @@ impl Device {
         gateway: [u8; 32],
         endpoint: SocketAddr,
     ) -> Self {
-        let (inbox_tx, inbox) = mpsc::channel(64);
+        let (inbox_tx, inbox) = mpsc::channel(1024);
         let (outbox, outbox_rx) = mpsc::channel(64);
-        let peer = WgPeer::new(gateway.into())
+        let never = Duration::from_secs(3600);
+        let timers = TimerParams { new_handshake_timeout: never..=never, ..TimerParams::default() };
+        let mut peer = WgPeer::new(gateway.into())
+            .dangerously_with_timer_params(timers)
             .with_endpoint(endpoint)
             .with_allowed_ip(NETWORK.parse().unwrap())
             .with_allowed_ip(NETWORK_IPV6.parse().unwrap())
             .with_allowed_ip(LAN.parse().unwrap())
             .with_allowed_ip(INTERNET.parse().unwrap());
+        // The first keepalive begins a session.
+        peer.keepalive = Some(3600);
         let gotatun = DeviceBuilder::new()
             .with_default_udp()
             .with_ip_pair(Inbox(inbox_tx), Outbox(outbox_rx))
@@ -78,16 +88,21 @@ impl Device {
             .build()
             .await
             .unwrap();
-        Self { address: address.parse().unwrap(), _gotatun: gotatun, outbox, inbox }
+        Self { address: address.parse().unwrap(), _gotatun: gotatun, outbox, inbox, probes: 0 }
     }
 
     pub async fn send(&self, packet: Vec<u8>) {
         self.outbox.send(packet).await.unwrap();
     }
 
-    /// The next packet that arrives.
+    /// The next packet that arrives, without late replies to probes.
     pub async fn next(&mut self) -> Vec<u8> {
-        timeout(SOON, self.inbox.recv()).await.expect("a packet").unwrap()
+        loop {
+            let packet = timeout(PATIENCE, self.inbox.recv()).await.expect("a packet").unwrap();
+            if probe_number(&packet).is_none() {
+                return packet;
+            }
+        }
     }
 
     /// A ping to `to` with this number.
@@ -95,22 +110,35 @@ impl Device {
         ping(self.address, to.parse().unwrap(), number)
     }
 
-    /// Pings until there is an answer, and says how long that took.
-    pub async fn answered(&mut self, to: &str) -> Duration {
-        let started = Instant::now();
-        for number in 0.. {
-            assert!(started.elapsed() < SOON, "{to} does not answer {}", self.address);
-            self.send(self.ping(to, number)).await;
-            let answer = timeout(Duration::from_millis(100), self.inbox.recv()).await;
-            if answer.is_ok_and(|packet| source(&packet.unwrap()) == to.parse::<IpAddr>().unwrap())
-            {
-                break;
+    /// Pings this IPv4 address until it replies.
+    pub async fn answered(&mut self, to: &str) {
+        let IpAddr::V4(from) = self.address else { panic!("{}", self.address) };
+        let (to, first) = (to.parse::<Ipv4Addr>().unwrap(), self.probes + 1);
+        until(&format!("{to} replies to {from}"), async || {
+            while let Ok(packet) = self.inbox.try_recv() {
+                if source(&packet) == to && probe_number(&packet) >= Some(first) {
+                    return Ok(());
+                }
             }
-        }
-        let took = started.elapsed();
-        // Answers to the earlier pings.
-        while timeout(Duration::from_millis(100), self.inbox.recv()).await.is_ok() {}
-        took
+            self.probes += 1;
+            let mut probe = Vec::new();
+            let builder = PacketBuilder::ipv4(from.octets(), to.octets(), 64);
+            builder.icmpv4_echo_request(PROBE_ID, self.probes).write(&mut probe, b"hello").unwrap();
+            self.send(probe).await;
+            Err("no reply".to_owned())
+        })
+        .await;
+    }
+}
+
+/// The sequence number, if the packet is the reply to a probe.
+fn probe_number(packet: &[u8]) -> Option<u16> {
+    let TransportSlice::Icmpv4(icmp) = SlicedPacket::from_ip(packet).ok()?.transport? else {
+        return None;
+    };
+    match icmp.icmp_type() {
+        Icmpv4Type::EchoReply(echo) if echo.id == PROBE_ID => Some(echo.seq),
+        _ => None,
     }
 }
 

@@ -1,8 +1,9 @@
 //! Names for devices: queries to a gateway, with a resolver of the test's own for other names.
 
-use crate::devices::{Device, GATEWAY, SOON, free_port, loopback, public};
+use crate::devices::{Device, GATEWAY, free_port, loopback, public};
 use cvlan_proto::v1;
-use cvlan_tunnel::{Config, Peer, Switch, Verdict};
+use cvlan_testkit::{PATIENCE, until};
+use cvlan_tunnel::{Config, Hub, Peer, Switch, Verdict};
 use cvlan_vrouter::data_plane::VRouterPlane;
 use cvlan_vrouter::dns::{Names, Resolvers, Source};
 use cvlan_vrouter::gateway_plane::GatewayPlane;
@@ -14,14 +15,14 @@ use domain::dep::octseq::array::Array;
 use domain::rdata::{A, Aaaa, Ptr};
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::sync::mpsc;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 /// The port of the device that asks.
 const PORT: u16 = 40_000;
 /// Queries that may wait for a resolver at a time.
-const WAITING_MAX: usize = 128;
+const WAITING_MAX: u16 = 128;
 
 /// A message that is being written, and a name in it.
 pub type Buffer = Array<4_096>;
@@ -234,18 +235,28 @@ async fn stage() -> (impl GatewayPlane, Device, UdpSocket) {
     (hub, device, resolver)
 }
 
+/// Stops tokio's clock until the result is dropped, so that no query times out.
+fn hold_clock() -> mpsc::Sender<()> {
+    tokio::time::pause();
+    // A paused clock does not advance by itself while a blocking task runs.
+    let (hold, held) = mpsc::channel();
+    tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
+    hold
+}
+
 /// The next query that reaches the resolver.
 async fn received(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
     let mut buffer = [0; 1500];
-    let (length, from) = timeout(SOON, resolver.recv_from(&mut buffer)).await.unwrap().unwrap();
+    let (length, from) = timeout(PATIENCE, resolver.recv_from(&mut buffer)).await.unwrap().unwrap();
     (buffer[..length].to_vec(), from)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn other_names_are_passed_on_to_a_resolver() {
     let (_hub, mut device, resolver) = stage().await;
     let ask = |id: u16| packet(device.address, GATEWAY, &query(id, "www.example.com", Rtype::A));
     let (first, second, third) = (ask(1), ask(2), ask(3));
+    let _hold = hold_clock();
 
     device.send(first).await;
     let (asked, from) = received(&resolver).await;
@@ -279,21 +290,41 @@ async fn other_names_are_passed_on_to_a_resolver() {
     assert_eq!(short.header_counts().ancount(), 0);
 
     // The resolver is silent, and the gateway says that it found none.
+    tokio::time::resume();
     device.send(third).await;
     assert_eq!(message(&device.next().await).header().rcode(), Rcode::SERVFAIL);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn few_queries_wait_for_a_resolver_at_a_time() {
-    let (_hub, device, resolver) = stage().await;
-    for id in 0..WAITING_MAX as u16 + 20 {
-        device.send(packet(device.address, GATEWAY, &query(id, "example.com", Rtype::A))).await;
-        // Slowly enough for the queues between.
-        tokio::time::sleep(Duration::from_millis(2)).await;
+    let resolver = UdpSocket::bind(loopback(0)).await.unwrap();
+    let switch = CvlanSwitch::new(Resolvers::new(Source::At(resolver.local_addr().unwrap())));
+    let config = Config { addresses: addresses(), peers: Vec::new() };
+    switch.configure(&config);
+    let mut hub = Hub::new([1; 32], 0, switch.clone());
+    hub.configure(&config).await.unwrap();
+    let device = "10.9.0.9".parse().unwrap();
+    let ask = |id| switch.pass(&packet(device, GATEWAY, &query(id, "example.com", Rtype::A)));
+    let id_of = |query: &[u8]| Message::from_slice(query).unwrap().header().id();
+
+    let hold = hold_clock();
+    for id in 0..WAITING_MAX + 20 {
+        ask(id);
     }
-    let (mut buffer, mut count) = ([0; 1500], 0);
-    while timeout(Duration::from_millis(100), resolver.recv_from(&mut buffer)).await.is_ok() {
-        count += 1;
+    let mut ids = Vec::new();
+    for _ in 0..WAITING_MAX {
+        ids.push(id_of(&received(&resolver).await.0));
     }
-    assert_eq!(count, WAITING_MAX);
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(0..WAITING_MAX));
+
+    // The queries time out. The next one at the resolver is a new one: the other 20 were dropped.
+    drop(hold);
+    let next = until("a new query is forwarded", async || {
+        ask(999);
+        let mut buffer = [0; 1500];
+        let length = resolver.try_recv(&mut buffer).map_err(|error| error.to_string())?;
+        Ok(id_of(&buffer[..length]))
+    });
+    assert_eq!(next.await, 999);
 }

@@ -3,13 +3,13 @@
 use crate::dns::{builder, query};
 use crate::namespaces::Netns;
 use crate::probe::inside;
+use cvlan_testkit::PATIENCE;
 use domain::base::Message;
 use domain::base::iana::{Rcode, Rtype};
 use domain::rdata::A;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
-use std::time::Duration;
 
 /// Addresses of `big.example`: 3,200 bytes.
 const ADDRESSES: u8 = 120;
@@ -70,7 +70,7 @@ pub fn check(phone: &Netns, gateway: &str) {
 
     // One connection takes several queries, and ends with a query that is too long.
     let mut stream = inside(phone, || TcpStream::connect((gateway, 53)).unwrap());
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     for name in ["late.office.internal", "gateway.office.internal"] {
         write(&mut stream, &query(7, name, Rtype::A));
         let answer = read(&mut stream);
@@ -78,5 +78,6 @@ pub fn check(phone: &Netns, gateway: &str) {
         assert_eq!(answer.header_counts().ancount(), 1, "{name}");
     }
     write(&mut stream, &[0; 9_000]);
-    assert!(stream.read(&mut [0]).is_err(), "the gateway ends the connection");
+    let ended = stream.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(ended, Err(ErrorKind::ConnectionReset), "the gateway ends the connection");
 }

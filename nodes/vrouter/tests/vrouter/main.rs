@@ -1,11 +1,5 @@
 //! Gateways: the switch, real WireGuard devices around a hub, and the whole program.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    clippy::explicit_write
-)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod controller;
 mod devices;

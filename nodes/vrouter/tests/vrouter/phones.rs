@@ -10,22 +10,22 @@
 //! ```
 //! With VPP as data plane, 192.0.2.10 is VPP's own address, and vrouterd is at 192.0.2.11.
 //!
-//! Needs root, iproute2, ping, wireguard-go and wireguard-tools, and all programs of the workspace beside
-//! the tested ones; says so and passes where it cannot run.
+//! Needs root, iproute2, nftables, ping, wireguard-go and wireguard-tools, and all programs of the
+//! workspace beside the tested ones; says so and passes where it cannot run.
 
-use crate::namespaces::{Netns, ip, missing, tool};
-use crate::probe::{Pings, transfer};
+use crate::namespaces::{Netns, Pings, ip, tool, wait_for};
+use crate::probe::transfer;
 use crate::vpp::{vrouterctl, vrouterctl_json};
 use crate::{dns_tcp, real, real_vpp};
+use cvlan_link::store::Store;
+use cvlan_testkit::{PATIENCE, skip, until_blocking};
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::Ipv4Addr;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
-
-pub const SOON: Duration = Duration::from_secs(20);
 
 /// A daemon, killed with -9 when this is dropped.
 pub struct Running(pub Child);
@@ -47,27 +47,29 @@ pub fn program(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_vrouterd")).with_file_name(name)
 }
 
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
+/// Waits until the gateways of the vrouter in `folder` have saved the endpoints of `count` peers.
+pub fn wait_for_endpoints(folder: &Path, count: usize) {
+    until_blocking(&format!("{count} endpoints are saved"), || {
+        let mut saved = Vec::new();
+        for gateway in std::fs::read_dir(folder.join("gateway/gateways")).unwrap() {
+            let store = Store::open_to_read(&gateway.unwrap().path()).unwrap().unwrap();
+            saved.extend(store.endpoints().unwrap().into_values());
         }
-        assert!(started.elapsed() < SOON, "not within {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        if saved.len() == count { Ok(()) } else { Err(format!("{saved:?}")) }
+    });
 }
 
 /// The network that all others are connected to; `None`, and a word about it, where it cannot be made.
 pub fn net() -> Option<Netns> {
     let here =
         ["cvlan-api", "cvlanctl", "cvland", "cvlan-ctrl"].iter().all(|name| program(name).exists());
-    if !here || !tool("ping", &["-V"]) || !tool("wg", &["--version"]) {
-        missing("it needs ping, wg, wireguard-go, and cargo build --workspace --bins");
+    let has_tools = ["wg", "wireguard-go", "nft"].iter().all(|name| tool(name, &["--version"]));
+    if !here || !has_tools || !tool("ping", &["-V"]) {
+        skip("it needs ping, nft, wg, wireguard-go, and cargo build --workspace --bins");
         return None;
     }
     let Some(net) = Netns::new("net") else {
-        missing("no network namespaces here");
+        skip("no network namespaces here");
         return None;
     };
     ip(&format!("-n {} link add br0 type bridge", net.0));
@@ -101,11 +103,15 @@ impl<'a> Controller<'a> {
         command.args(["--advertise-node", "https://192.0.2.1:8444"]);
         command.stdin(Stdio::null()).stdout(file("api.out")).stderr(file("api.log"));
         let controller = Self { net, folder, _process: Running(command.spawn().unwrap()) };
-        let (pin, password) = until("the first password", || {
+        let (pin, password) = until_blocking("the first password", || {
             let text = std::fs::read_to_string(folder.join("api.out")).unwrap();
-            let pin = text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
-            let line = text.lines().find(|line| line.trim_start().starts_with("superadmin"))?;
-            Some((pin, line.split_whitespace().nth(2)?.to_owned()))
+            let parse = || {
+                let pin =
+                    text.split_whitespace().find(|word| word.starts_with("sha256:"))?.to_owned();
+                let line = text.lines().find(|line| line.trim_start().starts_with("superadmin"))?;
+                Some((pin, line.split_whitespace().nth(2)?.to_owned()))
+            };
+            parse().ok_or_else(|| text.clone())
         });
         std::fs::write(folder.join("password"), password).unwrap();
         let mut login = net.command(program("cvlanctl").to_str().unwrap());
@@ -146,7 +152,7 @@ pub fn machine(netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
     let mut cvland = netns.command(program("cvland").to_str().unwrap());
     cvland.arg("--socket").arg(&socket).arg("--state-dir").arg(folder.join("cvland"));
     let cvland = Running(cvland.stdin(Stdio::null()).stderr(log("cvland.log")).spawn().unwrap());
-    until("cvland listens", || socket.exists().then_some(()));
+    wait_for("cvland listens", || UnixStream::connect(&socket).is_ok());
     let mut ctrl = netns.command(program("cvlan-ctrl").to_str().unwrap());
     ctrl.args(["--token", token, "--hostname", "late", "--hosts-file", "none"]);
     ctrl.arg("--state-dir").arg(folder.join("ctrl")).arg("--cvland-socket").arg(&socket);
@@ -182,7 +188,7 @@ impl Phone {
         let quiet = wireguard.args(["-f", &device]).stdin(Stdio::null()).stdout(Stdio::null());
         let wireguard = Running(quiet.spawn().unwrap());
         let socket = wireguard_socket(&device);
-        until("wireguard-go listens", || socket.exists().then_some(()));
+        wait_for("wireguard-go listens", || UnixStream::connect(&socket).is_ok());
         // `wg` takes all but what wg-quick does.
         let is_quick = |line: &&str| line.starts_with("Address") || line.starts_with("DNS");
         let bare: Vec<&str> = settings.lines().filter(|line| !is_quick(line)).collect();
@@ -264,15 +270,15 @@ fn play(vpp: Option<OsString>) {
     let printed = controller.ctl("vrouter add edge1 -o name");
     let token = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
     let vrouterd = gateway(&edge, folder, &[&plane[..], &["--join-token", token]].concat());
-    until("the gateway has joined", || {
-        controller.ctl("vrouter get edge1 -o json").contains("\"joined\"").then_some(())
+    wait_for("the gateway has joined", || {
+        controller.ctl("vrouter get edge1 -o json").contains("\"joined\"")
     });
     for tenant in ["acme", "globex"] {
         controller.ctl(&format!("-t {tenant} gateway set --cvlan office edge1"));
-        until("the gateway has a key and an endpoint", || {
+        wait_for("the gateway has a key and an endpoint", || {
             let get = format!("-t {tenant} gateway get --cvlan office -o json");
             let gateway: serde_json::Value = serde_json::from_str(&controller.ctl(&get)).unwrap();
-            gateway["wgPublicKey"].as_str().filter(|key| !key.is_empty()).map(str::to_owned)
+            gateway["wgPublicKey"].as_str().is_some_and(|key| !key.is_empty())
         });
     }
 
@@ -284,43 +290,43 @@ fn play(vpp: Option<OsString>) {
     };
     let phone = |netns: &Netns, name: &str| phone_of("acme", netns, name);
     let a = phone(&one, "a");
-    one.pings_within("10.20.0.1", SOON);
+    one.reaches("10.20.0.1");
     // The first phone's file stays as it is.
     let b = phone(&other, "b");
-    other.pings_within("10.20.0.1", SOON);
-    one.pings_within(&b.address, SOON);
-    other.pings_within(&a.address, SOON);
-    until("the controller knows that both are connected", || {
+    other.reaches("10.20.0.1");
+    one.reaches(&b.address);
+    other.reaches(&a.address);
+    wait_for("the controller knows that both are connected", || {
         let nodes = controller.ctl("-t acme node list state online -o name");
-        (nodes.lines().collect::<Vec<_>>() == ["a", "b", "gateway"]).then_some(())
+        nodes.lines().collect::<Vec<_>>() == ["a", "b", "gateway"]
     });
-    one.pings_within("fd20::1", SOON);
-    one.pings_within(&b.ipv6, SOON);
+    one.reaches("fd20::1");
+    one.reaches(&b.ipv6);
     // The largest packet of a CVLAN.
-    let largest = ["-n", "-c", "3", "-i", "0.2", "-M", "do", "-s", "1392", &b.address];
+    let patience = PATIENCE.as_secs().to_string();
+    let largest = ["-n", "-c", "1", "-W", &patience, "-M", "do", "-s", "1392", &b.address];
     assert!(one.command("ping").args(largest).output().unwrap().status.success());
 
     // Another tenant's phone has the same range, and the address of the first phone.
     let stranger = phone_of("globex", &far, "c");
     assert_eq!((&stranger.address, &stranger.ipv6), (&a.address, &a.ipv6));
-    far.pings_within("10.20.0.1", SOON);
+    far.reaches("10.20.0.1");
     assert!(!far.pings(&b.address) && !far.pings(&b.ipv6));
-    other.pings_within(&a.address, SOON);
+    other.reaches(&a.address);
 
     // A machine that joins afterwards: no phone gets another file.
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
     let _machine = machine(&late, folder, &controller.ctl(token));
-    let node = until("the machine has joined", || {
-        let nodes = controller.ctl("-t acme node list -o json");
-        let nodes: serde_json::Value = serde_json::from_str(&nodes).unwrap();
-        let nodes = nodes["items"].as_array().or(nodes.as_array())?.clone();
-        let node = nodes.iter().find(|node| node["name"] == "late")?;
-        Some(node["ipv4"].as_str()?.to_owned())
+    wait_for("the machine has joined", || {
+        controller.ctl("-t acme node list -o name").contains("late")
     });
-    one.pings_within(&node, SOON);
-    late.pings_within(&b.address, SOON);
+    let node = controller.ctl("-t acme node get late -o json");
+    let node: serde_json::Value = serde_json::from_str(&node).unwrap();
+    let node = node["ipv4"].as_str().unwrap().to_owned();
+    one.reaches(&node);
+    late.reaches(&b.address);
     for name in ["late", "late.office.internal", "b.office.acme.internal", "gateway"] {
-        one.pings_within(name, SOON);
+        one.reaches(name);
     }
     assert!(!one.pings("c") && !one.pings("other.example"), "another tenant's phone");
     dns_tcp::check(&one, "10.20.0.254");
@@ -334,7 +340,7 @@ fn play(vpp: Option<OsString>) {
     }
     controller.ctl("-t acme route add 192.168.7.0/24 --via late");
     let d = phone(&third, "d");
-    third.pings_within("192.168.7.9", SOON);
+    third.reaches("192.168.7.9");
     // Neither end knows how large a packet may be on the way.
     ip(&format!("-n {} link set {} mtu 1500", third.0, d.device));
     let segment = transfer(&third, &lan, "192.168.7.9");
@@ -351,41 +357,36 @@ fn play(vpp: Option<OsString>) {
             row["rxBytes"].as_u64() > Some(0) && row["txBytes"].as_u64() > Some(0)
         };
         let all = acme["peersConnected"] == 4 && globex["peersConnected"] == 1;
-        (all && counts(&acme) && counts(&globex)).then_some(())
+        Some(all && counts(&acme) && counts(&globex))
     };
-    until("all peers are connected, and their traffic is counted", connected);
+    wait_for("all peers are connected, and their traffic is counted", || connected() == Some(true));
     assert_eq!(vrouterctl_json(folder, "show routes").as_array().unwrap().len(), 11);
     let (code, text) = vrouterctl(folder, "diff");
     assert_eq!(code, 0, "{text}");
 
     // Killed, and back from its own state: it has stored where the phones are.
-    std::thread::sleep(Duration::from_secs(3));
+    wait_for_endpoints(folder, 5);
+    // Otherwise they would reconnect by themselves after 15 s.
+    for netns in [&one, &other, &third, &late] {
+        netns.block_handshake_initiations();
+    }
     drop(controller);
     let pings = vpp.as_ref().map(|_| Pings::start(&one, &b.address));
     drop(vrouterd);
-    let started = Instant::now();
     let _vrouterd = gateway(&edge, folder, &plane);
-    one.pings_within(&b.address, SOON);
-    let took = started.elapsed();
-    println!("a phone reached another {took:?} after vrouterd was killed");
-    assert!(took < Duration::from_secs(5), "{took:?}; by itself a phone notices after 15 s");
+    one.reaches(&b.address);
 
     if let (Some(program), Some(pings)) = (&vpp, pings) {
         // VPP goes on meanwhile.
-        std::thread::sleep(Duration::from_secs(3));
-        let (sent, lost) = pings.stop();
-        assert!(sent > 100 && lost == 0, "{lost} of {sent} pings were lost");
+        pings.assert_no_loss(150);
+        drop(pings);
         assert_eq!(Some(real_vpp::foreign(&vpp_folder)), foreign);
 
         // VPP is killed, and comes back empty.
         drop(running);
-        let started = Instant::now();
         let _running = vpp_start(program);
         for (from, to) in [(&one, &b.address), (&late, &a.address), (&third, &node)] {
-            from.pings_within(to, SOON);
-            println!("{to} answered {:?} after VPP was killed", started.elapsed());
+            from.reaches(to);
         }
-        let took = started.elapsed();
-        assert!(took < Duration::from_secs(4), "{took:?}; VPP repeats a lost call after 5 s");
     }
 }

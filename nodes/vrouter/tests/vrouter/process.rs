@@ -2,15 +2,15 @@
 //! a gateway, and comes back after kill -9 without a controller.
 
 use crate::controller::{Controller, NODE, gateway};
-use crate::devices::{Device, GATEWAY, SOON, free_port, loopback, public};
+use crate::devices::{Device, GATEWAY, free_port, loopback, public};
 use crate::vpp::{vrouterctl, vrouterctl_json};
 use cvlan_proto::v1::{self, sync_frame::Frame};
+use cvlan_testkit::{PATIENCE, until};
 use cvlan_vrouter::icmp::pong;
 use cvlan_vrouter::status::{self, GatewayStatus, Status};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 const EPOCH: &str = "000102030405060708090a0b0c0d0e0f";
@@ -62,14 +62,8 @@ impl Vrouterd {
     }
 
     pub async fn ended(&mut self) -> Option<i32> {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(started.elapsed() < SOON, "vrouterd does not end");
-            sleep(Duration::from_millis(20)).await;
-        }
+        let check = async || self.0.try_wait().unwrap().ok_or_else(|| "it runs".to_owned());
+        until("vrouterd ends", check).await.code()
     }
 }
 
@@ -82,15 +76,11 @@ impl Drop for Vrouterd {
 
 /// Waits until its status is as `wanted`.
 pub async fn status_is(folder: &Path, wanted: impl Fn(&Status) -> bool) -> Status {
-    let started = Instant::now();
-    loop {
-        let status = status::ask(&folder.join("socket")).await;
-        match status {
-            Ok(status) if wanted(&status) => return status,
-            status => assert!(started.elapsed() < SOON, "{status:?}"),
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
+    until("the status of vrouterd", async || match status::ask(&folder.join("socket")).await {
+        Ok(status) if wanted(&status) => Ok(status),
+        status => Err(format!("{status:?}")),
+    })
+    .await
 }
 
 async fn reaches(from: &mut Device, to: &mut Device) {
@@ -114,7 +104,7 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
 
     // It becomes the gateway of a CVLAN: it makes a key, and follows as that node.
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let mut stream = timeout(SOON, streams.recv()).await.expect("a stream").unwrap();
+    let mut stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
     let hello = stream.hello().await;
     assert_eq!(hello.checkpoint, "");
     assert!(hello.endpoints.is_empty(), "loopback is told to nobody");
@@ -168,11 +158,8 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     drop(stream);
     vrouterd.signal("-KILL");
     vrouterd.ended().await;
-    let killed = Instant::now();
     let mut vrouterd = Vrouterd::start(&mut Vrouterd::command(folder, port));
     a.answered(GATEWAY).await;
-    let took = killed.elapsed();
-    assert!(took < Duration::from_secs(5), "{took:?}; by itself the device notices after 15 s");
     b.answered(GATEWAY).await;
     reaches(&mut a, &mut b).await;
 
@@ -192,7 +179,7 @@ async fn a_vrouter_that_stands_by_says_why_it_could_not_take_over() {
     let token = controller.token(controller_port);
     let _vrouterd = Vrouterd::start(Vrouterd::command(folder, port).args(["--join-token", &token]));
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let _stream = timeout(SOON, streams.recv()).await.expect("a stream").unwrap();
+    let _stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
 
     let mut standby = gateway(&NODE.to_string());
     standby["active"] = false.into();

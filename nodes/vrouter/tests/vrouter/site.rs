@@ -7,15 +7,15 @@
 //! ```
 //! Needs what `phones.rs` needs, strongSwan, and `VPP_BIN`; says so and passes where it cannot run.
 
-use crate::namespaces::{Netns, ip, missing, tool};
-use crate::phones::{Controller, Phone, Running, gateway_at, host, machine, net, until};
-use crate::probe::{Pings, transfer};
+use crate::namespaces::{Netns, Pings, ip, tool, wait_for};
+use crate::phones::{Controller, Phone, Running, gateway_at, host, machine, net};
+use crate::probe::transfer;
 use crate::vpp::vrouterctl_json;
 use crate::{real, real_vpp};
+use cvlan_testkit::{PATIENCE, skip};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 const CHARON: &str = "/usr/lib/ipsec/charon";
 
@@ -51,7 +51,7 @@ impl<'a> Router<'a> {
         let output = File::create(at("out")).unwrap();
         charon.stdout(output.try_clone().unwrap()).stderr(output);
         let charon = Running(charon.spawn().unwrap());
-        until("strongSwan listens", || folder.join("vici").exists().then_some(()));
+        wait_for("strongSwan listens", || folder.join("vici").exists());
         Self { netns, folder, _charon: charon }
     }
 
@@ -83,7 +83,7 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
         || !tool("swanctl", &["--help"])
         || !tool("ethtool", &["--version"])
     {
-        return missing("it needs ethtool, and strongSwan: charon, swanctl and its extra plugins");
+        return skip("it needs ethtool, and strongSwan: charon, swanctl and its extra plugins");
     }
     let Some(net) = net() else { return };
     let [edge, phone, far, late] = [11, 20, 70, 40].map(|n| host(&net, n));
@@ -101,17 +101,14 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     let token = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
     let args = ["--vpp", socket.to_str().unwrap(), "--join-token", token];
     let _vrouterd = gateway_at("192.0.2.10:51820", &edge, folder, &args);
-    until("the gateway has joined", || {
-        controller
-            .ctl("vrouter get edge1 -o json")
-            .contains("\"connectsSites\": true")
-            .then_some(())
+    wait_for("the gateway has joined", || {
+        controller.ctl("vrouter get edge1 -o json").contains("\"connectsSites\": true")
     });
     controller.ctl("-t acme gateway set --cvlan office edge1");
-    until("the gateway has a key", || {
+    wait_for("the gateway has a key", || {
         let get = controller.ctl("-t acme gateway get --cvlan office -o json");
         let gateway: serde_json::Value = serde_json::from_str(&get).unwrap();
-        gateway["wgPublicKey"].as_str().filter(|key| !key.is_empty()).map(drop)
+        gateway["wgPublicKey"].as_str().is_some_and(|key| !key.is_empty())
     });
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
     let _machine = machine(&late, folder, &controller.ctl(token));
@@ -121,35 +118,31 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     ip(&format!("-n {} addr add 10.77.0.1/24 dev lo", far.0));
     let router = Router::start(&far, folder.join("strongswan"));
     router.load(&settings);
-    until("the site is connected", || (state(&controller) == "connected").then_some(()));
+    wait_for("the site is connected", || state(&controller) == "connected");
     let tunnels = vrouterctl_json(folder, "show tunnels");
     assert_eq!(tunnels[0]["connected"], true, "{tunnels}");
 
     // A new phone's file names the site's network, and machines learn of it by themselves.
     let settings = controller.ctl("-t acme node create phone --cvlan office");
     let a = Phone::start(&phone, folder, "phone", &settings);
-    let soon = Duration::from_secs(20);
-    phone.pings_within("10.77.0.1", soon);
-    late.pings_within("10.77.0.1", soon);
-    let from_site = ["-n", "-c", "3", "-i", "0.2", "-I", "10.77.0.1", &a.address];
+    phone.reaches("10.77.0.1");
+    late.reaches("10.77.0.1");
+    let patience = PATIENCE.as_secs().to_string();
+    let from_site = ["-n", "-c", "3", "-i", "0.2", "-W", &patience, "-I", "10.77.0.1", &a.address];
     assert!(far.command("ping").args(from_site).output().unwrap().status.success());
 
     let pings = Pings::start(&phone, "10.77.0.1");
     for what in ["--child", "--ike", "--child", "--child"] {
         router.ctl(&["--rekey", what, "cvlan-berlin"]);
-        std::thread::sleep(Duration::from_secs(2));
+        pings.assert_no_loss(100);
     }
-    let (sent, lost) = pings.stop();
-    println!("{lost} of {sent} pings were lost while keys were renewed");
-    assert!(sent > 100 && lost == 0, "{lost} of {sent} pings were lost");
+    drop(pings);
     assert_eq!(real_vpp::foreign(&vpp_folder), foreign);
 
     // VPP comes back empty. The router notices that by itself.
     drop(vpp);
-    let started = Instant::now();
     let _vpp = real_vpp::start(&program, &edge, &vpp_folder, "192.0.2.10/24");
-    phone.pings_within("10.77.0.1", Duration::from_secs(60));
-    println!("the site answered {:?} after VPP was killed", started.elapsed());
+    phone.reaches("10.77.0.1");
 
     // A network of VPP's own, which sends the CVLAN's packets to VPP as all others.
     let lan = Netns::new("lan").unwrap();
@@ -163,17 +156,17 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     real_vpp::interface(&vpp_folder, "lan0", "172.30.1.1/24");
     let foreign = real_vpp::foreign(&vpp_folder);
     controller.ctl("-t acme route add 172.30.1.0/24 --via gateway");
-    late.pings_within("172.30.1.10", soon);
+    late.reaches("172.30.1.10");
     let node = controller.ctl("-t acme node get late -o json");
     let node: serde_json::Value = serde_json::from_str(&node).unwrap();
-    lan.pings_within(node["ipv4"].as_str().unwrap(), soon);
+    lan.reaches(node["ipv4"].as_str().unwrap());
     transfer(&late, &lan, "172.30.1.10");
     controller.ctl("-t acme route delete 172.30.1.0/24 --yes");
 
     controller.ctl("-t acme site delete berlin --yes");
-    until("the tunnel is gone", || {
+    wait_for("the tunnel is gone", || {
         let tunnels = vrouterctl_json(folder, "show tunnels");
-        tunnels.as_array().unwrap().is_empty().then_some(())
+        tunnels.as_array().unwrap().is_empty()
     });
     assert!(!phone.pings("10.77.0.1"));
     assert_eq!(real_vpp::foreign(&vpp_folder), foreign);

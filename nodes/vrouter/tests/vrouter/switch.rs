@@ -146,10 +146,12 @@ fn ping_error(error: &[u8], to: &str) -> Vec<u8> {
 #[test]
 fn errors_are_bounded() {
     let (switch, packet) = (switch(), udp("10.9.0.2", "10.9.0.77"));
+    let started = std::time::Instant::now();
     let verdicts = (0..500).map(|_| switch.pass(&packet));
     let sent = verdicts.filter(|verdict| matches!(verdict, Verdict::Answer(_))).count();
-    // 100 a second, and a second may end meanwhile.
-    assert!((100..=200).contains(&sent), "{sent}");
+    // 100 in each second that has begun.
+    let seconds = started.elapsed().as_secs() as usize + 1;
+    assert!((100..=100 * seconds).contains(&sent), "{sent} in {seconds} s");
 }
 
 #[test]

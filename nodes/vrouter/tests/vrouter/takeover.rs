@@ -7,16 +7,15 @@
 //! machine 192.0.2.40 ─┘                            └─ edge2 192.0.2.11
 //! ```
 
-use crate::phones::{Controller, Phone, Running, SOON, gateway_at, host, machine, net, until};
+use crate::namespaces::wait_for;
+use crate::phones::{
+    Controller, Phone, Running, gateway_at, host, machine, net, wait_for_endpoints,
+};
 use crate::process::status_is;
 use crate::{real, real_vpp};
+use cvlan_testkit::until_blocking;
 use std::ffi::OsString;
-use std::io::Write;
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// By itself, a phone notices after 15 s that its gateway is gone.
-const TAKEOVER_MAX: Duration = Duration::from_secs(6);
 
 #[test]
 fn the_second_vrouter_takes_over() {
@@ -70,21 +69,20 @@ fn play(vpp: Option<OsString>) {
         gateway_at(endpoint, netns, &folders[n], &args)
     };
     let said = |n: usize, role: &str| std::fs::read_to_string(folders[n].join(role));
-    let activated = |n: usize| said(n, "active");
     let join = |n: usize| {
         let printed = controller.ctl(&format!("vrouter add edge{} -o name", n + 1));
         start(n, &["--join-token", printed.trim()])
     };
     let (first, _second) = (join(0), join(1));
-    until("both vrouters have joined", || {
+    wait_for("both vrouters have joined", || {
         let vrouters = controller.ctl("vrouter list -o json");
-        (vrouters.matches("\"joined\"").count() == 2).then_some(())
+        vrouters.matches("\"joined\"").count() == 2
     });
     let gateway = || -> serde_json::Value {
         serde_json::from_str(&controller.ctl("-t acme gateway get --cvlan office -o json")).unwrap()
     };
     controller.ctl("-t acme gateway set --cvlan office edge1 edge2");
-    until("the second vrouter has the key", || (gateway()["standbyReady"] == true).then_some(()));
+    wait_for("the second vrouter has the key", || gateway()["standbyReady"] == true);
     let plays = |n: usize, active: bool| {
         let is_so = |gateway: &cvlan_vrouter::status::GatewayStatus| {
             gateway.active == active && gateway.connected && gateway.error.is_empty()
@@ -103,64 +101,58 @@ fn play(vpp: Option<OsString>) {
     let (a, b) = (phone(&one, "a"), phone(&other, "b"));
     let token = "-t acme token create --cvlan office --expires 24h --max-uses 1 -o name";
     let _machine = machine(&late, folder, &controller.ctl(token));
-    let all_reach = |what: &str| {
-        let started = Instant::now();
-        let took = [(&one, &b), (&other, &a), (&late, &a)].map(|(from, to)| {
-            from.pings_within(&to.address, SOON);
-            started.elapsed()
-        });
-        writeln!(
-            std::io::stderr(),
-            "{what}: phones {:?} {:?}, machine {:?}",
-            took[0],
-            took[1],
-            took[2]
-        )
-        .unwrap();
-        took[2]
+    let all_reach = || {
+        for (from, to) in [(&one, &b), (&other, &a), (&late, &a)] {
+            from.reaches(&to.address);
+        }
     };
-    all_reach("at first");
-    assert_eq!(activated(0).unwrap(), "acme/office 0\n");
-    assert!(activated(1).is_err());
-    // By then the first vrouter has told where all of them are.
-    std::thread::sleep(Duration::from_secs(5));
+    all_reach();
+    let lines_are = |n: usize, role: &str, count: usize| {
+        until_blocking(&format!("edge{} has run --on-{role} {count} times", n + 1), || {
+            let lines = said(n, role).unwrap_or_default();
+            if lines == "acme/office 0\n".repeat(count) { Ok(()) } else { Err(lines) }
+        });
+    };
+    lines_are(0, "active", 1);
+    assert!(said(1, "active").is_err());
+    wait_for_endpoints(&folders[1], 3);
+    // From here on only a vrouter can begin a session. By itself a phone would do so after 15 s.
+    for netns in [&one, &other, &late] {
+        netns.block_handshake_initiations();
+    }
 
     drop((first, vpp1));
-    let took = all_reach("after kill -9 of the active vrouter");
-    assert!(took < TAKEOVER_MAX, "{took:?}");
+    all_reach();
     assert_eq!(gateway()["active"], "edge2");
-    assert_eq!(activated(1).unwrap(), "acme/office 0\n");
+    lines_are(1, "active", 1);
 
     // The first one comes back, and stands by.
     let _vpp1 = vpp_start(0);
     assert!(said(0, "standby").is_err());
     let first = start(0, &[]);
     plays(0, false);
-    until("the first one has given its address away", || said(0, "standby").ok());
-    all_reach("after its return");
+    lines_are(0, "standby", 1);
+    all_reach();
     assert_eq!(gateway()["active"], "edge2");
 
-    std::thread::sleep(Duration::from_secs(5));
     controller.ctl("vrouter drain edge2");
-    until("the gateway has moved back", || (gateway()["active"] == "edge1").then_some(()));
+    wait_for("the gateway has moved back", || gateway()["active"] == "edge1");
     plays(1, false);
-    let took = all_reach("after a drain");
-    assert!(took < TAKEOVER_MAX, "{took:?}");
+    lines_are(0, "active", 2);
+    all_reach();
 
     // A vrouter that was paused goes on as the active one for a moment, and peers follow it.
     controller.ctl("vrouter drain edge2 --off");
-    std::thread::sleep(Duration::from_secs(5));
     first.signal("-STOP");
-    let took = all_reach("after a pause of the active vrouter");
-    assert!(took < TAKEOVER_MAX, "{took:?}");
     // VPP carries packets on meanwhile.
-    until("the other one has taken over", || (gateway()["active"] == "edge2").then_some(()));
+    wait_for("the other one has taken over", || gateway()["active"] == "edge2");
+    lines_are(1, "active", 2);
+    all_reach();
     first.signal("-CONT");
     plays(0, false);
-    std::thread::sleep(Duration::from_secs(2));
-    let took = all_reach("after its end");
-    assert!(took < TAKEOVER_MAX, "{took:?}");
+    lines_are(0, "standby", 2);
+    all_reach();
     assert_eq!(gateway()["active"], "edge2");
     drop(first);
-    assert!(one.pings(&b.address));
+    assert!(one.first_ping_succeeds(&b.address));
 }

@@ -2,15 +2,15 @@
 //! gateways make in VPP. `phones.rs` has a real one.
 
 use crate::controller::{Controller, NODE, Stream, gateway};
-use crate::devices::{GATEWAY, SOON, free_port, public};
+use crate::devices::{GATEWAY, free_port, public};
 use crate::process::{Vrouterd, at, peer, status_is};
 use cvlan_proto::v1::{self, sync_frame::Frame};
+use cvlan_testkit::{PATIENCE, until, until_true};
 use cvlan_vpp_plan::{APIS, Dumps, NextHop, Parts, State, actual};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use vpp_api_client::fake::Fake;
 use vpp_api_client::interface::{
     CreateLoopbackInstance, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags,
@@ -37,10 +37,11 @@ struct Vpp {
 impl Vpp {
     /// With the operator's uplink, table and tunnel.
     async fn start(folder: &Path) -> Self {
-        let fake = Fake::start(folder.join("api.sock")).unwrap();
+        Self::set_up(Fake::start(folder.join("api.sock")).unwrap()).await
+    }
+
+    async fn set_up(fake: Fake) -> Self {
         let operator = Client::connect(fake.path(), APIS).await.unwrap();
-        // VPP is there for some time before its uplink is.
-        sleep(Duration::from_millis(300)).await;
         let uplink = operator.call(CreateLoopbackInstance::default()).await.unwrap();
         let address = SwInterfaceAddDelAddress {
             sw_if_index: uplink.sw_if_index,
@@ -71,12 +72,8 @@ impl Vpp {
 
     /// VPP refuses a question about an interface that vrouterd deletes meanwhile.
     async fn dumps(&self) -> Dumps {
-        for _ in 0..100 {
-            if let Ok(dumps) = Dumps::read(&self.operator).await {
-                return dumps;
-            }
-        }
-        panic!("VPP's state cannot be read");
+        let read = async || Dumps::read(&self.operator).await.map_err(|error| error.to_string());
+        until("VPP's state is read", read).await
     }
 
     async fn state(&self) -> State {
@@ -85,15 +82,11 @@ impl Vpp {
 
     /// Waits until the first gateway is as `wanted`.
     async fn gateway_is(&self, wanted: impl Fn(&Parts) -> bool) -> Parts {
-        let started = Instant::now();
-        loop {
-            let mut state = self.state().await;
-            match state.remove(&0) {
-                Some(parts) if wanted(&parts) => return parts,
-                parts => assert!(started.elapsed() < SOON, "{parts:#?}"),
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
+        until("the gateway in VPP", async || match self.state().await.remove(&0) {
+            Some(parts) if wanted(&parts) => Ok(parts),
+            parts => Err(format!("{parts:#?}")),
+        })
+        .await
     }
 
     /// The operator's own things, as text.
@@ -155,7 +148,7 @@ async fn gateway_with(
     let token = controller.token(controller_port);
     let vrouterd = Vrouterd::start(command(folder, port).args(["--join-token", &token]));
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
-    let mut stream = timeout(SOON, streams.recv()).await.expect("a stream").unwrap();
+    let mut stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
     stream.hello().await;
     let own = v1::Self_ {
         node_id: NODE.to_string(),
@@ -219,10 +212,18 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     assert_eq!((vpp.foreign().await, vpp.fake.mistakes()), (foreign, Vec::new()));
     drop(vpp);
     status_is(folder, |status| status.data_plane_error.contains("VPP")).await;
-    let vpp = Vpp::start(folder).await;
-    let started = Instant::now();
+    // VPP runs for some time before it has its uplink. vrouterd polls for it, instead of failing and
+    // trying again seconds later.
+    let (fake, mut polls) = (Fake::start(folder.join("api.sock")).unwrap(), 0);
+    until_true("vrouterd polls for the uplink", || {
+        polls += fake.take_requests().iter().filter(|name| *name == "sw_interface_dump").count();
+        polls >= 3
+    })
+    .await;
+    let error = status_is(folder, |_| true).await.data_plane_error;
+    assert!(!error.contains("set up its uplink"), "{error}");
+    let vpp = Vpp::set_up(fake).await;
     let parts = vpp.gateway_is(|parts| parts.routes.len() == 201 + NAMES).await;
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
     assert_eq!(parts.peers[&public([9; 32])].endpoint, Some(phone));
     assert_eq!(vpp.state().await, before);
     status_is(folder, |status| status.data_plane_error.is_empty()).await;
@@ -267,25 +268,32 @@ async fn tools_show_vpp_and_put_it_right() {
     let routes = vrouterctl_json(folder, "show routes");
     assert_eq!(routes[1]["prefix"], "10.9.0.3/32");
     assert_eq!(routes[1]["peer"], "n3");
-    let started = Instant::now();
-    loop {
+    until("the peer's endpoint is shown", async || {
         let (_, peers) = vrouterctl(folder, "show peers");
         if peers.contains("n2") && peers.contains("198.51.100.7:4500") {
-            break;
+            Ok(())
+        } else {
+            Err(peers)
         }
-        assert!(started.elapsed() < SOON, "{peers}");
-    }
+    })
+    .await;
     for what in ["stats", "sync"] {
         assert_eq!(vrouterctl_json(folder, &format!("show {what}")).as_array().unwrap().len(), 1);
     }
     assert_eq!(vrouterctl(folder, "diff"), (0, "VPP is as the gateways need it.\n".to_owned()));
 
-    // Somebody removes a peer by hand.
-    let dumps = vpp.dumps().await;
-    let found = dumps.peers.iter().find(|peer| peer.public_key == public([3; 32])).unwrap();
-    let remove = WireguardPeerRemove { peer_index: found.peer_index.unwrap() };
-    vpp.operator.call(remove).await.unwrap();
-    let (code, text) = vrouterctl(folder, "diff");
+    // An operator removes a peer. The periodic check of vrouterd may add it again before `diff` runs.
+    let (code, text) = until("the peer is missing during `diff`", async || {
+        let find = async || {
+            let mut peers = vpp.dumps().await.peers.into_iter();
+            peers.find(|peer| peer.public_key == public([3; 32])).and_then(|peer| peer.peer_index)
+        };
+        let peer_index = find().await.unwrap();
+        vpp.operator.call(WireguardPeerRemove { peer_index }).await.unwrap();
+        let diff = vrouterctl(folder, "diff");
+        if find().await.is_none() { Ok(diff) } else { Err("it is back".to_owned()) }
+    })
+    .await;
     assert!(code == 3 && text.contains("add peer") && text.contains("n3"), "{code}: {text}");
     assert_eq!(vrouterctl(folder, "resync").0, 0);
     assert_eq!(vrouterctl(folder, "diff").0, 0);
@@ -293,11 +301,11 @@ async fn tools_show_vpp_and_put_it_right() {
 
     // The gateway is taken away, and with it all that was ours.
     controller.list.send_modify(|list| *list = (list.0 + 1, Vec::new()));
-    let started = Instant::now();
-    while !vpp.state().await.is_empty() {
-        assert!(started.elapsed() < SOON);
-        sleep(Duration::from_millis(20)).await;
-    }
+    until("VPP has no gateway", async || {
+        let state = vpp.state().await;
+        if state.is_empty() { Ok(()) } else { Err(format!("{state:#?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -308,7 +316,7 @@ async fn trouble_with_vpp_is_named_and_passes() {
         gateway_with(folder, port, vec![peer(2)]).await;
     let fails = async |wanted: bool| {
         let mut fails = controller.fails.subscribe();
-        timeout(SOON, fails.wait_for(|fails| *fails == wanted)).await.unwrap().unwrap();
+        timeout(PATIENCE, fails.wait_for(|fails| *fails == wanted)).await.unwrap().unwrap();
     };
     let says = async |text: &str| {
         status_is(folder, |status| {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::cvland::config::Forwarded;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_status_waits_for_a_reading_that_began_after_it() {
         let (forwarding, readings) =
             (watch::Sender::new(Forwarding::default()), CounterReadings::default());
