@@ -4,36 +4,40 @@ CARGO ?= cargo
 NPM ?= npm
 SEED ?= 1
 TIME ?= 1200
+TIMES ?= 10
 TORTURE = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab torture --seed $(SEED)
 CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab cut --seed $(SEED)
 # True where ui/dist, which git keeps, was built from the sources that are here.
 PAGE_IS_NEW = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
+# With --workspace every build has the same features: see nodes/features/Cargo.toml.
+BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
+DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
-BUILD_ALL = $(CARGO) build --workspace --bins
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist demo demo-ready cluster test test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen released ui audit clean
+.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen released ui audit clean
 
 # Each verb works alone in a fresh clone: its prerequisites name all that it needs, also what another verb installs or builds.
 
 help: ## list the verbs
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 12
 
-build: ui ## build every program into target/debug
-	@deploy/tools.sh cc
-	@$(CARGO) build --workspace $(addprefix --bin ,cvlan-api cvlanctl cvland cvlan-ctrl cvlancli cvlan-machine vrouterd vrouterctl)
+build: ui cc ## build every program into target/debug
+	@$(BUILD_DEMO) --bin cvlan-machine --bin vrouterd --bin vrouterctl
 
 release: ui ## one archive for this computer's system: dist/cvlan-VERSION-linux-ARCH.tar.gz, to be unpacked in /usr/local
 	@deploy/tools.sh cc help2man
 	@$(CARGO) build --release --no-default-features $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## packages for Debian, Fedora and their relatives, archives, lists of components and checksums in dist/; VERSION=0.2.1 names a release, RELEASE_KEY=FILE signs it
+dist: ui ## packages for Debian, Fedora and their relatives, archives, lists of components and checksums in dist/; VERSION=0.2.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
+	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
 	@VERSION=$(VERSION) ARCH=$(ARCH) RELEASE_KEY=$(RELEASE_KEY) NEXT_KEY=$(NEXT_KEY) deploy/dist.sh dist
 
-demo: demo-ready build ## a controller and three machines that ping through the tunnel; ONCE=1 exits at the end, CLUSTER=1 has three
+demo: demo-ready ui ## a controller and three machines that ping through the tunnel; ONCE=1 exits at the end, CLUSTER=1 has three
+	@$(BUILD_DEMO)
 	@CLUSTER=$(CLUSTER) deploy/demo.sh
 
 cluster: build ## three controllers on loopback to play with; ONCE=1 exits at the end
@@ -44,61 +48,62 @@ demo-ready:
 	@deploy/tools.sh cc
 	@deploy/demo.sh ready
 
-# What npm installs comes first: a failure shows at once, and not after the tests of half an hour.
-test: test-tools ui/node_modules/.stamp test-rust test-deploy test-release torture-short test-ui ## every test, incl. the browser's, a short torture and the demo
-	@ONCE=1 deploy/demo.sh || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the demo needs the right to make network namespaces" || exit $$code; }
+test: ui cc ## test every feature once; ONLY=rust,browser selects stages
+	@deploy/test/test.sh
 
-test-tools:
-	@deploy/tools.sh cc ip nft mkfs.ext4 ping chromium go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres
+soak: ui cc ## the long campaigns: simulation, updates under systemd, Kubernetes, torture; ONLY=fleet selects
+	@deploy/test/soak.sh
 
-test-rust: test-tools ui
-	@$(BUILD_ALL)
-	@$(CARGO) test --workspace --no-fail-fast
+t: cc ## the Rust tests of one crate: make t P=core T=part_of_a_name
+	@deploy/test/crate.sh "$(P)" $(T)
 
-test-deploy:
-	@deploy/monitoring/test.sh || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the alerts need promtool" || exit $$code; }
-	@deploy/container/test.sh
+stress: ui cc ## repeat tests beside busy loops and pauses: those of changed crates, or P=api T=name, P=ui, P=all; TIMES=10
+	@deploy/test/changed.sh "$(TIMES)" "$(P)" $(T)
 
-test-release: test-tools ui
-	@$(BUILD_ALL)
-	@deploy/package/test.sh $${CARGO_TARGET_DIR:-target}/debug
-	@deploy/container/kubernetes.sh $${CARGO_TARGET_DIR:-target}/debug
-
-torture-short: test-tools ui
-	@$(BUILD_ALL)
-	@$(CUT) --times 5 || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the power cuts need the right to mount file systems" || exit $$code; }
-	@$(TORTURE) --seconds 75 || { code=$$?; [ $$code = 77 ] && echo "SKIPPED: the torture needs the right to make network namespaces" || exit $$code; }
+cc:
+	@deploy/tools.sh cc
 
 torture: ui ## 100 power cuts of each log store; three real controllers under faults for 20 minutes, and a proof; TIME=seconds, SEED=42, FAILOVER=20
 	@deploy/tools.sh cc ip nft mkfs.ext4
-	@$(BUILD_ALL)
+	@$(CARGO) build --workspace --bins
 	@$(if $(FAILOVER),,$(CUT))
 	@$(TORTURE) --seconds $(TIME) $(if $(FAILOVER),--failover $(FAILOVER))
 	@$(if $(FAILOVER)$(filter-out 1200,$(TIME)),,$(MAKE) --no-print-directory same)
 
 same: ## three seeds of the simulation have the same digests in a debug and in a release build
-	@$(CARGO) build -p cvlan-sim --bin cvlan-sim
+	@$(CARGO) build --workspace --bin cvlan-sim
 	@$(CARGO) build --release -p cvlan-sim --bin cvlan-sim
 	@$${CARGO_TARGET_DIR:-target}/debug/cvlan-sim same --other $${CARGO_TARGET_DIR:-target}/release/cvlan-sim
 
-test-ui: test-tools ui ui/node_modules/.stamp
-	@$(BUILD_ALL)
-	@cd ui && $(NPM) run --silent test && $(NPM) run --silent e2e
+# Older names for stages of `test` and `soak`.
+test-tools: cc
+	@. deploy/test/stages.sh && set -e && stage_tools
+test-rust:
+	@$(MAKE) --no-print-directory test ONLY=rust,simulation,doctests
+test-ui:
+	@$(MAKE) --no-print-directory test ONLY=vitest,browser
+test-deploy:
+	@$(MAKE) --no-print-directory test ONLY=manifests
+test-release:
+	@$(MAKE) --no-print-directory soak ONLY=fleet,kubernetes
+torture-short:
+	@$(MAKE) --no-print-directory soak ONLY=cuts,torture
 
 check: ui/node_modules/.stamp ## read-only: formatting, lints, licences, generated files, protocol compatibility
 	@$(CARGO) fmt --all --check
 	@$(PAGE_IS_NEW) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
-	@$(CARGO) clippy --workspace --all-targets -- -D warnings
+	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
 	@$(CARGO) test -q -p cvlan-proto --test tidy
-	@if $(CARGO) deny --version >/dev/null 2>&1; then $(CARGO) deny --log-level error check bans licenses sources; \
-	 else echo "SKIPPED: cargo-deny is not installed (cargo install --locked cargo-deny)"; fi
+	@deploy/test/features.sh
+	@deploy/tools.sh shellcheck
+	@shellcheck -x .ci/run .cargo/*.sh deploy/test/*.sh
+	@$(DENY) --log-level error check bans licenses sources
 	@cd ui && $(NPM) run --silent lint && $(NPM) run --silent gen:check
 	@ui/node_modules/.bin/buf lint
 	@ui/node_modules/.bin/buf breaking --against proto/released.binpb
 
 audit: ## known vulnerabilities of what we use (fetches the advisory database)
-	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is not installed: cargo install --locked cargo-deny"; exit 1; }
-	@$(CARGO) deny check advisories
+	@$(DENY) check advisories
 
 fix: ui/node_modules/.stamp ## format and apply what the linters can mend
 	@$(CARGO) fmt --all
@@ -115,7 +120,7 @@ bench: ui/node_modules/.stamp ## figures, one CVLAN_BENCH line each; ONLY=name f
 	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/release/cvlan-lab bench $(if $(ONLY),--only $(ONLY)))
 
 sim: ## one simulated history: make sim SEED=42
-	@$(CARGO) run -q -p cvlan-sim --bin cvlan-sim -- run --seed $(SEED)
+	@$(CARGO) run -q -p cvlan-sim -- run --seed $(SEED)
 
 gen: ui/node_modules/.stamp ## generated TypeScript and the released descriptor set
 	@cd ui && $(NPM) run --silent gen

@@ -11,16 +11,11 @@ work=$(mktemp -d "${TMPDIR:-/tmp}/cvlan-cluster.XXXXXX")
 export CVLAN_CONTEXT_DIR=$work/context
 
 bold=$(tput bold 2>/dev/null || true) plain=$(tput sgr0 2>/dev/null || true)
-now_ms() { date +%s%3N; }
 ok() { printf '  ✓ %s\n' "$1"; }
 fail() {
   printf '\n  ✗ %s\n' "$1" >&2
   for log in "$work"/*.log; do [ -s "$log" ] && { printf '\n--- %s\n' "$(basename "$log")"; tail -n 25 "$log"; } >&2; done
   exit 1
-}
-until_true() { # seconds, what, command…
-  local end=$(($(now_ms) + $1 * 1000)) what=$2; shift 2
-  until "$@" >/dev/null 2>&1; do [ "$(now_ms)" -lt $end ] || fail "not within time: $what"; sleep 0.05; done
 }
 # shellcheck source=deploy/members.sh
 . "$root/deploy/members.sh"

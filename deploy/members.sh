@@ -1,6 +1,12 @@
 # Controllers on this machine, for demo.sh and cluster.sh: member 1 founds the cluster, the others join it. To be sourced;
-# needs $bin, $work, $api_port, $node_port, $cluster_port, $metrics_port, ok, fail, until_true. Member n uses each port
+# needs $bin, $work, $api_port, $node_port, $cluster_port, $metrics_port, ok and fail. Member n uses each port
 # + 10 (n - 1). $node_listen and $node_host say where machines come in.
+
+. "$(dirname "${BASH_SOURCE[0]}")/test/lib.sh"
+until_true() { # what, command…
+  local end=$((SECONDS + PATIENCE)) what=$1; shift
+  until "$@" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || fail "not within $PATIENCE s: $what"; sleep 0.05; done
+}
 
 declare -A member_pid=()
 names=([1]=founder [2]=m2 [3]=m3)
@@ -19,7 +25,7 @@ member_start() { # n [token]
     --cluster-listen "127.0.0.1:$(port "$cluster_port" "$n")" \
     --metrics-listen "127.0.0.1:$(port "$metrics_port" "$n")" >>"$work/api$n.out" 2>>"$work/api$n.log" &
   member_pid[$n]=$!
-  until_true 60 "controller ${names[$n]} is ready, or has ended" member_up "$n"
+  until_true "controller ${names[$n]} is ready, or has ended" member_up "$n"
   kill -0 "${member_pid[$n]}" 2>/dev/null || fail "controller ${names[$n]} has ended: $(tail -n 1 "$work/api$n.log")"
 }
 member_up() { member_ready "$1" || ! kill -0 "${member_pid[$1]}"; } # n
@@ -43,7 +49,7 @@ others_join() { # two more members, until all three vote and cvlanctl knows them
     token=$(ctl cluster add ${names[$n]} -o name) || fail "cluster add ${names[$n]}"
     member_start $n "$token"
   done
-  until_true 60 "all three vote" voters_are 3
+  until_true "all three vote" voters_are 3
 }
 roles() { ctl cluster status --no-headers --columns name,role 2>/dev/null; }
 voters_are() { [ "$(roles | grep -cE ' (leader|voter)$')" = "$1" ]; } # count

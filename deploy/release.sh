@@ -2,6 +2,7 @@
 # Packs built programs, their systemd units and completions into one archive, and tries it: deploy/release.sh PROGRAMS OUT [ARCHIVE]
 # It is laid out to be unpacked in /usr/local. The same programs and commit give the same bytes. Programs for another
 # architecture do not write their man pages and completions here: these come from ARCHIVE, this computer's of the same commit.
+# COMPRESSION=1 trades size for time, for tests.
 set -euo pipefail
 programs=$1 out=$2 own=${3-}
 # The archive has the same modes whatever the umask: closed folders would close those of /usr/local.
@@ -25,7 +26,7 @@ version=$(version_of "$programs/cvlan-api")
 name=cvlan-$version-linux-$arch
 tree=$work/$name
 bash=share/bash-completion/completions zsh=share/zsh/site-functions fish=share/fish/vendor_completions.d
-mkdir -p "$tree"/{bin,lib/systemd/system,$bash,$zsh,$fish,share/doc/cvlan/docs/adr} "$out"
+mkdir -p "$tree"/{bin,lib/systemd/system,$bash,$zsh,$fish,share/doc/cvlan/docs/{adr,images}} "$out"
 made=$(git log -1 --format=%ct 2>/dev/null || echo 0)
 [ -z "$own" ] || tar -C "$tree" --strip-components=1 --exclude='*/bin/*' -xzf "$own"
 for program in cvlan-api cvlanctl cvlan-machine vrouterd vrouterctl; do
@@ -52,9 +53,10 @@ done
 install -m 644 README.md CHANGELOG.md LICENSE "$tree/share/doc/cvlan"
 install -m 644 docs/*.md "$tree/share/doc/cvlan/docs"
 install -m 644 docs/adr/*.md "$tree/share/doc/cvlan/docs/adr"
+install -m 644 docs/images/*.png "$tree/share/doc/cvlan/docs/images"
 chmod -R u=rwX,go=rX "$tree"
 
-tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$made" -cf - "$name" | gzip -9n >"$out/$name.tar.gz"
+tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$made" -cf - "$name" | gzip -n "-${COMPRESSION:-9}" >"$out/$name.tar.gz"
 (cd "$out" && sha256sum "$name.tar.gz" >"$name.tar.gz.sha256")
 
 # As it is installed: every program starts, and systemd takes every unit.

@@ -9,6 +9,7 @@ PATH=$PATH${PG_BIN:+:$PG_BIN}$(printf ':%s' /usr/lib/postgresql/*/bin)
 packages=()
 for tool in "$@"; do
   command -v "$tool" >/dev/null && continue
+  [ "$tool" != python3-venv ] || ! python3 -c 'import ensurepip' 2>/dev/null || continue
   case $tool in
     ip) packages+=(iproute2) ;;
     ping) packages+=(iputils-ping) ;;
@@ -46,4 +47,4 @@ if [[ " ${packages[*]} " = *" postgresql "* ]]; then
   "${sudo[@]}" tee "$quiet" <<<'create_main_cluster = false' >/dev/null
 fi
 "${sudo[@]}" apt-get update -qq
-"${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
+"${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${packages[@]}" >/dev/null

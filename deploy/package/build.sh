@@ -3,7 +3,7 @@
 # Systems without dpkg and rpm get an archive with the programs for machines, static ones if STATIC names their file.
 # Controllers give new machines their packages. So those of every architecture come first, and collect in OUT/install.
 # The same archive and version give the same bytes. RELEASE_KEY=FILE signs the machines' packages.
-# NEXT_KEY=FILE is the key from which machines take later ones.
+# NEXT_KEY=FILE is the key from which machines take later ones. COMPRESSION=1 trades size for time, for tests.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 roles=$1 archive=$2 version=$3 out=$(mkdir -p "$4/install" && cd "$4" && pwd) static=${5-}
@@ -97,7 +97,7 @@ Priority: optional
 Description: $2
 END
   find "$tree" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-  dpkg-deb --root-owner-group -Zzstd -z6 -b "$tree" "$out/$1_${version}_$deb_arch.deb" >/dev/null
+  dpkg-deb --root-owner-group -Zzstd "-z${COMPRESSION:-6}" -b "$tree" "$out/$1_${version}_$deb_arch.deb" >/dev/null
 }
 
 rpm_make() { # NAME SUMMARY RECOMMENDS
@@ -125,7 +125,7 @@ END
   } >"$spec"
   # The programs are stripped already, and compressed man pages have their names.
   rpmbuild --quiet -bb --target "$rpm_arch" "$spec" --define "_topdir $work/rpm" --define "_rpmdir $out" \
-    --define '_rpmfilename %{NAME}-%{VERSION}.%{ARCH}.rpm' --define '_buildhost localhost' --define '_binary_payload w6.zstdio' \
+    --define '_rpmfilename %{NAME}-%{VERSION}.%{ARCH}.rpm' --define '_buildhost localhost' --define "_binary_payload w${COMPRESSION:-6}.zstdio" \
     --define 'use_source_date_epoch_as_buildtime 1' --define 'clamp_mtime_to_source_date_epoch 1' \
     --define '_build_id_links none' --define 'debug_package %{nil}' --define '__os_install_post %{nil}' >/dev/null
 }
@@ -158,7 +158,7 @@ machine_make() {
     for program in cvland cvlan-ctrl cvlancli; do ln -f "$work/static" "$work/$machine/bin/$program"; done
   fi
   tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$machine" |
-    gzip -9n >"$install/cvlan.$rpm_arch.tar.gz"
+    gzip -n "-${COMPRESSION:-9}" >"$install/cvlan.$rpm_arch.tar.gz"
   [ -z "$static" ] || cp "$install/cvlan.$rpm_arch.tar.gz" "$out/$machine-static.tar.gz"
   cp "$out/cvlan_${version}_$deb_arch.deb" "$install/cvlan.$rpm_arch.deb"
   cp "$out/cvlan-$version.$rpm_arch.rpm" "$install/cvlan.$rpm_arch.rpm"

@@ -6,14 +6,6 @@
 # Names of network namespaces and control groups begin with this.
 lan=cvlan-$(basename "$work" | tr -cd '[:alnum:]')
 
-debian_fetch() {
-  [ ! -d "$debian" ] || return 0
-  rm -rf "$debian.part"
-  mkdir -p "$debian.part"
-  debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,iproute2,iputils-ping,procps,curl,nftables \
-    bookworm "$debian.part" >/dev/null && rm -f "$debian.part"/var/cache/apt/archives/*.deb && mv "$debian.part" "$debian"
-}
-
 # The hierarchies of control groups in which systemd keeps its services.
 cgroup_roots() { findmnt -rn -t cgroup2 -o TARGET; findmnt -rn -t cgroup -O name=systemd -o TARGET || true; }
 
@@ -36,7 +28,7 @@ computer_add() { # NAME ADDRESS/LENGTH
 }
 
 computer_start() { # NAME
-  local folder=$work/computers/$1 root
+  local folder=$work/computers/$1 root end=$((SECONDS + PATIENCE))
   (
     for root in $(cgroup_roots); do mkdir -p "$root/$lan-$1" && echo $BASHPID >"$root/$lan-$1/cgroup.procs"; done
     SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network SYSTEMD_NSPAWN_LOCK=0 \
@@ -46,13 +38,11 @@ computer_start() { # NAME
   ) </dev/null >"$folder/console" 2>&1 &
   echo $! >"$folder/supervisor"
   disown
-  for _ in {1..300}; do
-    ! on "$1" 'test -e /run/dbus/system_bus_socket' 2>/dev/null || return 0
-    [ -e "/proc/$(<"$folder/supervisor")" ] || break
+  until on "$1" 'test -e /run/dbus/system_bus_socket' 2>/dev/null; do
+    [ -e "/proc/$(<"$folder/supervisor")" ] || { echo "$1 does not start: $(tail -1 "$folder/console")" >&2; return 1; }
+    [ $SECONDS -lt $end ] || { echo "$1 has not booted within $PATIENCE s: $(tail -1 "$folder/console")" >&2; exit 1; }
     sleep 0.2
   done
-  echo "$1 does not start: $(tail -1 "$folder/console")" >&2
-  return 1
 }
 
 computer_init() { pgrep -x -P "$(<"$work/computers/$1/supervisor")" systemd; } # NAME
@@ -70,7 +60,7 @@ computer_crash() { # NAME
   local init root supervisor
   supervisor=$(<"$work/computers/$1/supervisor")
   if init=$(computer_init "$1"); then kill -KILL "$init"; fi
-  timeout 60 tail --pid "$supervisor" --sleep-interval 0.1 -f /dev/null
+  timeout "$PATIENCE" tail --pid "$supervisor" --sleep-interval 0.1 -f /dev/null
   for root in $(cgroup_roots); do find "$root/$lan-$1" -depth -type d -exec rmdir {} + 2>/dev/null || true; done
 }
 

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # From nothing to a ping, and updates that work or take themselves back, on computers with systemd:
 # deploy/package/test-fleet.sh PACKAGES. The folder PACKAGES has the .deb files of the version 1.0, which test.sh makes.
+# It tests one rollback and one update. With CVLAN_SOAK it tests updates under every fault, a rollout and a cluster.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 packages=$(realpath "$1")
-debian=$(realpath -m "${CARGO_TARGET_DIR:-target}/package-checks/debian")
+. deploy/test/lib.sh
+debian=$TOOLS/debian
 work=$(mktemp -d)
 # An address for documentation.
 internet=203.0.113.9
@@ -12,7 +14,7 @@ internet=203.0.113.9
 . deploy/package/computers.sh
 trap 'computers_remove; rm -rf --one-file-system "$work"' EXIT
 
-skipped() { echo "SKIPPED: the packages were not tried under systemd: $1"; exit 0; }
+skipped() { skip "the packages were not tried under systemd: $1"; exit 0; }
 failed() { # MACHINE WHAT
   {
     echo "FAILED on $1: $2"
@@ -22,15 +24,15 @@ failed() { # MACHINE WHAT
   exit 1
 }
 until_on() { # MACHINE LINE: waits until the line succeeds there
-  local end=$((SECONDS + 300))
+  local end=$((SECONDS + PATIENCE))
   until on "$1" "$2" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || failed "$1" "$2"; sleep 0.3; done
 }
 must() { on "$1" "$2" >"$work/$1.out" 2>&1 || failed "$1" "$2"; } # MACHINE LINE
 said() { grep -q "$2" "$work/$1.out" || failed "$1" "it did not say: $2"; } # MACHINE TEXT
 
 [ "$(id -u)" = 0 ] || skipped "only root can start computers"
-deploy/tools.sh ip debootstrap systemd-nspawn || skipped "programs are missing"
-debian_fetch || skipped "debootstrap cannot fetch Debian"
+deploy/tools.sh ip systemd-nspawn
+deploy/test/install.sh debian
 computer_add ctl 10.99.0.1/24 || skipped "systemd does not start in a container here"
 cp "$packages"/cvlan{,-controller,-gateway}_1.0_*.deb "$work/shared"
 
@@ -67,24 +69,11 @@ join anchor
 join good
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
-line=$(on ctl 'cvlanctl token create --install --max-uses 20 2>/dev/null')
-machines=(dead mute hung busy full server fleet1 fleet2 fleet3)
-for machine in "${machines[@]}"; do join "$machine"; until_on "$machine" 'cvlancli ping anchor --count 1'; done
-
-# `dead` reaches the internet, an address of ctl, through an exit. `server` may only be reached.
-must ctl "ip address add $internet dev lo && cvlanctl route add 0.0.0.0/0 --via anchor &&
-  cvlanctl policy deny node:server any all --name inbound-only"
-for machine in anchor dead; do must $machine 'ip route add default via 10.99.0.1'; done
-until_on dead "cvlancli exit anchor && ping -c 1 -W 1 $internet"
-until_on server '! cvlancli ping anchor --count 1'
 
 old=$(on good 'cvland --version' | cut -d' ' -f2)
 new=9${old:1}
 package_make good version_raise
 package_make no-ctrl program_replace cvlan-ctrl 'exit 1'
-package_make no-cvland program_replace cvland 'exit 1'
-package_make hanging program_replace cvlan-ctrl 'trap "" TERM; exec sleep 100000'
-package_make dropping packets_drop
 
 step_is() { until_on "$1" "grep -q '^$2' /var/lib/cvlan-update/trial"; }
 update_start() { on "$1" "cvlancli update /shared/$2.deb" >"$work/$1.out" 2>&1 || true; }
@@ -171,6 +160,33 @@ case_fleet() {
   is_back fleet2 "a rollout stops after two machines"
   must fleet3 '[ ! -e /var/lib/cvlan-update/asked ]'
 }
+
+if [ -z "${CVLAN_SOAK-}" ]; then
+  # The broken version fails a short health check, too. The rollback installs the script with the real limits again.
+  must good "sed -i 's/^steady=10 patience=45\$/steady=2 patience=10/' /usr/lib/cvlan/update && grep -q ^steady=2 /usr/lib/cvlan/update"
+  until_on good 'cvlan-ctrl status --check'
+  begun=$SECONDS
+  update_start good no-ctrl
+  said good "going back to the old version"
+  is_back good "cvlan-ctrl does not start"
+  until_on good 'cvlan-ctrl status --check'
+  case_good
+  exit
+fi
+
+package_make no-cvland program_replace cvland 'exit 1'
+package_make hanging program_replace cvlan-ctrl 'trap "" TERM; exec sleep 100000'
+package_make dropping packets_drop
+line=$(on ctl 'cvlanctl token create --install --max-uses 20 2>/dev/null')
+machines=(dead mute hung busy full server fleet1 fleet2 fleet3)
+for machine in "${machines[@]}"; do join "$machine"; until_on "$machine" 'cvlancli ping anchor --count 1'; done
+
+# `dead` reaches the internet, an address of ctl, through an exit. `server` may only be reached.
+must ctl "ip address add $internet dev lo && cvlanctl route add 0.0.0.0/0 --via anchor &&
+  cvlanctl policy deny node:server any all --name inbound-only"
+for machine in anchor dead; do must $machine 'ip route add default via 10.99.0.1'; done
+until_on dead "cvlancli exit anchor && ping -c 1 -W 1 $internet"
+until_on server '! cvlancli ping anchor --count 1'
 
 offer no-ctrl
 for machine in good "${machines[@]}"; do until_on "$machine" 'cvlan-ctrl status --check'; done

@@ -3,20 +3,22 @@
 # computer's files. Then test-fleet.sh runs them under systemd: deploy/package/test.sh PROGRAMS
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+. deploy/test/lib.sh
+export COMPRESSION=1
 programs=$1
 work=$(mktemp -d)
 trap 'mountpoint -q "$work/root" && umount "$work/root"; rm -rf "$work"' EXIT
 fail() { echo "packages: $*" >&2; exit 1; }
 
 archive=$(deploy/release.sh "$programs" "$work/archive")
-for version in 1.0 1.1; do
-  for roles in machine servers; do deploy/package/build.sh $roles "$archive" $version "$work/packages" >/dev/null; done
-done
+deploy/package/build.sh machine "$archive" 1.0 "$work/packages" >/dev/null
+deploy/package/build.sh servers "$archive" 1.0 "$work/packages" >/dev/null
+deploy/package/build.sh machine "$archive" 1.1 "$work/packages" >/dev/null
 
-[ "$(id -u)" = 0 ] || { echo "SKIPPED: only root can install packages, so their scripts were not tried"; exit 0; }
+[ "$(id -u)" = 0 ] || { skip "only root can install packages, so their scripts were not tried"; exit 0; }
 mkdir "$work"/{upper,overlay,root}
 mount -t overlay overlay -o "lowerdir=/,upperdir=$work/upper,workdir=$work/overlay" "$work/root" 2>/dev/null ||
-  { echo "SKIPPED: no overlay of this computer's files, so the packages' scripts were not tried"; exit 0; }
+  { skip "no overlay of this computer's files, so the packages' scripts were not tried"; exit 0; }
 cp "$work"/packages/cvlan* "$work/root/tmp"
 tar -C "$work/root/usr/local" --strip-components=1 -xzf "$archive"
 cp deploy/package/test-inside.sh "$work/root/tmp"

@@ -10,7 +10,7 @@ compare() { # a command, the arguments of `cargo tree` for it
   local differing
   differing=$(features "${@:2}" | LC_ALL=C comm -23 - <(echo "$all"))
   [ -n "$differing" ] || return 0
-  printf '`%s` compiles these crates again. Add the missing dependency or feature to nodes/features/Cargo.toml.\n%s\n' "$1" "$differing" >&2
+  printf '"%s" compiles these crates again. Add the missing dependency or feature to nodes/features/Cargo.toml.\n%s\n' "$1" "$differing" >&2
   failed=1
 }
 

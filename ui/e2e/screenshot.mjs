@@ -27,10 +27,10 @@ const MACHINES = [
   ["ci-runner", "prod", ["ci"]],
   ["grafana", "prod", ["monitoring"]],
   ["nas", "office", ["storage"]],
-  ["mara-laptop", "office", ["staff"]],
-  ["jonas-laptop", "office", ["staff"]],
+  ["design-laptop", "office", ["staff"]],
+  ["sales-laptop", "office", ["staff"]],
 ];
-const OFFLINE = "jonas-laptop";
+const OFFLINE = "sales-laptop";
 
 const directory = mkdtempSync(join(tmpdir(), "cvlan-screenshot-"));
 /** The processes of each machine. */

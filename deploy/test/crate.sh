@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# `make t`: runs the Rust tests of one crate: deploy/test/crate.sh CRATE [PART OF A TEST'S NAME]…
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. deploy/test/lib.sh
+
+crates=$(cargo tree --workspace --depth 0 --prefix none | cut -d' ' -f1 | grep -vx 'cvlan-features\|')
+crate=$(grep -xF -e "$1" -e "cvlan-$1" <<<"$crates") ||
+  { echo "P=$1 names no crate. Choose from: $(xargs <<<"${crates//cvlan-/}")" >&2; exit 2; }
+deploy/test/install.sh cargo-nextest
+profile=default
+case $crate in
+  # Their tests start the programs of other crates.
+  cvlan-api | cvlan-cli | cvlan-client | cvlan-vrouter) make --no-print-directory build ;;
+  cvlan-sim) profile=simulation ;;
+esac
+status=0 report=target/nextest/$profile/junit.xml
+rm -f "$report"
+cargo nextest run --profile $profile -p "$crate" "${@:2}" || status=$?
+skipped_in "$report"
+exit $status

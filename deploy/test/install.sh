@@ -1,0 +1,74 @@
+#!/usr/bin/env bash
+# Installs the test tools that Debian does not package into the user's cache: deploy/test/install.sh cargo-nextest step-ca …
+# With micromamba it takes conda-forge's builds. Without it, it compiles them, which adds some minutes once.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. deploy/test/lib.sh
+mkdir -p "$TOOLS/bin"
+exec 9>"$TOOLS/lock"
+flock 9
+
+from_conda() { # PROGRAM PACKAGE
+  command -v micromamba >/dev/null || return 1
+  rm -rf "${TOOLS:?}/$1"
+  micromamba create -q -y -p "$TOOLS/$1" -c conda-forge "$2" >/dev/null && ln -sf "$TOOLS/$1/bin/$1" "$TOOLS/bin/$1"
+}
+from_crates() { # PROGRAM VERSION
+  (cd "$TOOLS" && env -u CARGO_TARGET_DIR cargo install -q --debug --locked --root "$TOOLS" "$1@$2")
+}
+
+# Go 1.21 and later fetch the toolchain that a module asks for. Debian 12 has Go 1.19.
+go_with_toolchains() {
+  if [ -n "$(go env GOTOOLCHAIN)" ]; then command -v go; return; fi
+  local module directory
+  module=golang.org/toolchain@v0.0.1-go1.25.5.linux-$(go env GOARCH)
+  directory=$(cd "$TOOLS" && go mod download -json "$module" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
+  [ -n "$directory" ] || { echo "$(go version) is too old, and $module cannot be fetched: install a newer Go" >&2; return 1; }
+  chmod -R +x "$directory/bin" "$directory/pkg/tool"
+  echo "$directory/bin/go"
+}
+from_go() { # [FLAG…] PACKAGE
+  local go
+  go=$(go_with_toolchains)
+  # Without optimisation and debug information it compiles sooner.
+  (cd "$TOOLS" && CGO_ENABLED=0 GOBIN=$TOOLS/bin "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
+}
+
+install_python() {
+  python3 -m venv --clear "$TOOLS/python"
+  "$TOOLS/python/bin/pip" install -q --disable-pip-version-check vpp-papi==2.4.2 check-jsonschema==0.40.0 kubernetes-validate==1.37.0
+  ln -sf "$TOOLS"/python/bin/{check-jsonschema,kubernetes-validate} "$TOOLS/bin"
+}
+
+# Installing Debian's package would also start a Prometheus server, so only the tool is unpacked.
+install_promtool() {
+  local sudo=()
+  [ "$(id -u)" = 0 ] || sudo=(sudo -n)
+  cd "$TOOLS"
+  apt-get download -qq prometheus 2>/dev/null || { "${sudo[@]}" apt-get update -qq && apt-get download -qq prometheus; }
+  dpkg-deb --fsys-tarfile prometheus_*.deb | tar -C bin --strip-components=3 -x ./usr/bin/promtool
+  rm prometheus_*.deb
+}
+
+# The root file system of the containers in which the packages run under systemd.
+install_debian() {
+  deploy/tools.sh mmdebstrap
+  rm -rf --one-file-system "$TOOLS/debian.part"
+  mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,dbus,iproute2,iputils-ping,procps,curl,nftables bookworm "$TOOLS/debian.part"
+  mv "$TOOLS/debian.part" "$TOOLS/debian"
+}
+
+for program in "$@"; do
+  if [ -x "$TOOLS/bin/$program" ] || [[ $program = debian && -d $TOOLS/debian ]]; then continue; fi
+  echo "Installing $program into $TOOLS" >&2
+  case $program in
+    cargo-nextest) from_conda "$program" cargo-nextest=0.9.132 || from_crates "$program" 0.9.132 ;;
+    cargo-deny) from_conda "$program" cargo-deny=0.19 || from_crates "$program" 0.19.0 ;;
+    helm) from_conda "$program" kubernetes-helm=4 || from_go helm.sh/helm/v4/cmd/helm@v4.0.4 ;;
+    step-ca) from_go -tags noazurekms,nomysql,nopgx,nobadgerv1,nobbolt github.com/smallstep/certificates/cmd/step-ca@v0.30.0 ;;
+    kubernetes-validate) install_python ;;
+    debian) install_debian ;;
+    promtool) command -v promtool >/dev/null || (install_promtool) ;;
+    *) echo "$0 does not know $program" >&2; exit 2 ;;
+  esac
+done

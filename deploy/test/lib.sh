@@ -1,0 +1,19 @@
+# shellcheck shell=bash disable=SC2034
+# Shared by the test scripts.
+
+# The limit of every wait, in seconds. Only a broken product reaches it, also on a busy machine.
+PATIENCE=300
+# Downloaded tools outlive the checkout.
+TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/cvlan/tools
+export PATH=$TOOLS/bin:$PATH
+export VPP_PAPI_PYTHON=${VPP_PAPI_PYTHON:-$TOOLS/python/bin/python3}
+
+# Reports a test that cannot run on this machine. A timeout is a failure, never a reason to skip.
+skip() { echo "SKIPPED: $1"; }
+# Prints the SKIPPED lines of logs and JUnit reports.
+skipped_in() { { grep -sho 'SKIPPED:[^<]*' "$@" || true; } | sed "s/&apos;/'/g; s/&quot;/\"/g" | sort -u; }
+
+# Runs a command in a network namespace with only a loopback device, where that is allowed.
+isolated() {
+  if unshare --net true 2>/dev/null; then unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"; else "$@"; fi
+}

@@ -1,0 +1,104 @@
+# shellcheck shell=bash
+# Runs the stages of `make test` and `make soak`, and reports on them. Each stage has its own log.
+# The caller sets `logs`, and defines a function stage_NAME for each stage.
+
+stages_begin() {
+  mkdir -p "${logs:?}"
+  exec 8>"$logs.lock"
+  flock -n 8 || { echo "Another run uses $logs. Wait until it has finished." >&2; exit 1; }
+  rm -f "$logs"/*
+  : >"$logs/results"
+  # A script's background jobs ignore Ctrl-C, but not SIGTERM.
+  trap 'trap "" TERM; kill -TERM 0; wait; exit 130' INT
+}
+
+progress() { printf '[%2d:%02d] %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1"; }
+
+# Runs one stage, and appends its result to the file `results`. Exit status 77 means that it cannot run on this machine.
+stage() { # NAME
+  local log=$logs/$1.log status result TIMEFORMAT='%0R %0U %0S' elapsed user system
+  progress "$1 started"
+  { time (set -e; "stage_$1") </dev/null >"$log" 2>&1 8>&-; } 2>"$logs/$1.time"
+  status=$?
+  case $status in
+    0) result=passed ;;
+    77) result=skipped; grep -q 'SKIPPED:' "$log" || skip "the stage $1: see its log" >>"$log" ;;
+    *) result=FAILED ;;
+  esac
+  read -r elapsed user system < <(tail -1 "$logs/$1.time")
+  echo "$1 $result $elapsed $((user + system))" >>"$logs/results"
+  progress "$1 $result after $elapsed s$([ $result != FAILED ] || echo ": $log")"
+}
+
+stages_failed() { awk '$2 == "FAILED" { print $1 }' "$logs/results"; }
+
+# Runs cargo-nextest with a profile of .config/nextest.toml, and keeps its report.
+nextest() { # PROFILE ARGUMENT…
+  local status=0 report=target/nextest/$1/junit.xml
+  rm -f "$report"
+  cargo nextest run --profile "$@" || status=$?
+  [ ! -e "$report" ] || cp "$report" "$logs/$1.xml"
+  return $status
+}
+
+# One line for each Rust and browser test: seconds, name.
+test_times() {
+  sed -sn 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$logs"/*.xml 2>/dev/null
+  sed -n 's/^ *[✔✖] \(.*\) (\([0-9.]*\)ms)$/\2 \1/p' "$logs/browser.log" 2>/dev/null | awk '{ $1 = $1 / 1000 " browser"; print }'
+}
+
+# Prints the logs of failed stages and the summary. Returns 1 if a stage has failed.
+stages_report() {
+  local name skipped
+  for name in $(stages_failed); do
+    printf '\n──── %s failed. The end of %s:\n' "$name" "$logs/$name.log"
+    tail -n 150 "$logs/$name.log"
+  done
+  printf '\n%-12s %-8s %8s %12s\n' Stage Result Seconds 'CPU seconds'
+  awk -v elapsed=$SECONDS '{ printf "%-12s %-8s %8d %12d\n", $1, $2, $3, $4; cpu += $4 }
+    END { printf "%-21s %8d %12d\n", "total", elapsed, cpu }' "$logs/results"
+  test_times | sort -rn | awk 'NR == 1 { print "\nSlowest tests" } NR <= 10 { seconds = $1; $1 = ""; printf "%6.0f s %s\n", seconds, $0 }'
+  skipped=$(skipped_in "$logs"/*.log "$logs"/*.xml)
+  printf '\n%s\n\n' "${skipped:-Nothing was skipped.}"
+  grep -shE '^ *(Summary \[|Tests  +[0-9])|^ℹ (pass|fail) ' "$logs"/*.log
+  awk '{ count[$2]++ } END { printf "stages: %d passed, %d failed, %d skipped\n", count["passed"], count["FAILED"], count["skipped"] }' "$logs/results"
+  [ -z "$(stages_failed)" ]
+}
+
+stage_tools() {
+  deploy/tools.sh ip nft mkfs.ext4 ping chromium go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
+    systemd-nspawn mmdebstrap
+  make --no-print-directory ui/node_modules/.stamp
+  deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
+  [ "$(id -u)" != 0 ] || deploy/test/install.sh debian
+  # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
+  (cd nodes/api/tests/cluster/go && go build -o /dev/null .)
+}
+
+stage_compile() { cargo build --workspace --bins --tests --examples; }
+
+# Installs and compiles side by side. Ends the run if either fails.
+stages_prepare() {
+  stage tools &
+  stage compile &
+  wait
+  # Without the tools, tests would report SKIPPED although they can run here.
+  sed -i 's/^tools skipped/tools FAILED/' "$logs/results"
+  [ -z "$(stages_failed)" ] || { stages_report; exit 1; }
+}
+
+# Runs the script's stages in lanes. The stages of one lane run in turn, and the lanes side by side.
+lane() { # STAGE…
+  local name
+  for name in "$@"; do [[ " ${selected:?} " != *" $name "* ]] || stage "$name"; done &
+}
+
+# Sets `selected` to the stages that ONLY names, or to all. The stages `tools` and `compile` always run.
+stages_select() { # STAGE…
+  local name
+  selected=${ONLY:-$*}
+  selected=${selected//,/ }
+  for name in $selected; do
+    [[ " tools compile $* " = *" $name "* ]] || { echo "ONLY=$ONLY: there is no stage $name. Choose from: $*" >&2; exit 2; }
+  done
+}

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# `make test`: tests every feature once. ONLY=rust,browser selects stages.
+set -uo pipefail
+cd "$(dirname "$0")/../.." || exit
+. deploy/test/lib.sh
+. deploy/test/stages.sh
+programs=${CARGO_TARGET_DIR:-target}/debug
+logs=${CARGO_TARGET_DIR:-target}/test-logs
+
+stage_rust() { nextest default --workspace -E 'not package(cvlan-sim)'; }
+# It only computes, so it takes the processor time that the others leave.
+stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim; }
+stage_doctests() { cargo test -q --workspace --doc; }
+stage_vitest() { cd ui && npm run --silent test; }
+stage_browser() { cd ui && isolated npm run --silent e2e; }
+stage_manifests() { deploy/monitoring/test.sh; deploy/container/test.sh; }
+stage_packages() { deploy/package/test.sh "$programs"; }
+stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 1; }
+stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 20; }
+stage_demo() { ONCE=1 isolated deploy/demo.sh; }
+
+stages_select rust simulation doctests vitest browser manifests packages cuts torture demo
+stages_begin
+stages_prepare
+lane rust
+lane simulation
+lane vitest browser
+lane packages manifests doctests demo cuts torture
+wait
+stages_report
