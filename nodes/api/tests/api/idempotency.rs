@@ -111,6 +111,14 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_change_of_the_cluster_succeeds() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let replace = async || keyed(&admin, Method::POST, "/cluster/ca", "k", None).await;
+    same(&replace().await.expect(204), &replace().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_secret_is_shown_once() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

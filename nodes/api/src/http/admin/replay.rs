@@ -96,6 +96,8 @@ async fn again(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Re
             StatusCode::CREATED,
             all(app, first).await?.map(|events| service::node::made(&events)),
         )?
+    } else if route.answer.is_empty() {
+        reply::none(all(app, first).await?.map(drop))?
     } else {
         let past = past(app, first).await?;
         answer(app, route, actor, &past).ok_or_else(|| gone(first))??
@@ -111,9 +113,6 @@ fn answer(
     actor: &Actor,
     past: &Past,
 ) -> Option<Result<Response, Problem>> {
-    if route.answer.is_empty() {
-        return Some(reply::none(past.output(())));
-    }
     let (state, now) = (&past.state, &past.head.machine);
     let home = |tenant| state.tenants.get(tenant);
     Some(match &past.key {
