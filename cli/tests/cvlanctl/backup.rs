@@ -2,10 +2,10 @@
 //! word for word.
 
 use crate::common::{Controller, Shell, binary};
-use cvlan_testkit::Process;
+use cvlan_testkit::{Process, until_blocking};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The lines to type below a heading of docs/backup.md, block by block.
 fn drill() -> Vec<Vec<String>> {
@@ -71,17 +71,14 @@ fn the_drill_of_the_docs_brings_everything_back() {
                 let program = format!("exec {line} > restored.out");
                 let start = || Process::start(&mut bash(&program, &at, &shell, ports)).unwrap();
                 let mut child = start();
-                let end = Instant::now() + Duration::from_secs(60);
-                while !std::fs::read_to_string(at.join("restored.out"))
-                    .is_ok_and(|out| out.contains("  metrics "))
-                {
-                    assert!(Instant::now() < end, "it does not start");
-                    std::thread::sleep(Duration::from_millis(50));
-                    // Somebody may have a connection from one of its ports for a moment.
+                until_blocking("the restored controller starts", || {
+                    // Another connection may use one of its ports for a moment.
                     if child.0.try_wait().unwrap().is_some() {
                         child = start();
                     }
-                }
+                    let out = std::fs::read_to_string(at.join("restored.out")).unwrap_or_default();
+                    if out.contains("  metrics ") { Ok(()) } else { Err(out) }
+                });
                 runs = Some(child);
             }
             None => {
@@ -295,11 +292,8 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     // Read once, to see that it is whole; then again, entry by entry: there it waits.
     let mut running = restore(&pipe).stdout(Stdio::null()).spawn().unwrap();
     std::fs::write(&pipe, &whole).unwrap();
-    let end = Instant::now() + Duration::from_secs(30);
-    while !data.join(".restoring/keys/member.key").exists() {
-        assert!(Instant::now() < end, "it does not begin");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let key = data.join(".restoring/keys/member.key");
+    until_blocking("the restore begins", || key.metadata().map_err(|error| error.to_string()));
     refused(start(&[]), "is locked by another process");
     let second = restore(&at.join("whole")).output().unwrap();
     refused(

@@ -1,12 +1,12 @@
 //! Members, from the command line; and one controller taking another's place.
 
 use crate::common::{Controller, Shell, cells};
+use cvlan_testkit::until_blocking;
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
 
 #[test]
 fn members_come_and_go() {
@@ -155,10 +155,10 @@ fn a_write_whose_answer_is_lost_is_sent_again_and_has_one_effect() {
         }),
         std::thread::spawn(move || copy(down.0, down.1, Some(lost), || {})),
     ];
-    let end = Instant::now() + Duration::from_secs(30);
-    while other.run("tenant list -o name").ok().out != "acme\n" {
-        assert!(Instant::now() < end, "the request did not go through");
-    }
+    until_blocking("the request goes through", || {
+        let tenants = other.run("tenant list -o name").ok().out;
+        if tenants == "acme\n" { Ok(()) } else { Err(tenants) }
+    });
     let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
     drop(between);
     let output = child.wait_with_output().unwrap();

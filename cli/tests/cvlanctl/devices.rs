@@ -1,6 +1,7 @@
 //! Phones, printers and whole lists of them, as a person adds them without reading much.
 
 use crate::common::{Controller, Shell, wg_key};
+use cvlan_testkit::until_blocking;
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 
@@ -105,10 +106,13 @@ fn the_shell_completes_names(shell: &Shell) {
         let mut command = shell.command(&["--"]);
         command.args(&words).env("COMPLETE", "bash").env("_CLAP_IFS", "\n");
         command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string());
-        let output = command.output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(said.lines().any(|line| line.trim() == wanted), "{line}: {said:?}");
-        assert!(output.stderr.is_empty(), "{output:?}");
+        // Completion offers nothing if the controller takes more than two seconds.
+        until_blocking(line, || {
+            let output = command.output().unwrap();
+            assert!(output.stderr.is_empty(), "{output:?}");
+            let offered = String::from_utf8(output.stdout).unwrap();
+            if offered.lines().any(|line| line.trim() == wanted) { Ok(()) } else { Err(offered) }
+        });
     }
 }
 

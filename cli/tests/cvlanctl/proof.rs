@@ -1,6 +1,7 @@
 //! The record as a file: exported, checked without a controller, and what was done to it is named.
 
 use crate::common::{Controller, Shell};
+use cvlan_testkit::until_blocking;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -159,7 +160,8 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     place.write("cut.ndjson", &place.read("all.ndjson")[..2000]);
     place.fails("log verify @cut.ndjson", "cut off");
     let mut bytes = std::fs::read(place.path("all.cvx")).unwrap();
-    let at = bytes.len() / 2;
+    // Within an event: a flipped length would be reported differently.
+    let at = bytes.windows(6).rposition(|window| window == b"office").unwrap();
     bytes[at] ^= 1;
     std::fs::write(place.path("bad.cvx"), bytes).unwrap();
     place.fails("log verify @bad.cvx", "its checksum is wrong");
@@ -175,7 +177,8 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     place.write("two.keys", &format!("# both\n{key}\n{}", place.read("voters.keys")));
     place.fails("log verify @all.ndjson --keys @two.keys", "no majority");
     let root = place.read("held.note").lines().nth(2).unwrap().to_owned();
-    let other = place.read("held.note").replace(&root, &format!("A{}", &root[1..]));
+    let first = if root.starts_with('A') { 'B' } else { 'A' };
+    let other = place.read("held.note").replace(&root, &format!("{first}{}", &root[1..]));
     place.write("other.note", &other);
     place.fails("log verify @all.ndjson --held @other.note", "history was rewritten");
     place.fails("log verify --held @other.note", "history was rewritten");
@@ -214,11 +217,12 @@ fn the_running_log_is_proven_against_what_was_held() {
     let table = place.run("log keys");
     assert!(table.contains("founder") && table.contains("true"), "{table}");
     // The checkpoint that was made is signed by and by, and kept.
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !place.run("log checkpoints -o json").contains("\\u2014 cvlan/")
-        && !place.run("log checkpoints -o json").contains("— cvlan/")
-    {
-        assert!(std::time::Instant::now() < end, "no checkpoint is signed");
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
+    until_blocking("the checkpoint is signed", || {
+        let list = place.run("log checkpoints -o json");
+        if list.contains("\\u2014 cvlan/") || list.contains("— cvlan/") {
+            Ok(())
+        } else {
+            Err(list)
+        }
+    });
 }

@@ -1,11 +1,11 @@
 //! What happened: pages, live, and of one thing.
 
 use crate::common::{Controller, Shell, wg_key};
+use cvlan_testkit::PATIENCE;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Child;
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
 fn office(controller: &Controller) -> Shell {
     let shell = Shell::admin(controller);
@@ -109,7 +109,7 @@ impl Follower {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(Duration::from_secs(30)).expect("a line in time")
+        self.lines.recv_timeout(PATIENCE).expect("a line in time")
     }
 }
 

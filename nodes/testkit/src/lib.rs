@@ -23,7 +23,7 @@ mod vrouter;
 mod wait;
 
 pub use machine::{
-    AgentListener, Machine, Sync, http_client, random, tls_connect, wg_key, wg_key_of,
+    AgentListener, Machine, Sync, http_client, is_transient, random, tls_connect, wg_key, wg_key_of,
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
 pub use process::{Process, free_ports, program};
@@ -35,6 +35,7 @@ use std::io::Write;
 
 /// Reports that a test cannot run on this machine. `make test` lists these lines at its end.
 /// A timeout is a failure, never a reason to skip.
+#[allow(clippy::explicit_write)]
 pub fn skip(why: &str) {
     // The test harness captures `eprintln!`, and shows it only after a failure.
     writeln!(std::io::stderr(), "\nSKIPPED: {why}").unwrap();

@@ -1,5 +1,6 @@
 //! An agent of a test: a machine with its keys, its certificate and its sync stream.
 
+use crate::wait::{PATIENCE, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Buf, BytesMut};
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -136,7 +136,24 @@ impl Machine {
     }
 }
 
-/// Sends a request that must succeed.
+/// Returns true if this response only means that the cluster is electing a leader or catching up.
+/// A pause of the machine can cause it at any time, so a test sends its request again.
+pub fn is_transient(status: u16, problem: &Value) -> bool {
+    const CODES: [&str; 8] = [
+        "no_leader",
+        "outcome_unknown",
+        "timed_out",
+        "change_in_progress",
+        "member_behind",
+        "view_behind",
+        "behind",
+        "voter_unreachable",
+    ];
+    status == 503 && CODES.iter().any(|code| problem["code"] == *code)
+}
+
+/// Sends a request that must succeed. Agents' requests are idempotent, so it repeats them during
+/// an election.
 pub(crate) async fn ask(
     controller: &impl AgentListener,
     method: Method,
@@ -146,9 +163,19 @@ pub(crate) async fn ask(
     let url = format!("https://{}{path}", controller.node_address());
     let request = http_client(&controller.ca_pem())
         .request(method, url)
-        .header("content-type", "application/json");
-    let response = request.body(body).send().await.unwrap();
-    let (status, text) = (response.status(), response.text().await.unwrap());
+        .header("content-type", "application/json")
+        .body(body);
+    let attempt = move || {
+        let sent = request.try_clone().unwrap().send();
+        async move {
+            let response = sent.await.unwrap();
+            let (status, text) = (response.status().as_u16(), response.text().await.unwrap());
+            let problem = || serde_json::from_str(&text).unwrap_or_default();
+            let is_final = status == 200 || !is_transient(status, &problem());
+            if is_final { Ok((status, text)) } else { Err(text) }
+        }
+    };
+    let (status, text) = until(path, attempt).await;
     assert_eq!(status, 200, "{path}: {text}");
     text
 }
@@ -156,7 +183,7 @@ pub(crate) async fn ask(
 pub fn http_client(ca_pem: &str) -> Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let ca = reqwest::Certificate::from_pem(ca_pem.as_bytes()).unwrap();
-    Client::builder().tls_certs_only([ca]).timeout(Duration::from_secs(30)).build().unwrap()
+    Client::builder().tls_certs_only([ca]).timeout(PATIENCE).build().unwrap()
 }
 
 pub async fn tls_connect(
@@ -280,7 +307,7 @@ impl Sync {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), read).await.expect("a frame within 10 s")
+        tokio::time::timeout(PATIENCE, read).await.expect("neither a frame nor the end")
     }
 
     pub async fn map(&mut self) -> v1::Map {

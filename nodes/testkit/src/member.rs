@@ -1,15 +1,14 @@
 //! A controller as a process of its own, with a folder and ports of its own.
 
-use crate::PATIENCE;
 use crate::machine::AgentListener;
 use crate::process::{Process, free_ports, program};
+use crate::wait::{PATIENCE, until_blocking};
 use anyhow::{Context, bail};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 /// The flags of a controller's listeners, in the order of a member's ports.
 pub const LISTEN_FLAGS: [&str; 4] =
@@ -123,14 +122,9 @@ impl Member {
     /// it for a moment.
     pub fn again(&mut self) {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
-        let end = Instant::now() + PATIENCE;
-        *self = loop {
-            match Self::begin(self.dir.clone(), self.ports, None, &flags) {
-                Ok(member) => break member,
-                Err(error) => assert!(Instant::now() < end, "it does not start: {error:#}"),
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        };
+        *self = until_blocking("the controller starts again", || {
+            Self::begin(self.dir.clone(), self.ports, None, &flags).map_err(|e| format!("{e:#}"))
+        });
     }
 
     pub fn kill(&mut self) {

@@ -3,9 +3,11 @@
 use crate::wait::poll;
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use std::collections::VecDeque;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// A program of this workspace, beside the one that runs. Tests run one folder deeper.
@@ -16,11 +18,22 @@ pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     found.with_context(|| format!("{name} is missing beside {}: run `make build`", own.display()))
 }
 
-/// Ports of loopback that are free now; another process may take them before they are used.
+/// Number of recent ports that [`free_ports`] does not return again.
+const RESERVED_PORTS_MAX: usize = 256;
+
+/// Ports of loopback that are free now; another process may take them before they are used. The
+/// ports of a controller that is down stay reserved for its restart.
 pub fn free_ports<const N: usize>() -> [u16; N] {
-    // Held together, so that they differ.
-    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
+    static RESERVED: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
+    let mut reserved = RESERVED.lock().unwrap();
+    [(); N].map(|()| {
+        let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let mut candidates = std::iter::repeat_with(free).take(RESERVED_PORTS_MAX);
+        let port = candidates.find(|port| !reserved.contains(port)).expect("a free port");
+        reserved.push_front(port);
+        reserved.truncate(RESERVED_PORTS_MAX);
+        port
+    })
 }
 
 /// A child process. It is killed when this value is dropped.

@@ -163,7 +163,7 @@ mod tests {
         assert!(turns.take_many(a, 2).is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_home_waits_for_itself_alone() {
         let lines = FairQueue::new(2);
         let (a, b) = (TenantId::default(), TenantId::of("00000000-0000-4000-8000-000000000001"));

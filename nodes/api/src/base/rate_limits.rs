@@ -100,10 +100,13 @@ mod tests {
     fn a_burst_passes_and_then_it_is_429() {
         let (limits, metrics) = (Limits::default(), Metrics::default());
         let from = |s: &str| s.parse::<IpAddr>().unwrap();
-        for _ in 0..50 {
-            limits.login.check(from("10.0.0.1"), &metrics).unwrap();
-        }
-        let refused = limits.login.check(from("10.0.0.1"), &metrics).unwrap_err();
+        let started = std::time::Instant::now();
+        let attempts = (0..100_000).map(|_| limits.login.check(from("10.0.0.1"), &metrics));
+        let mut refusals = (0..).zip(attempts).filter_map(|(n, result)| Some((n, result.err()?)));
+        let (passed, refused) = refusals.next().unwrap();
+        // The bucket gains ten tokens a second while the test runs.
+        let refilled = started.elapsed().as_millis().div_ceil(100);
+        assert!((50..=50 + refilled).contains(&passed), "{passed} passed");
         assert_eq!((refused.status.as_u16(), refused.code), (429, "rate_limited"));
         assert!(refused.retry_after >= Some(1));
         limits.login.check(from("10.0.0.2"), &metrics).unwrap();

@@ -479,7 +479,7 @@ mod tests {
         assert!(streams.inner().by_scope.is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_lost_its_relay_is_told_until_it_is_back() {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));
@@ -496,7 +496,7 @@ mod tests {
         assert_ne!(streams.relay_loss(node), first, "it is told in the same words");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_snapshot_wakes_every_stream() {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));

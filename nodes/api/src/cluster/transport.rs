@@ -543,7 +543,7 @@ mod tests {
         assert_eq!(raw.read(&mut [0; 8]).await.unwrap(), 0, "nothing of it is sent");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_that_is_not_read_fills_its_bound_and_no_more() {
         let (mut pipe, mut raw) = ends();
         let mut sent = 0;

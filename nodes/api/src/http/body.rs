@@ -227,20 +227,14 @@ mod tests {
     use crate::http::body::*;
     use axum::body::to_bytes;
     use cvlan_core::id::TenantId;
-    use tokio::time::sleep;
+    use cvlan_testkit::until_true;
 
-    /// Whoever has the only turn gives it back soon.
-    async fn free(turns: &Slots) -> bool {
-        for _ in 0..200 {
-            if turns.take(TenantId::default()).is_some() {
-                return true;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-        false
+    /// Waits for the only slot. `READ_TIME` is longer than this wait, so it cannot be what frees it.
+    async fn free(turns: &Slots, what: &str) {
+        until_true(what, || turns.take(TenantId::default()).is_some()).await;
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_long_answer_has_its_turn_until_it_is_read_left_or_too_late() {
         let (turns, answer) = (Slots::new(1, 1), Bytes::from(vec![7; 3 * PIECE + 5]));
         let body = |within| {
@@ -249,17 +243,17 @@ mod tests {
         let read = body(READ_TIME);
         assert!(turns.take(TenantId::default()).is_none());
         assert_eq!(to_bytes(read, usize::MAX).await.unwrap(), answer);
-        assert!(free(&turns).await, "read");
+        free(&turns, "read").await;
 
         let mut left = body(READ_TIME).into_data_stream();
         assert_eq!(left.next().await.unwrap().unwrap().len(), PIECE);
         assert!(turns.take(TenantId::default()).is_none());
         drop(left);
-        assert!(free(&turns).await, "left");
+        free(&turns, "left").await;
 
         let mut unread = body(Duration::from_millis(20)).into_data_stream();
         assert_eq!(unread.next().await.unwrap().unwrap().len(), PIECE);
-        assert!(free(&turns).await, "too late, with a reader that is still there");
+        free(&turns, "too late, with a reader that is still there").await;
         assert!(unread.next().await.unwrap().is_err(), "and no shorter answer than there was");
     }
 }

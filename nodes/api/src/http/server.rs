@@ -358,6 +358,7 @@ async fn http2_serve(
 mod tests {
     use crate::http::server::*;
     use axum::body::Body;
+    use cvlan_testkit::PATIENCE;
     use futures_util::StreamExt;
     use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -394,7 +395,7 @@ mod tests {
         let serving = tokio::spawn(serve(door, router, draining));
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-        let ended = tokio::time::timeout(Duration::from_secs(20), gone).await;
+        let ended = tokio::time::timeout(PATIENCE, gone).await;
         assert!(ended.is_ok(), "the answer is still held");
         serving.abort();
     }
@@ -402,7 +403,7 @@ mod tests {
     /// The router of one connection: `/` answers at once, `/slow` later than a connection without a
     /// request is left open.
     fn routed() -> Routed {
-        let slow = || async { tokio::time::sleep(PATIENCE * 5).await };
+        let slow = || async { tokio::time::sleep(IDLE_TIMEOUT * 5).await };
         let router = Router::new()
             .route("/", axum::routing::get(async || ()))
             .route("/slow", axum::routing::get(slow));
@@ -411,9 +412,9 @@ mod tests {
         Routed { router, trusted_proxies, client: Arc::new(client) }
     }
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_http2_connection_without_requests_ends() {
         let (_stop, draining) = watch::channel(false);
         for (what, greets, path) in [
@@ -423,7 +424,7 @@ mod tests {
             ("waits for its answer", true, Some("/slow")),
         ] {
             let (near, far) = tokio::io::duplex(1 << 16);
-            let serving = tokio::spawn(http2_serve(routed(), far, draining.clone(), PATIENCE));
+            let serving = tokio::spawn(http2_serve(routed(), far, draining.clone(), IDLE_TIMEOUT));
             let mut silent = None;
             let mut asking = None;
             if greets {
@@ -440,10 +441,26 @@ mod tests {
             } else {
                 silent = Some(near);
             }
-            let ended = tokio::time::timeout(Duration::from_secs(20), serving).await;
+            let ended = tokio::time::timeout(PATIENCE, serving).await;
             assert!(ended.is_ok(), "{what}: the connection is still open");
             drop((silent, asking));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_is_still_sending_sees_why_it_is_refused() {
+        let (mut client, far) = tokio::io::duplex(1 << 16);
+        let http1 = hyper::server::conn::http1::Builder::new();
+        tokio::spawn(http1.serve_connection(TokioIo::new(far), routed()));
+        client.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 8\r\n\r\n").await.unwrap();
+        let mut status = [0; 12];
+        for _ in 0..4 {
+            let early = tokio::time::timeout(Duration::from_millis(50), client.read(&mut status));
+            assert!(early.await.is_err(), "all of the body is read before the response");
+            client.write_all(b"{}").await.unwrap();
+        }
+        client.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 405");
     }
 
     #[tokio::test]

@@ -257,7 +257,7 @@ mod tests {
         assert!(body.next().await.is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_reader_that_reads_nothing_holds_few_bytes_and_loses_its_turn() {
         let soon = Duration::from_millis(20);
         let (turns, pieces, body) = begun(State::Broken, soon);

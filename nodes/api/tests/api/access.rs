@@ -3,6 +3,7 @@
 
 use crate::common::{Answer, Controller, Machine, PASSWORD, Session, send, wg_key};
 use cvlan_api::http::admin::routes::{Access, ROUTES, Route, Whose};
+use cvlan_api::service::api_key::report_uses;
 use cvlan_core::access::{Role, allowed};
 use cvlan_core::id::TenantId;
 use reqwest::Method;
@@ -34,6 +35,15 @@ async fn try_as(session: &Session<'_>, route: &Route, tenant: &str) -> Answer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_needs_what_its_line_says() {
+    check_every_route(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_limits_an_api_key_as_it_limits_a_user() {
+    check_every_route(true).await;
+}
+
+async fn check_every_route(with_api_keys: bool) {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -49,14 +59,20 @@ async fn every_route_needs_what_its_line_says() {
         (Role::Tenantadmin, other, "other"),
         (Role::Auditor, TenantId::default(), ""),
     ] {
+        if with_api_keys {
+            let key = admin.api_key(slug, role.as_str(), role.as_str()).await;
+            key.get("/me").await.expect(200);
+            people.push((role, tenant, key));
+            continue;
+        }
         let users =
             if slug.is_empty() { "/users".to_owned() } else { format!("/tenants/{slug}/users") };
         let body = json!({"name": role.as_str(), "role": role.as_str(), "password": PASSWORD});
         admin.post(&users, body).await.expect(201);
         people.push((role, tenant, controller.session(slug, role.as_str(), PASSWORD).await));
-        // A role limits an API key as it limits a user.
-        people.push((role, tenant, admin.api_key(slug, role.as_str(), role.as_str()).await));
     }
+    // The first use of a key is an event, which a timer would otherwise write during the test.
+    report_uses(controller.running.app()).await.unwrap();
     let seq = controller.seq();
     for route in ROUTES {
         let what = format!("{} {}", route.method, route.path);

@@ -1,6 +1,6 @@
 //! The page's certificate comes from an ACME server, here a real step-ca.
 
-use crate::common::{Controller, options};
+use crate::common::{Controller, Session, options};
 use cvlan_api::process::start::Options;
 use cvlan_api::security::acme::AcmeSettings;
 use cvlan_testkit::{StepCa, free_ports, http_client, page_certificate, until};
@@ -26,8 +26,8 @@ async fn shown(controller: &Controller, ca_pem: &str) -> Result<Vec<u8>, String>
     page_certificate(controller.running.rest_address().port(), ca_pem).await
 }
 
-async fn warnings(controller: &Controller) -> Vec<String> {
-    let cluster = controller.admin().await.get("/cluster").await.expect(200).json();
+async fn warnings(admin: &Session<'_>) -> Vec<String> {
+    let cluster = admin.get("/cluster").await.expect(200).json();
     serde_json::from_value(cluster["warnings"].clone()).unwrap()
 }
 
@@ -44,8 +44,9 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
 
     // The ACME server is away: the controller serves, and says what it misses.
     let controller = Controller::with(with).await;
+    let admin = controller.admin().await;
     let look = async || {
-        let said = warnings(&controller).await;
+        let said = warnings(&admin).await;
         let names_it = said.iter().any(|said| {
             said.contains("no certificate for localhost") && said.contains("check --acme-directory")
         });
@@ -57,7 +58,8 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     ca.start().await;
     let is_shown = async || shown(&controller, &ca.root_pem).await;
     let first = until("the certificate is there", is_shown).await;
-    assert_eq!(warnings(&controller).await, Vec::<String>::new());
+    let is_clear = async || warnings(&admin).await.pop().map_or(Ok(()), Err);
+    until("the warning is gone", is_clear).await;
     // Clients that trust the cluster's CA ask by address, or name that CA.
     let url = controller.url("/");
     assert!(http_client(controller.running.ca_pem()).get(url).send().await.is_ok());
@@ -101,8 +103,9 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
     };
     let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
     let controller = Controller::with(with).await;
+    let admin = controller.admin().await;
     let look = async || {
-        let said = warnings(&controller).await;
+        let said = warnings(&admin).await;
         let is_said = said.iter().any(|said| said.starts_with("--acme-listen 127.0.0.1"));
         if is_said { Ok(()) } else { Err(format!("{said:?}")) }
     };

@@ -3,9 +3,9 @@
 
 use crate::common::{Controller, Session, send};
 use cvlan_api::service::api_key::{report_uses, sweep};
+use cvlan_testkit::PATIENCE;
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// The one event with this number.
 async fn event(admin: &Session<'_>, seq: u64) -> Value {
@@ -69,7 +69,7 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
     admin.acme().await;
     let audit = admin.api_key("acme", "audit", "auditor").await;
     let live = audit.request(Method::GET, "/log/events?follow=true");
-    let mut live = live.header("accept", "text/event-stream").send().await.unwrap();
+    let live = live.header("accept", "text/event-stream").send().await.unwrap();
     assert_eq!(live.status(), 200);
 
     // Another tenant has no such key.
@@ -79,8 +79,9 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
     admin.delete("/tenants/acme/api-keys/audit").await.expect(204);
     audit.get("/me").await.problem(401, "api_key_invalid");
     audit.get("/tenants/acme/cvlans").await.problem(401, "api_key_invalid");
-    let ends = async { while live.chunk().await.unwrap().is_some() {} };
-    tokio::time::timeout(Duration::from_secs(5), ends).await.expect("the stream ends");
+    admin.post("/tenants/acme/cvlans", json!({"name": "too-late"})).await.expect(201);
+    let read = tokio::time::timeout(PATIENCE, live.text()).await.expect("the stream ends").unwrap();
+    assert!(!read.contains("too-late"), "an event after the deletion: {read}");
 
     // What is no key says so: it was not copied whole.
     let bare = |key: &str| controller.request(Method::GET, "/api/v1/me").header("x-api-key", key);

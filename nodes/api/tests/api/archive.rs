@@ -10,11 +10,13 @@ use cvlan_core::log::records::{Splitter, record_write};
 use cvlan_core::log::{backup, entry_decode};
 use cvlan_proto::v1::backup_record::Kind;
 use cvlan_proto::v1::{BackupRecord, ExportRecord};
+use cvlan_testkit::{random, until, until_true};
 use reqwest::Method;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 pub fn trimming(data: &Path, export: Option<&Path>) -> Options {
     let mut options = Options { history_export: export.map(Path::to_path_buf), ..options(data) };
@@ -60,18 +62,29 @@ fn first(controller: &Controller) -> u64 {
     controller.running.app().log.status().history_from
 }
 
+/// Writes one event. History ages by the time of the newest event.
+async fn rename(admin: &Session<'_>) {
+    admin.patch("/tenants/t1", json!({"name": hex::encode(random::<8>())})).await.expect(200);
+}
+
 /// Writes until history begins later.
-pub async fn trimmed(admin: &Session<'_>, above: u64) -> u64 {
-    let end = Instant::now() + Duration::from_secs(60);
-    while first(admin.controller) <= above {
-        assert!(Instant::now() < end, "history is not trimmed");
-        admin
-            .patch("/tenants/t1", json!({"name": format!("{:?}", Instant::now())}))
-            .await
-            .expect(200);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    first(admin.controller)
+pub async fn trimmed(admin: &Session<'_>, above: u64) {
+    until("history is trimmed", async || {
+        rename(admin).await;
+        let first = first(admin.controller);
+        if first > above { Ok(()) } else { Err(format!("it begins at {first}")) }
+    })
+    .await;
+}
+
+/// Restarts the controller so that no trim runs between two reads of the test.
+async fn stop_trimming(controller: Controller, export: Option<&Path>) -> Controller {
+    let without_trims = |data: &Path| {
+        let mut options = trimming(data, export);
+        options.log_limits.history_check_ms = 3_600_000;
+        options
+    };
+    controller.restart_with(without_trims).await
 }
 
 pub async fn filled(controller: &Controller) -> Session<'_> {
@@ -81,6 +94,10 @@ pub async fn filled(controller: &Controller) -> Session<'_> {
             .post("/tenants", json!({"slug": format!("t{n}"), "name": "long ".repeat(20)}))
             .await
             .expect(201);
+        // History goes only up to the oldest snapshot, and a slow machine makes fewer by itself.
+        if n % 20 == 19 {
+            controller.running.app().log.snapshot().await.unwrap();
+        }
     }
     admin
 }
@@ -104,7 +121,11 @@ async fn what_goes_was_written_before_and_what_is_left_says_from_when() {
     let archive = tempfile::tempdir().unwrap();
     let controller = Controller::with(|data| trimming(data, Some(archive.path()))).await;
     let admin = filled(&controller).await;
-    let kept = trimmed(&admin, 50).await;
+    trimmed(&admin, 50).await;
+    let controller = stop_trimming(controller, Some(archive.path())).await;
+    let (admin, kept) = (controller.admin().await, first(&controller));
+    assert!(kept > 50, "{kept}");
+    rename(&admin).await;
     let mut due = 1;
     for path in files(archive.path()) {
         let (from, to) = shown(&path);
@@ -142,19 +163,16 @@ async fn what_cannot_be_written_does_not_go() {
     std::fs::write(&blocked, "in its place").unwrap();
     let controller = Controller::with(|data| trimming(data, Some(&blocked))).await;
     let admin = filled(&controller).await;
-    let end = Instant::now() + Duration::from_secs(60);
-    while !system_events(&admin)
-        .await
-        .iter()
-        .any(|event| event["system"]["historyTrimmed"].is_object())
-    {
-        assert!(Instant::now() < end, "nothing is to be trimmed");
-        admin
-            .patch("/tenants/t1", json!({"name": format!("{:?}", Instant::now())}))
-            .await
-            .expect(200);
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    until("a trim is decided", async || {
+        rename(&admin).await;
+        let events = system_events(&admin).await;
+        let is_decided = events.iter().any(|event| event["system"]["historyTrimmed"].is_object());
+        if is_decided { Ok(()) } else { Err(format!("{events:?}")) }
+    })
+    .await;
+    let fails = &controller.running.app().copies.history_export_fails;
+    until_true("the export fails", || fails.load(Relaxed)).await;
+    // Real time: gives ten trims a chance. History must stay, however long the wait is.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(first(&controller), 1, "all of it is held");
     std::fs::remove_file(&blocked).unwrap();
@@ -177,8 +195,8 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     let controller = Controller::with(|data| trimming(data, None)).await;
     let admin = filled(&controller).await;
     trimmed(&admin, 50).await;
-    let log = &controller.running.app().log;
-    log.history_hold(Seq(log.status().history_from));
+    let controller = stop_trimming(controller, None).await;
+    let admin = controller.admin().await;
     let verified = admin.post("/log/verify", json!({})).await.expect(200).json();
     let from = first(&controller);
     assert_eq!(

@@ -6,13 +6,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as BASE64URL};
 use cvlan_api::security::cluster_keys::purpose;
 use cvlan_core::token::{token_parse, token_sign};
+use cvlan_testkit::until;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P384_SHA384};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The log must not have moved.
 struct Unmoved<'a>(&'a Controller, u64);
@@ -163,21 +164,18 @@ async fn a_machine_has_but_its_share_of_the_connections() {
     // A machine that asks and does not read holds memory for each.
     let mut held = Vec::new();
     for _ in 0..16 {
-        held.push(tls_connect(&controller, Some((&certificate, &a.key))).await.unwrap());
+        let mut connection = tls_connect(&controller, Some((&certificate, &a.key))).await.unwrap();
+        // A response shows that the controller has counted the connection.
+        connection.write_all(b"GET /elsewhere HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+        connection.read_u8().await.unwrap();
+        held.push(connection);
     }
     let sync = async || a.sync(&controller, &certificate).await;
-    // The other side of the last handshake may end later than ours.
-    let end = Instant::now() + Duration::from_secs(5);
-    while sync().await.is_ok() {
-        assert!(Instant::now() < end, "one too many");
-    }
+    assert!(sync().await.is_err(), "one too many");
     assert!(b.sync(&controller, &other.certificate).await.is_ok());
     assert!(controller.running.app().metrics.crowded.load(Relaxed) > 0);
     held.pop();
-    let end = Instant::now() + Duration::from_secs(5);
-    while sync().await.is_err() {
-        assert!(Instant::now() < end, "a place that is free again");
-    }
+    until("the slot is free again", sync).await;
 }
 
 fn with(body: &Value, key: &str, value: impl Into<Value>) -> Value {
@@ -542,15 +540,16 @@ fn ends(token: &str) -> u64 {
 async fn a_session_ends_a_week_after_its_login_however_often_it_is_prolonged() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
-    tokio::time::sleep(Duration::from_millis(1100)).await;
     let body = json!({"refreshToken": admin.refresh});
-    let renewed =
-        crate::common::send(controller.request(Method::POST, "/api/v1/auth/refresh").json(&body))
-            .await;
-    let renewed = renewed.expect(200).json();
-    let token = |name: &str| ends(renewed[name].as_str().unwrap());
-    assert!(token("accessToken") > ends(&admin.token));
-    assert_eq!(token("refreshToken"), ends(&admin.refresh));
+    let refresh_ends = until("a later second has begun", async || {
+        let request = controller.request(Method::POST, "/api/v1/auth/refresh").json(&body);
+        let renewed = crate::common::send(request).await.expect(200).json();
+        let token = |name: &str| ends(renewed[name].as_str().unwrap());
+        let is_later = token("accessToken") > ends(&admin.token);
+        if is_later { Ok(token("refreshToken")) } else { Err("the same second".to_owned()) }
+    })
+    .await;
+    assert_eq!(refresh_ends, ends(&admin.refresh));
 }
 
 #[tokio::test(flavor = "multi_thread")]

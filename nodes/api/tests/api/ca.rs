@@ -1,7 +1,8 @@
 //! Another certificate authority takes the place of the first one.
 
-use crate::common::{Controller, Machine, Session, eventually, options, tls_connect};
+use crate::common::{Controller, Machine, Session, options, tls_connect};
 use cvlan_api::process::start::start;
+use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -60,7 +61,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
         let ca = controller.running.app().log.head().machine.system.ca.clone();
         ca.learned.len() == 1
     };
-    eventually("the controller signs with the new one", learned).await;
+    until_true("the controller signs with the new one", learned).await;
     assert_eq!(waiting(&admin).await, ["edge", "a", "b"]);
     let login = controller.login("", "admin", &controller.password).await.expect(200).json();
     assert_eq!(login["caFingerprint"], second["fingerprint"], "cvlanctl learns it");
@@ -105,7 +106,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     let retired = status(&admin).await;
     assert_eq!((&retired["formerFingerprint"], &retired["waitingCount"]), (&json!(""), &json!(0)));
     let alone = || controller.running.app().security.ca.now().former().is_none();
-    eventually("the first one is not trusted", alone).await;
+    until_true("the first one is not trusted", alone).await;
     assert!(a.sync(&controller, &of_a).await.is_ok());
     assert!(b.sync(&controller, &of_b.certificate).await.is_err(), "the first one signed it");
     assert!(b.sync(&controller, &plain.certificate).await.is_ok());
@@ -127,7 +128,7 @@ async fn a_controller_that_died_between_two_files_starts_with_either_key() {
     let admin = controller.admin().await;
     admin.post("/cluster/ca", Value::Null).await.expect(204);
     let kept = || read("ca.key") != first_key && read("ca.pem") != first_pem;
-    eventually("the new one is kept", kept).await;
+    until_true("the new one is kept", kept).await;
     assert_eq!(read("ca.pem").matches("BEGIN").count(), 3);
     drop(admin);
     let Controller { running, dir, .. } = controller;

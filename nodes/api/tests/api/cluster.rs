@@ -1,6 +1,6 @@
 //! The members' door: who gets in, and who leaves nothing behind.
 
-use crate::common::{Controller, Machine, Session, eventually, options, random};
+use crate::common::{Controller, Machine, Session, options, random};
 use cvlan_api::cluster::runtime_error::RuntimeError;
 use cvlan_api::process::start::{Options, Running, StartError, start};
 use cvlan_api::security::ca::{ANY_MEMBER, Ca, Signer, ca_make, member_name, member_read};
@@ -16,6 +16,7 @@ use cvlan_core::{Actor, Command, CommandEnvelope, Meta};
 use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{CertificateRequest, JoinTokenClaims};
 use cvlan_raft::{FileDisk, MemberError, WriteError};
+use cvlan_testkit::{PATIENCE, until_true};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -23,7 +24,6 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -77,8 +77,8 @@ async fn a_controller_that_lost_its_folder_starts_no_second_cluster_beside_the_o
 
 /// In one process the folder is free once the last connection has let go of the log.
 async fn stopped(running: Running, folder: &Path) {
-    tokio::time::timeout(Duration::from_secs(20), running.stop()).await.unwrap();
-    eventually("the folder is free", || FileDisk::open(folder).is_ok()).await;
+    tokio::time::timeout(PATIENCE, running.stop()).await.unwrap();
+    until_true("the folder is free", || FileDisk::open(folder).is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,10 +123,10 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     assert_eq!(third.app().member, member);
     let address = third.cluster_address().to_string();
     let head = || founder.running.app().log.head();
-    eventually("it said where it is", || head().machine.members[&member].address() == address)
+    until_true("it said where it is", || head().machine.members[&member].address() == address)
         .await;
-    eventually("Raft goes there", || head().members.addresses[&member.0] == address).await;
-    eventually("and what it serves", || {
+    until_true("Raft goes there", || head().members.addresses[&member.0] == address).await;
+    until_true("and what it serves", || {
         head().machine.members[&member].api_urls == third.app().site.api_urls.as_slice().into()
     })
     .await;
@@ -281,10 +281,7 @@ async fn greeted(
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())?;
     // Nowhere is it reached itself.
     stream.write_u8(0).await.map_err(|e| e.to_string())?;
-    tokio::time::timeout(Duration::from_secs(10), stream.read_u8())
-        .await
-        .unwrap()
-        .map_err(|e| e.to_string())
+    tokio::time::timeout(PATIENCE, stream.read_u8()).await.unwrap().map_err(|e| e.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -383,9 +380,7 @@ async fn a_joiner_that_talks_nonsense_is_dropped() {
         stream.write_all(nonsense).await.unwrap();
         let mut said = Vec::new();
         // Closed, or a refusal; never a key.
-        let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut said))
-            .await
-            .unwrap();
+        let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut said)).await.unwrap();
         assert!(!String::from_utf8_lossy(&said).contains("PRIVATE KEY"), "{said:?}");
     }
     assert_eq!(founder.seq(), seq, "nothing was appended");

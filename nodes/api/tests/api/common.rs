@@ -9,13 +9,13 @@ use cvlan_core::presence::transitions;
 use cvlan_core::tenant::TenantCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
 use cvlan_raft::{Clock, FileDisk, NoTransport, SystemClock};
-use cvlan_testkit::until;
+use cvlan_testkit::PATIENCE;
+use futures_util::FutureExt as _;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tempfile::TempDir;
 
 pub use cvlan_testkit::{
@@ -26,6 +26,12 @@ pub const PASSWORD: &str = "a password of some length";
 
 pub fn options(dir: &Path) -> Options {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let settings = Settings { data_dir: Some(dir.to_path_buf()), ..Settings::default() };
+    let mut defaults = settings.options().unwrap();
+    // Tests count events, and a periodic checkpoint would add some.
+    defaults.log_limits.checkpoint_ms = 0;
+    // A restart reads the unused rest of the last segment.
+    defaults.log_limits.segment_bytes = 4 << 20;
     Options {
         listen: any,
         node_listen: any,
@@ -35,7 +41,7 @@ pub fn options(dir: &Path) -> Options {
         advertise_api: vec!["https://127.0.0.1:8443".into()],
         advertise_node: vec!["https://127.0.0.1:8444".into()],
         rate_limits: false,
-        ..Settings { data_dir: Some(dir.to_path_buf()), ..Settings::default() }.options().unwrap()
+        ..defaults
     }
 }
 
@@ -155,7 +161,7 @@ impl Controller {
         let mut ahead = cvlan_raft::Options::single(FileDisk::open(dir.path()).unwrap());
         ahead.clock = Arc::new(Ahead(SystemClock::default(), later_ms));
         let log = cvlan_api::Log::open(ahead, NoTransport).await.unwrap();
-        assert!(log.writable(Duration::from_secs(10)).await);
+        assert!(log.writable(PATIENCE).await);
         let tenant = log.head().machine.slugs["acme"];
         let command = TenantCommand::Update { id: tenant, name: Some("later".into()) };
         log.write(CommandEnvelope { meta: Meta::default(), command: Command::Tenant(command) })
@@ -306,8 +312,28 @@ impl Session<'_> {
     }
 }
 
-/// Waits until something holds.
-pub async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let look = async || if holds() { Ok(()) } else { Err("not yet".to_owned()) };
-    until(what, look).await;
+/// A sync stream in a tenant of its own, which receives nothing but heartbeats. It tells a result
+/// that an event caused from one that only came with the next heartbeat or the end of a long poll.
+pub struct IdleStream(Sync);
+
+impl IdleStream {
+    /// Open it before the streams and polls under test, so that its timer runs out first.
+    pub async fn open(admin: &Session<'_>) -> Self {
+        admin.post("/tenants", json!({"slug": "idle"})).await.expect(201);
+        admin.post("/tenants/idle/cvlans", json!({"name": "idle"})).await.expect(201);
+        let token = json!({"cvlan": "idle", "expiresInSeconds": "3600"});
+        let token = admin.post("/tenants/idle/tokens", token).await.expect(201).json();
+        let machine = Machine::new("idle");
+        let given = machine.register(admin.controller, token["secret"].as_str().unwrap()).await;
+        let mut stream = machine.sync(admin.controller, &given.certificate).await.unwrap();
+        stream.hello("").await;
+        stream.map().await;
+        Self(stream)
+    }
+
+    #[track_caller]
+    pub fn assert_no_heartbeat(mut self) {
+        let frame = self.0.next().now_or_never();
+        assert!(frame.is_none(), "the test had to wait for a timer: {frame:?}");
+    }
 }

@@ -1,10 +1,12 @@
 //! Gateways, from a vrouter's join token to a phone's only peer.
 
-use crate::common::{Controller, Machine, Session, Sync, VRouter, random, send, wg_key};
+use crate::common::{
+    Controller, IdleStream, Machine, Session, Sync, VRouter, random, send, wg_key,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{ask_as, vrouter_joins};
+use cvlan_testkit::{ask_as, until, until_true, vrouter_joins};
 use rcgen::KeyPair;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -121,11 +123,7 @@ async fn a_phone_goes_through_the_gateway() {
         format!("cvlan_gateway_received_bytes_total{labels} 300\n"),
         format!("cvlan_gateway_sent_bytes_total{labels} 40\n"),
     ] {
-        let end = Instant::now() + Duration::from_secs(5);
-        while !controller.metrics().contains(&line) {
-            assert!(Instant::now() < end, "{line}{}", controller.metrics());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until_true(&line, || controller.metrics().contains(&line)).await;
     }
     for (node, code) in [(given.node_id.as_str(), "node_deleted"), ("nothing", "node_missing")] {
         let refused = vrouter.sync(&controller, node).await.err().unwrap();
@@ -187,22 +185,18 @@ async fn a_phone_is_connected_if_its_gateway_says_so() {
     let gateway = admin.get("/tenants/acme/cvlans/office/gateway").await.expect(200).json();
     // Known, connected, and heard at some time, by the page's list, too.
     let presence = async |wanted: (bool, bool, bool)| {
-        let end = Instant::now() + Duration::from_secs(5);
-        loop {
+        until(&format!("the phone is {wanted:?}"), async || {
             let phone = admin.get("/tenants/acme/nodes/phone").await.expect(200).json();
             let columns = admin.get("/tenants/acme/nodes:columns").await.expect(200).json();
             let is = |field: &str| phone[field] == true;
             let at = columns["ids"].as_array().unwrap().iter().position(|id| *id == phone["id"]);
             let column = |field: &str| columns[field].as_str().unwrap().as_bytes()[at.unwrap()];
             let found = (is("presenceKnown"), is("online"), phone["lastSeenAt"].is_string());
-            if found == wanted
-                && (column("presenceKnown") == b'1', column("online") == b'1') == (found.0, found.1)
-            {
-                return;
-            }
-            assert!(Instant::now() < end, "{found:?} instead of {wanted:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            let columns = (column("presenceKnown") == b'1', column("online") == b'1');
+            let agree = found == wanted && columns == (found.0, found.1);
+            if agree { Ok(()) } else { Err(format!("{found:?}, in the columns {columns:?}")) }
+        })
+        .await;
     };
     let head = format!("POST /vrouter/gateways/{cvlan}/devices HTTP/1.1");
     let says = async |online: bool| {
@@ -255,13 +249,15 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
     assert_eq!(list(&vrouter, &controller, &query(&first, 1)).await, first, "nothing new");
     assert!(asked.elapsed() >= Duration::from_secs(1));
 
-    let waiting = query(&first, 30);
-    let (second, set) = tokio::join!(
-        list(&vrouter, &controller, &waiting),
-        admin.put(GATEWAY, json!({"vrouters": ["edge1"]}))
-    );
-    set.expect(200);
-    assert!(asked.elapsed() < Duration::from_secs(15), "{:?}", asked.elapsed());
+    let idle = IdleStream::open(&admin).await;
+    let waiting = query(&first, 55);
+    let set = async {
+        until_true("the vrouter waits", || controller.running.app().quotas.polls.waiting() == 1)
+            .await;
+        admin.put(GATEWAY, json!({"vrouters": ["edge1"]})).await.expect(200);
+    };
+    let (second, ()) = tokio::join!(list(&vrouter, &controller, &waiting), set);
+    idle.assert_no_heartbeat();
     let item = &second["items"][0];
     assert_eq!(
         (&item["cvlan"], &item["tenant"], &item["number"], &item["nodeId"], &item["active"]),
@@ -299,7 +295,6 @@ async fn alive(vrouter: &VRouter, controller: &Controller, said: Value) -> Value
     let head = "POST /vrouter/alive HTTP/1.1";
     let (status, answer) = vrouter.ask(controller, head, &said.to_string()).await;
     assert_eq!(status, 200, "{answer}");
-    tokio::time::sleep(Duration::from_millis(100)).await;
     answer
 }
 
@@ -353,8 +348,11 @@ async fn the_second_vrouter_takes_over() {
     // The active one says where a peer is.
     let place = json!({"cvlanId": cvlan, "wgPublicKey": box_key(9), "endpoint": "192.0.2.50:1"});
     let said = json!({"endpoints": [place]});
+    // Otherwise the gateway would fail over as soon as the standby vrouter reports.
+    alive(one, &controller, json!({})).await;
     let first = alive(two, &controller, json!({"endpoints": [place]})).await;
     assert_eq!(first["endpoints"], json!([]), "a standby vrouter is not believed");
+    let silent = Instant::now();
     alive(one, &controller, said).await;
     let second = alive(two, &controller, json!({})).await;
     assert_eq!(second["endpoints"], json!([place]));
@@ -362,30 +360,38 @@ async fn the_second_vrouter_takes_over() {
     assert_eq!(alive(two, &controller, known).await["endpoints"], json!([]));
 
     // It falls silent.
-    let silent = Instant::now();
     let active = async || admin.get(GATEWAY).await.expect(200).json()["active"].clone();
-    let here = json!({"addresses": ["192.0.2.8"]});
-    while active().await == "edge1" {
-        assert!(silent.elapsed() < Duration::from_secs(10));
-        alive(two, &controller, here.clone()).await;
-    }
+    let moves_to = async |wanted: &str, reports: &[(&VRouter, Value)]| {
+        until(&format!("{wanted} is active"), async || {
+            for (vrouter, report) in reports {
+                alive(vrouter, &controller, report.clone()).await;
+            }
+            let active = active().await;
+            if active == wanted { Ok(()) } else { Err(active.to_string()) }
+        })
+        .await;
+    };
+    moves_to("edge2", &[(two, json!({"addresses": ["192.0.2.8"]}))]).await;
     assert!(silent.elapsed() > Duration::from_secs(2), "{:?}", silent.elapsed());
     let node = admin.get("/tenants/acme/nodes/gateway").await.expect(200).json();
     assert_eq!(node["endpoints"], json!(["192.0.2.8:51820"]));
     assert_eq!(list(one, &controller, "").await["items"][0]["active"], false);
 
     // It comes back, and the gateway stays where it is until its vrouter is drained.
-    let until = Instant::now() + Duration::from_secs(1);
-    while Instant::now() < until {
-        alive(one, &controller, json!({})).await;
+    // Both keep reporting from here on, so silence cannot be the cause of a move.
+    let both = [(two, json!({})), (one, json!({}))];
+    let back = Instant::now();
+    until("the leader has checked all gateways, as it does once a second", async || {
+        for (vrouter, report) in &both {
+            alive(vrouter, &controller, report.clone()).await;
+        }
         assert_eq!(active().await, "edge2");
-    }
+        if back.elapsed() > Duration::from_millis(1200) { Ok(()) } else { Err("not yet".into()) }
+    })
+    .await;
     let drain = admin.patch("/vrouters/edge2", json!({"draining": true})).await.expect(200).json();
     assert_eq!(drain["draining"], true);
-    while active().await == "edge2" {
-        assert!(until.elapsed() < Duration::from_secs(10));
-        alive(one, &controller, json!({})).await;
-    }
+    moves_to("edge1", &both).await;
     let fault = admin.get(GATEWAY).await.expect(200).json()["standbyFault"].clone();
     assert_eq!(fault["code"], "vrouter_draining", "{fault}");
     let lab = json!({"vrouters": ["edge2"]});
@@ -394,10 +400,5 @@ async fn the_second_vrouter_takes_over() {
 
     // It says that it cannot play the gateway.
     admin.patch("/vrouters/edge2", json!({"draining": false})).await.expect(200);
-    let said = Instant::now();
-    while active().await == "edge1" {
-        assert!(said.elapsed() < Duration::from_secs(3));
-        alive(two, &controller, json!({})).await;
-        alive(one, &controller, json!({"failing": [cvlan]})).await;
-    }
+    moves_to("edge2", &[(two, json!({})), (one, json!({"failing": [cvlan]}))]).await;
 }

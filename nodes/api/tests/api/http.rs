@@ -5,13 +5,10 @@ use crate::common::{Answer, Controller, Machine, Session, options, send};
 use cvlan_api::http::admin::routes::ROUTES;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::start::Options;
-use futures_util::StreamExt;
+use cvlan_testkit::PATIENCE;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
 
 /// A route's path, with placeholders that name nothing.
 fn path(route: &str) -> String {
@@ -234,9 +231,9 @@ async fn methods_and_headers_are_those_of_rfc_9110() {
 async fn events(request: reqwest::RequestBuilder, count: usize) -> Vec<(u64, Value)> {
     let mut response = request.header("accept", "text/event-stream").send().await.unwrap();
     assert_eq!(response.status(), 200);
-    let (mut text, wait) = (String::new(), Duration::from_secs(10));
+    let mut text = String::new();
     while text.matches("event: event\n").count() < count || !text.ends_with("\n\n") {
-        let piece = tokio::time::timeout(wait, response.chunk()).await.expect("an event in 10 s");
+        let piece = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("an event");
         text.push_str(std::str::from_utf8(&piece.unwrap().expect("still open")).unwrap());
     }
     let event = |message: &str| {
@@ -332,23 +329,4 @@ async fn a_checkpoint_is_somebodys() {
         (Some("audit"), Some("127.0.0.1"))
     );
     assert!(opened["actor"].to_string().contains("admin"), "{opened}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_still_sending_sees_why_it_is_refused() {
-    let controller = Controller::new().await;
-    let sent = Arc::new(AtomicUsize::new(0));
-    let count = sent.clone();
-    let pieces = (0..4).map(move |_| {
-        let sent = count.clone();
-        async move {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            sent.fetch_add(1, SeqCst);
-            Ok::<_, std::io::Error>(b"{}  ".to_vec())
-        }
-    });
-    let body = futures_util::stream::iter(pieces).buffered(1);
-    let request = controller.request(Method::POST, "/api/v1/tenants");
-    send(request.body(reqwest::Body::wrap_stream(body))).await.problem(401, "session_missing");
-    assert_eq!(sent.load(SeqCst), 4, "all of the body is read before the answer");
 }

@@ -1,11 +1,10 @@
 //! Access rules: they are kept, shown and explained, and machines are told of them.
 
-use crate::common::{Controller, Machine, PASSWORD, Session, eventually, send, wg_key};
+use crate::common::{Controller, Machine, PASSWORD, Session, send, wg_key};
 use cvlan_proto::v1;
-use cvlan_testkit::until;
+use cvlan_testkit::{until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const POLICY: &str = "/tenants/acme/policy";
 
@@ -225,7 +224,7 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
         stream.hello_knowing("", features).await;
         let map = stream.map().await;
-        eventually("it is online", || controller.online(&given[n].node_id)).await;
+        until_true("it is online", || controller.online(&given[n].node_id)).await;
         (stream, map)
     };
     let texts = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
@@ -312,13 +311,16 @@ async fn a_rule_with_an_end_ends_by_itself() {
     let admin = controller.admin().await;
     admin.acme().await;
     let rule = json!({"allow": ["tcp/22"], "from": ["any"], "to": ["any"]});
-    let body = json!({"setRules": [rule], "expiresInSeconds": "1"});
+    let body = json!({"setRules": [rule], "expiresInSeconds": "3600"});
     let policy = admin.patch(POLICY, body).await.expect(200).json();
     assert_eq!(policy["rules"][1]["name"], "rule-2");
     assert!(policy["rules"][1]["until"].is_string(), "{policy}");
-    eventually("the rule ends", || {
+    // This rule may have ended before the response is made.
+    let rule = json!({"name": "brief", "allow": ["tcp/80"], "from": ["any"], "to": ["any"]});
+    admin.patch(POLICY, json!({"setRules": [rule], "expiresInSeconds": "1"})).await.expect(200);
+    until_true("the rule ends", || {
         let head = controller.running.app().log.head();
-        head.machine.tenants.values().all(|home| home.policy().rules.len() == 1)
+        head.machine.tenants.values().all(|home| home.policy().rules.len() == 2)
     })
     .await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;

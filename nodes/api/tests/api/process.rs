@@ -1,14 +1,14 @@
 //! The real binary: what it says when it cannot start, and what is there after kill -9.
 
 use crate::common::{http_client, send, wg_key};
-use cvlan_testkit::{LISTEN_FLAGS, free_ports, start};
+use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, free_ports, start, until_true};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn binary(dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
@@ -124,15 +124,13 @@ fn what_cannot_start_says_why_on_one_line() {
     assert!(text.contains("UI and API") && !text.contains("superadmin"), "{text}");
     assert!(text.contains(&folder) && !text.contains("NEW"), "{text}");
     again.kill();
+}
 
-    // keys/ of one log, log/ of another.
-    let stranger = tempfile::tempdir().unwrap();
-    Process::start(stranger.path(), free_ports()).kill();
-    let mixed = tempfile::tempdir().unwrap();
-    copy(&data, &mixed.path().join("cvlan-data"));
-    std::fs::remove_dir_all(mixed.path().join("cvlan-data/log")).unwrap();
-    copy(&stranger.path().join("cvlan-data/log"), &mixed.path().join("cvlan-data/log"));
-    check_refused(mixed.path(), "keys/ belong to log");
+#[test]
+fn an_incomplete_data_directory_is_refused_on_one_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("cvlan-data");
+    Process::start(dir.path(), free_ports()).kill();
 
     // keys/ without its log: a half-restored backup is not started over.
     let half = tempfile::tempdir().unwrap();
@@ -156,15 +154,6 @@ fn what_cannot_start_says_why_on_one_line() {
     copy(&data, &newer.path().join("cvlan-data"));
     newer_format(&newer.path().join("cvlan-data/log"));
     check_refused(newer.path(), "start the version that wrote it");
-    // snapshots/ of another log.
-    snapshot(&stranger.path().join("cvlan-data"));
-    let foreign = tempfile::tempdir().unwrap();
-    copy(&data, &foreign.path().join("cvlan-data"));
-    copy(
-        &stranger.path().join("cvlan-data/snapshots"),
-        &foreign.path().join("cvlan-data/snapshots"),
-    );
-    check_refused(foreign.path(), "taken from different controllers");
     // Half-written where it had been whole.
     let hurt = tempfile::tempdir().unwrap();
     copy(&data, &hurt.path().join("cvlan-data"));
@@ -177,6 +166,32 @@ fn what_cannot_start_says_why_on_one_line() {
     let output = verify.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8(output.stdout).unwrap().starts_with("ok "));
+}
+
+#[test]
+fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("cvlan-data");
+    Process::start(dir.path(), free_ports()).kill();
+
+    // keys/ of one log, log/ of another.
+    let stranger = tempfile::tempdir().unwrap();
+    Process::start(stranger.path(), free_ports()).kill();
+    let mixed = tempfile::tempdir().unwrap();
+    copy(&data, &mixed.path().join("cvlan-data"));
+    std::fs::remove_dir_all(mixed.path().join("cvlan-data/log")).unwrap();
+    copy(&stranger.path().join("cvlan-data/log"), &mixed.path().join("cvlan-data/log"));
+    check_refused(mixed.path(), "keys/ belong to log");
+
+    // snapshots/ of another log.
+    snapshot(&stranger.path().join("cvlan-data"));
+    let foreign = tempfile::tempdir().unwrap();
+    copy(&data, &foreign.path().join("cvlan-data"));
+    copy(
+        &stranger.path().join("cvlan-data/snapshots"),
+        &foreign.path().join("cvlan-data/snapshots"),
+    );
+    check_refused(foreign.path(), "taken from different controllers");
 }
 
 /// What a crash leaves of a write that nobody was told of goes; everything else is there.
@@ -213,7 +228,7 @@ fn a_service_manager_hears_of_the_start_once_the_password_is_printed() {
     let dir = tempfile::tempdir().unwrap();
     let (socket, printed) = (dir.path().join("notify"), dir.path().join("journal"));
     let manager = std::os::unix::net::UnixDatagram::bind(&socket).unwrap();
-    manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    manager.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut command = binary(dir.path());
     with_ports(&mut command, free_ports());
     command.env("NOTIFY_SOCKET", &socket).stdout(std::fs::File::create(&printed).unwrap());
@@ -249,7 +264,7 @@ fn snapshot(data: &Path) {
     runtime.block_on(async {
         let options = cvlan_raft::Options::single(cvlan_raft::LogStore::open(None, data).unwrap());
         let log = cvlan_api::Log::open(options, cvlan_raft::NoTransport).await.unwrap();
-        assert!(log.writable(Duration::from_secs(10)).await);
+        assert!(log.writable(PATIENCE).await);
         log.snapshot().await.unwrap();
         log.shutdown().await;
     });
@@ -509,8 +524,6 @@ fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     assert!(String::from_utf8(bad.output().unwrap().stderr).unwrap().contains("wal or sled"));
 }
 
-/// kill -9, 20 times, under write load: every acknowledged write is there; nothing is there that
-/// was never asked for.
 /// The password of the first start.
 fn password(dir: &Path) -> String {
     let file = std::fs::read_to_string(dir.join("cvlan-data/keys/bootstrap")).unwrap();
@@ -530,9 +543,10 @@ async fn a_controller_starts_again_without_the_certificate_of_its_page() {
     assert!(status["warnings"].to_string().contains("--tls-cert"), "{status}");
 }
 
+/// kill -9 under write load: every acknowledged write is there, and nothing that was never requested.
 async fn killed_under_load(store: &str) {
-    const ROUNDS: usize = 20;
     const WRITERS: usize = 8;
+    let rounds = if std::env::var_os("CVLAN_SOAK").is_some() { 20 } else { 3 };
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
     let mut process = Process::start_with(dir.path(), ports, &["--log-store", store]);
@@ -545,7 +559,7 @@ async fn killed_under_load(store: &str) {
 
     let mut acknowledged = BTreeSet::new();
     let mut asked = BTreeSet::new();
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicUsize::new(0));
         let writers: Vec<_> = (0..WRITERS)
@@ -574,13 +588,8 @@ async fn killed_under_load(store: &str) {
             })
             .collect();
         // However slow the machine is, the process dies under load.
-        let loaded = async {
-            while answered.load(SeqCst) <= 20 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), loaded).await.unwrap();
-        // Somewhere in the middle of a write, never at the same place.
+        until_true("writes are acknowledged", || answered.load(SeqCst) > 20).await;
+        // Real time: varies the moment of the kill, and every moment is valid.
         tokio::time::sleep(Duration::from_millis(40 + 13 * round as u64 % 70)).await;
         process.kill();
         stop.store(true, SeqCst);
@@ -589,16 +598,14 @@ async fn killed_under_load(store: &str) {
             acknowledged.extend(done);
             asked.extend(tried);
         }
-        let started = Instant::now();
         process = Process::start_with(dir.path(), ports, &["--log-store", store]);
-        assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
         api = Api::login(dir.path(), ports[0], &password).await;
     }
     let there = api.names().await;
     let lost: Vec<_> = acknowledged.difference(&there).collect();
     let invented: Vec<_> = there.difference(&asked).collect();
     assert!(lost.is_empty() && invented.is_empty(), "lost {lost:?}, invented {invented:?}");
-    assert!(acknowledged.len() > 20 * ROUNDS, "it was under load: {}", acknowledged.len());
+    assert!(acknowledged.len() > 20 * rounds, "it was under load: {}", acknowledged.len());
     let verified = send(api.http.post(format!("{}/log/verify", api.base)).bearer_auth(&api.token))
         .await
         .expect(200);

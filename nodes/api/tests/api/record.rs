@@ -1,7 +1,7 @@
 //! The record's doors: what is sent whole says so, what is not is broken, and a folder is compared
 //! with what was kept of it.
 
-use crate::common::{Controller, PASSWORD, eventually, options, random};
+use crate::common::{Controller, PASSWORD, options, random};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_api::process::start::{Options, start};
@@ -9,7 +9,9 @@ use cvlan_api::service::backup::Schedule;
 use cvlan_api::service::sinks::Target;
 use cvlan_core::log::backup::{Checker, FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
+use cvlan_core::name::{NAME_MAX, TAGS_MAX};
 use cvlan_proto::v1::BackupRecord;
+use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -47,13 +49,14 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
         .post("/tenants/acme/cvlans", json!({"name": "wide", "ipv4Cidr": "10.128.0.0/10"}))
         .await
         .expect(201);
-    // More than all buffers on the way hold.
-    for batch in 0..60 {
+    // 12 MB, more than all buffers on the way hold. Few large nodes are cheaper than many small ones.
+    let tags: Vec<String> = (0..TAGS_MAX).map(|n| format!("{n:t>NAME_MAX$}")).collect();
+    for batch in 0..14 {
         let node = |n| {
             let key = BASE64.encode(random::<32>());
-            json!({"cvlan": "wide", "name": format!("n{batch}-{n}"), "wgPublicKey": key})
+            json!({"cvlan": "wide", "name": format!("n{batch}-{n}"), "wgPublicKey": key, "tags": tags})
         };
-        let items: Vec<_> = (0..1000).map(node).collect();
+        let items: Vec<_> = (0..400).map(node).collect();
         admin.post("/tenants/acme/nodes:bulk", json!({"items": items})).await.expect(201);
     }
     for way in ["deleted", "logged out"] {
@@ -63,21 +66,18 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
             .await
             .expect(201);
         let chief = controller.session("", &name, PASSWORD).await;
-        let answer = chief.request(Method::GET, "/cluster/backup").send().await.unwrap();
+        let mut answer = chief.request(Method::GET, "/cluster/backup").send().await.unwrap();
         assert_eq!(answer.status(), 200);
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        let begin = answer.chunk().await.unwrap().unwrap();
         match way {
             "deleted" => admin.delete(&format!("/users/{name}")).await.expect(204),
             _ => {
                 chief.post("/auth/logout", json!({"refreshToken": chief.refresh})).await.expect(204)
             }
         };
-        let (bytes, ended) = read(answer).await;
-        assert!(
-            !ended && !bytes.is_empty(),
-            "{way}: {} bytes came as if they were all",
-            bytes.len()
-        );
+        let (rest, ended) = read(answer).await;
+        let bytes = [&begin[..], &rest].concat();
+        assert!(!ended, "{way}: {} bytes came as if they were all", bytes.len());
         assert!(checked(&bytes).is_err(), "{way}");
         chief.get("/cluster/backup").await.problem(401, "session_invalid");
     }
@@ -91,7 +91,7 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
     assert_eq!(stats["lastBackup"]["seq"], controller.seq().to_string(), "{stats}");
     // An export that is whole ends too.
     let (bytes, ended) =
-        read(admin.request(Method::GET, "/log/export?from=60000").send().await.unwrap()).await;
+        read(admin.request(Method::GET, "/log/export?from=5600").send().await.unwrap()).await;
     assert!(
         ended
             && String::from_utf8(bytes)
@@ -139,11 +139,11 @@ async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
     let controller = Controller::with(with).await;
     let admin = controller.admin().await;
     let app = controller.running.app();
-    eventually("it makes a backup", || app.copies.backups.last().is_some()).await;
+    until_true("it makes a backup", || app.copies.backups.last().is_some()).await;
     admin.acme().await;
     app.log.snapshot().await.unwrap();
     let last = controller.seq();
-    eventually("the sink has all", || app.copies.sinks[0].seq() == last).await;
+    until_true("the sink has all", || app.copies.sinks[0].seq() == last).await;
     let stats = admin.get("/log/stats").await.expect(200).json();
     let seq = last.to_string();
     for (name, value) in [
@@ -189,7 +189,7 @@ async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
     // It knows the backup of before.
     let running = start(with(data.path())).await.unwrap();
     let app = running.app();
-    eventually("it finds it", || {
+    until_true("it finds it", || {
         app.copies.backups.last().is_some_and(|b| b.seq > 0 && !b.file.is_empty())
     })
     .await;

@@ -1,13 +1,13 @@
 //! The relay: who gets in, whose packets go where, and who has to go.
 
-use crate::common::{Controller, Machine, Sync, eventually, options, random, tls_connect};
+use crate::common::{Controller, Machine, Sync, options, random, tls_connect};
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
-use cvlan_core::relay::{Frame, PACKET_MAX, PATH, PROTOCOL, proof_make};
+use cvlan_core::relay::{DEAD_MS, Frame, PACKET_MAX, PATH, PROTOCOL, proof_make};
 use cvlan_core::stun;
+use cvlan_testkit::{PATIENCE, until, until_true};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ impl Relayed {
                 }
             }
         };
-        timeout(Duration::from_secs(10), next).await.expect("neither a frame nor an end")
+        timeout(PATIENCE, next).await.expect("neither a frame nor an end")
     }
 }
 
@@ -104,7 +104,8 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
 
     let metrics = controller.running.app().metrics.clone();
     assert_eq!(metrics.relay_clients.load(Relaxed), 2);
-    assert_eq!(metrics.relay_bytes.load(Relaxed), 2 * PACKET_MAX as u64);
+    let bytes = || metrics.relay_bytes.load(Relaxed);
+    until_true("both packets are counted", || bytes() == 2 * PACKET_MAX as u64).await;
 
     // A client that does not read loses packets, and the others do not wait for it.
     for _ in 0..4_000 {
@@ -113,15 +114,16 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
             break;
         }
     }
-    assert!(metrics.relay_dropped.load(Relaxed) > 0);
+    until_true("a packet is dropped", || metrics.relay_dropped.load(Relaxed) > 0).await;
 
     // Deleted or disabled: out at once, and not let in again.
     admin.delete("/tenants/acme/nodes/a").await.expect(204);
     let ended = async { while at_a.next().await.is_some() {} };
-    timeout(Duration::from_secs(1), ended).await.expect("a deleted node stays");
+    const { assert!(DEAD_MS > 2 * PATIENCE.as_millis() as u64, "no idle timeout can end it") };
+    timeout(PATIENCE, ended).await.expect("a deleted node stays");
     assert!(!Relayed::connect(&controller).await.unwrap().prove(&node_a, &a.wg).await);
     admin.patch("/tenants/acme/nodes/b", json!({"status": "disabled"})).await.expect(200);
-    eventually("both are out", || metrics.relay_clients.load(Relaxed) == 0).await;
+    until_true("both are out", || metrics.relay_clients.load(Relaxed) == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,19 +149,13 @@ async fn a_machine_is_told_its_address_and_other_packets_get_no_answer() {
     short[2..4].fill(0);
     let mut answer = [0; 1500];
     // The port may open a moment after the controller is ready.
-    let asked = async {
-        loop {
-            for packet in [&[][..], &short, &[0xff; 44], &[0; 1400], &request] {
-                let _ = machine.send(packet).await;
-            }
-            let received = timeout(Duration::from_secs(1), machine.recv(&mut answer)).await;
-            if let Ok(Ok(length)) = received {
-                return length;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    let length = until("a STUN response arrives", async || {
+        for packet in [&[][..], &short, &[0xff; 44], &[0; 1400], &request] {
+            let _ = machine.send(packet).await;
         }
-    };
-    let length = timeout(Duration::from_secs(20), asked).await.unwrap();
+        machine.try_recv(&mut answer).map_err(|error| error.to_string())
+    })
+    .await;
     let seen = machine.local_addr().unwrap();
     assert_eq!(stun::answer_read(&answer[..length]), Some(([7; 12], seen)), "the first answer");
 }

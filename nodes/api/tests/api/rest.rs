@@ -5,9 +5,10 @@ use cvlan_api::http::admin::events::FOLLOWERS_SHARE;
 use cvlan_api::http::admin::export::EXPORTS_SHARE;
 use cvlan_api::process::start::Options;
 use cvlan_core::id::TenantId;
+use cvlan_testkit::{PATIENCE, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 async fn nodes(admin: &Session<'_>, count: usize) {
     for i in 0..count {
@@ -322,14 +323,11 @@ async fn a_members_history() {
     assert_eq!((&admitted["name"], &admitted["secretHash"]), (&json!("m2"), &json!("")));
     assert_eq!(events[1]["member"]["removed"]["memberId"], id.to_string());
     // The audit of a new view starts with its newest event, and grows backwards.
-    let mut founder = get("id=1").await;
-    for _ in 0..200 {
-        if founder.len() == 3 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
-        founder = get("id=1").await;
-    }
+    let founder = until("the audit has the founder's events", async || {
+        let events = get("id=1").await;
+        if events.len() >= 3 { Ok(events) } else { Err(format!("{events:?}")) }
+    })
+    .await;
     assert!(founder[0]["system"]["bootstrapped"].is_object(), "{founder:?}");
     assert_eq!(founder[1]["system"]["advertisementChanged"]["memberId"], "1");
     admin.get("/log/events?id=first").await.problem(400, "query_invalid");
@@ -359,9 +357,7 @@ async fn messages(
             text.clear();
             return found;
         }
-        let chunk = tokio::time::timeout(Duration::from_secs(10), response.chunk())
-            .await
-            .expect("a message in 10 s");
+        let chunk = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("a message");
         text.push_str(std::str::from_utf8(&chunk.unwrap().expect("still open")).unwrap());
     }
 }
@@ -428,7 +424,7 @@ async fn events_live() {
         api_urls: vec![],
     };
     app.command(Default::default(), cvlan_core::Command::System(command)).await.unwrap();
-    let rest = tokio::time::timeout(Duration::from_secs(5), async {
+    let rest = tokio::time::timeout(PATIENCE, async {
         while let Some(chunk) = response.chunk().await.unwrap() {
             text.push_str(std::str::from_utf8(&chunk).unwrap());
         }
@@ -560,18 +556,19 @@ async fn too_many_requests() {
     let running = cvlan_api::process::start::start(options).await.unwrap();
     let http = crate::common::http_client(running.ca_pem());
     let url = format!("https://{}/client/register", running.node_address());
-    let mut limited = None;
-    for i in 0..80 {
-        let answer =
-            send(http.post(&url).header("content-type", "application/json").body("{}")).await;
-        if answer.status == 429 {
-            limited = Some((i, answer.problem(429, "rate_limited")));
-            break;
-        }
-        answer.problem(400, "token_malformed");
+    let register = || send(http.post(&url).header("content-type", "application/json").body("{}"));
+    for _ in 0..50 {
+        register().await.problem(400, "token_malformed");
     }
-    let (after, answer) = limited.expect("a limit");
-    assert!(after >= 50, "the burst passes: {after}");
+    // Slow requests would never empty the bucket, which refills in real time.
+    let app = running.app();
+    let answer = until("a request is limited", async || {
+        while app.quotas.rate.register.check([127, 0, 0, 1].into(), &app.metrics).is_ok() {}
+        let answer = register().await;
+        if answer.status == 400 { Err(answer.text) } else { Ok(answer) }
+    })
+    .await;
+    let answer = answer.problem(429, "rate_limited");
     assert!(answer.header("retry-after").parse::<u64>().unwrap() >= 1);
     running.stop().await;
 }
@@ -587,23 +584,20 @@ async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
     // Somebody else at this address asks all the time.
     let app = controller.running.app().clone();
     let busy = tokio::spawn(async move {
+        let mut pace = tokio::time::interval(Duration::from_millis(1));
         loop {
             while app.quotas.rate.ask.check([127, 0, 0, 1].into(), &app.metrics).is_ok() {}
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            pace.tick().await;
         }
     });
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        // Never whole. Whoever is let in waits for it.
-        let body = reqwest::Body::wrap_stream(futures_util::stream::pending::<
-            Result<Vec<u8>, std::io::Error>,
-        >());
-        let answer = tokio::time::timeout(Duration::from_secs(5), post().body(body).send()).await;
-        if answer.is_ok_and(|answer| answer.unwrap().status() == 429) {
-            break;
-        }
-        assert!(Instant::now() < end, "nobody was refused before its body was there");
-    }
+    until("a request is refused before its body has arrived", async || {
+        // The body never ends. A request that passes the limit waits for it, and is given up.
+        let body = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
+        let sent = post().body(reqwest::Body::wrap_stream(body)).timeout(Duration::from_secs(5));
+        let status = sent.send().await.map_err(|error| error.to_string())?.status();
+        if status == 429 { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
     busy.abort();
 }
 
@@ -626,21 +620,22 @@ async fn one_tenant_does_not_take_everybodys_turns() {
     ] {
         let mut held: Vec<_> = (1..share).map(|_| turns.take(acme).unwrap()).collect();
         assert_eq!(asked(&ann, path).await, 200, "{path}: her last one");
-        let end = Instant::now() + Duration::from_secs(10);
-        while held.len() < share {
-            assert!(Instant::now() < end, "{path}: a turn that is free again");
+        until_true("her slot is free again", || {
             held.extend(turns.take(acme));
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+            held.len() == share
+        })
+        .await;
         ann.get(path).await.problem(503, "busy");
         assert_eq!(asked(&admin, path).await, 200, "{path}: another home's");
         // Whatever others do, there is room for a backup. What was asked before gives its turn back
         // a little later.
         let mut others = (1..).map(|n| TenantId(uuid::Uuid::from_u128(n)));
-        while asked(&admin, path).await != 503 {
-            assert!(Instant::now() < end, "{path}: it never ends");
+        until("all slots are taken", async || {
             held.extend(others.by_ref().map_while(|other| turns.take(other)));
-        }
+            let status = asked(&admin, path).await;
+            if status == 503 { Ok(()) } else { Err(format!("{path}: {status}")) }
+        })
+        .await;
         assert_eq!(asked(&admin, "/cluster/backup").await, 200);
     }
 }

@@ -1,11 +1,10 @@
 //! Routes: what the API answers, and what machines are told when a route comes, moves and goes.
 
-use crate::common::{Controller, Machine, Session, Sync, eventually, send};
+use crate::common::{Controller, Machine, Session, Sync, send};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::{ask_as, until};
+use cvlan_testkit::{ask_as, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const LAN: &str = "192.168.1.0/24";
 const ROUTES: &str = "/tenants/acme/routes";
@@ -43,7 +42,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
         stream.hello_knowing("", &["gateways"]).await;
         let own = stream.map().await.self_.unwrap();
-        eventually("it is online", || controller.online(&given[n].node_id)).await;
+        until_true("it is online", || controller.online(&given[n].node_id)).await;
         (stream, own)
     };
     let (mut nas, _) = open(0).await;
@@ -117,7 +116,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
         let mut stream = machines[n].sync(&controller, &given[n].certificate).await.unwrap();
         stream.hello_knowing("", features).await;
         stream.map().await;
-        eventually("it is online", || controller.online(&given[n].node_id)).await;
+        until_true("it is online", || controller.online(&given[n].node_id)).await;
         stream
     };
     let mut nas = open(0, &["gateways", "health"]).await;

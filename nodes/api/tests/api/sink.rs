@@ -1,11 +1,12 @@
 //! The record streamed out: whole, in order, at least once, whatever the other end does.
 
 use crate::archive::{filled, trimmed, trimming};
-use crate::common::{Controller, Session, eventually, options};
+use crate::common::{Controller, Session, options};
 use cvlan_api::http::exposition::{Snapshot, render};
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::CertificateFiles;
 use cvlan_api::service::sinks::Target;
+use cvlan_testkit::until_true;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -13,7 +14,6 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -70,7 +70,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
         older.chain(std::fs::read_to_string(&path).ok()).collect::<String>()
     };
     let last = controller.seq();
-    eventually("all is in the file", || whole(&seqs(&read()), last)).await;
+    until_true("all is in the file", || whole(&seqs(&read()), last)).await;
     assert!(path.with_added_extension("1").exists(), "it was rotated");
     assert!(!read().contains("$argon2"));
     let metrics = metrics(&controller);
@@ -85,7 +85,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
     let before = seqs(&read()).len();
     let running = cvlan_api::process::start::start(with(data.path())).await.unwrap();
     let last = running.app().log.head().seq.0;
-    eventually("all is in the file", || whole(&seqs(&read()), last)).await;
+    until_true("all is in the file", || whole(&seqs(&read()), last)).await;
     assert!(seqs(&read()).len() <= before + (last as usize - before) + 1, "sent again");
     running.stop().await;
 }
@@ -151,18 +151,14 @@ async fn a_collector_that_fails_gets_it_again() {
     admin.acme().await;
     tokens(&admin, 5).await;
     let last = controller.seq();
-    let end = std::time::Instant::now() + Duration::from_secs(30);
-    while !whole(&seqs(&got.lock().unwrap()), last) {
-        assert!(std::time::Instant::now() < end, "{:?}", seqs(&got.lock().unwrap()));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    eventually("it does not fail any more", || {
+    until_true("all has arrived", || whole(&seqs(&got.lock().unwrap()), last)).await;
+    until_true("it does not fail any more", || {
         controller.running.app().copies.sinks[0].why().is_none()
     })
     .await;
     admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
     let last = controller.seq();
-    eventually("what comes later too", || whole(&seqs(&got.lock().unwrap()), last)).await;
+    until_true("what comes later too", || whole(&seqs(&got.lock().unwrap()), last)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,11 +172,11 @@ async fn a_file_that_logrotate_moves_is_followed() {
     admin.acme().await;
     let (first, read) =
         (controller.seq(), |path: &Path| seqs(&std::fs::read_to_string(path).unwrap_or_default()));
-    eventually("all is in the file", || whole(&read(&path), first)).await;
+    until_true("all is in the file", || whole(&read(&path), first)).await;
     std::fs::rename(&path, &moved).unwrap();
     tokens(&admin, 3).await;
     let last = controller.seq();
-    eventually("the rest is in one of that name", || {
+    until_true("the rest is in one of that name", || {
         whole(&[read(&moved), read(&path)].concat(), last)
     })
     .await;
@@ -196,7 +192,7 @@ async fn secrets_of_urls_are_in_no_metric_and_on_no_disk() {
         Controller::with(|data| Options { sinks: urls.to_vec(), ..options(data) }).await;
     let last = controller.seq();
     let sinks = &controller.running.app().copies.sinks;
-    eventually("both have all", || sinks.iter().all(|sink| sink.seq() >= last)).await;
+    until_true("both have all", || sinks.iter().all(|sink| sink.seq() >= last)).await;
     assert!(seqs(&got.lock().unwrap()).len() as u64 >= 2 * last, "each got its own");
     let text = metrics(&controller);
     for number in 1..=2 {
@@ -204,7 +200,7 @@ async fn secrets_of_urls_are_in_no_metric_and_on_no_disk() {
         assert_eq!(text.matches(&line).count(), 1, "{line}");
     }
     let kept = controller.dir.path().join("sinks");
-    eventually("both are kept", || std::fs::read_dir(&kept).is_ok_and(|files| files.count() == 2))
+    until_true("both are kept", || std::fs::read_dir(&kept).is_ok_and(|files| files.count() == 2))
         .await;
     // One may be written anew just now.
     let on_disk = std::fs::read_dir(&kept)
@@ -264,16 +260,15 @@ fn received(got: &Mutex<Vec<u8>>) -> Vec<u64> {
 /// Events come whole, also after a connection that the other end gave up. They count as taken once
 /// the collector has read a connection to its end.
 async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify) {
-    let admin = controller.admin().await;
-    admin.acme().await;
+    // The hang-up comes first: after five quiet seconds the controller would confirm the events.
     let (first, sink) = (controller.seq(), &controller.running.app().copies.sinks[0]);
-    eventually("all came", || whole(&received(got), first)).await;
+    until_true("all came", || whole(&received(got), first)).await;
     hang_up.notify_one();
-    eventually("it is known", || sink.why().is_some_and(|why| why.contains("hung up"))).await;
+    until_true("it is known", || sink.why().is_some_and(|why| why.contains("hung up"))).await;
     assert_eq!(sink.seq(), 0, "nothing of that connection counts");
-    admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
+    controller.admin().await.acme().await;
     let (last, epoch) = (controller.seq(), controller.running.app().log.head().epoch);
-    eventually("all came again over another one", || {
+    until_true("all came again over another one", || {
         let seqs = received(got);
         whole(&seqs, last) && seqs.len() as u64 == first + last
     })
@@ -283,11 +278,7 @@ async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify
         let log = format!("log=\"{epoch}.{}\"", event["seq"].as_str().unwrap());
         assert!(message.starts_with("<110>1 20") && message.contains(&log), "{message}");
     }
-    let end = std::time::Instant::now() + Duration::from_secs(30);
-    while sink.seq() < last {
-        assert!(std::time::Instant::now() < end, "{} of {last}: {:?}", sink.seq(), sink.why());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until_true("all is confirmed", || sink.seq() >= last).await;
     assert_eq!(sink.why(), None);
 }
 
@@ -353,7 +344,7 @@ async fn syslog_over_tls_needs_certificates_on_both_sides() {
     ] {
         let controller = Controller::with(with(ca, shown)).await;
         let sink = &controller.running.app().copies.sinks[0];
-        eventually(said, || sink.why().is_some_and(|why| why.contains(said))).await;
+        until_true(said, || sink.why().is_some_and(|why| why.contains(said))).await;
         assert!(got.lock().unwrap().is_empty(), "nothing is told to a stranger");
         assert_eq!(sink.seq(), 0, "what was sent before the refusal does not count");
         controller.running.stop().await;
@@ -377,7 +368,7 @@ async fn what_is_gone_before_a_sink_had_it_is_counted() {
     let (app, read) = (running.app(), || seqs(&std::fs::read_to_string(&path).unwrap_or_default()));
     let (first, last) = (app.log.status().history_from, app.log.head().seq.0);
     assert!(first > 2 && first < last, "{first} {last}");
-    eventually("what is there has come", || read() == (first..=last).collect::<Vec<_>>()).await;
+    until_true("what is there has come", || read() == (first..=last).collect::<Vec<_>>()).await;
     assert_eq!(app.copies.sinks[0].skipped(), first - 1);
     let line = format!(
         "cvlan_sink_skipped_events_total{{number=\"1\",sink=\"file:{}\"}} {}\n",

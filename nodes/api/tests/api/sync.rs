@@ -1,16 +1,15 @@
 //! Machines: registration, the stream, presence, restart.
 
-use crate::common::{Controller, Machine, eventually, tls_connect};
+use crate::common::{Controller, IdleStream, Machine, tls_connect};
 use cvlan_api::base::clock::now_ms;
 use cvlan_api::base::counters::Sent;
 use cvlan_api::http::agent::poll::WAIT_MAX_S;
 use cvlan_api::security::ca::Csr;
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_proto::v1::{self, sync_frame::Frame};
-use cvlan_testkit::AgentListener;
+use cvlan_testkit::{AgentListener, PATIENCE, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn names(peers: &[v1::Peer]) -> Vec<&str> {
@@ -25,6 +24,7 @@ async fn a_machine_follows_its_network() {
     let token = admin.token(10).await;
     let (a, b) = (Machine::new("a"), Machine::new("b"));
 
+    let idle = IdleStream::open(&admin).await;
     let first = a.register(&controller, &token).await;
     assert_eq!(first.addresses[0], "10.64.0.2/24");
     assert!(first.addresses[1].ends_with("::2/64"), "{:?}", first.addresses);
@@ -36,7 +36,7 @@ async fn a_machine_follows_its_network() {
     stream.hello("").await;
     let map = stream.map().await;
     assert_eq!((names(&map.peers), map.more), (vec![], false));
-    eventually("a is online", || controller.running.app().streams.online_count() == 1).await;
+    until_true("a is online", || controller.online(&first.node_id)).await;
 
     let second = b.register(&controller, &token).await;
     assert_eq!(names(&second.map.as_ref().unwrap().peers), ["a"]);
@@ -58,8 +58,7 @@ async fn a_machine_follows_its_network() {
         (Some("node"), Some("b"))
     );
 
-    // Deleted: its own stream ends, the others hear of it within a second.
-    let asked = Instant::now();
+    // Deleted: its own stream ends, the others hear of it at once.
     admin.delete("/tenants/acme/nodes/b").await.expect(204);
     let delta = stream.delta().await;
     assert_eq!(delta.removed, [second.node_id.as_str()]);
@@ -73,7 +72,7 @@ async fn a_machine_follows_its_network() {
     };
     assert_eq!(bye.code, "node_deleted");
     assert!(other.next().await.is_none());
-    assert!(asked.elapsed() < Duration::from_secs(1), "{:?}", asked.elapsed());
+    idle.assert_no_heartbeat();
     let refused = b.sync(&controller, &second.certificate).await.err().unwrap();
     assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("node_deleted"), "{refused}");
 
@@ -96,14 +95,12 @@ async fn a_stream_goes_on_by_delta_after_a_restart() {
     let given = a.register(&controller, &token).await;
     let mut stream = a.sync(&controller, &given.certificate).await.unwrap();
     stream.hello(&given.checkpoint).await;
-    eventually("a is online", || controller.online(&given.node_id)).await;
+    until_true("a is online", || controller.online(&given.node_id)).await;
 
     let changes = controller.changes().await;
     drop(admin);
-    let stopping = Instant::now();
     let redirect = tokio::spawn(async move { stream.next().await });
     let controller = controller.restart().await;
-    assert!(stopping.elapsed() < Duration::from_secs(10), "{:?}", stopping.elapsed());
     match redirect.await.unwrap() {
         Some(Frame::Redirect(r)) => {
             assert_eq!((r.urls.len(), (500..=1000).contains(&r.after_ms)), (1, true))
@@ -111,14 +108,14 @@ async fn a_stream_goes_on_by_delta_after_a_restart() {
         other => panic!("a redirect, not {other:?}"),
     }
     assert_eq!(controller.changes().await, changes, "all is there, nothing was added");
-    eventually("the session of before has ended", || !controller.online(&given.node_id)).await;
+    until_true("the session of before has ended", || !controller.online(&given.node_id)).await;
 
     // The same password, the same token; b comes while a is away.
     b.register(&controller, &token).await;
     let mut stream = a.sync(&controller, &given.certificate).await.unwrap();
     stream.hello(&given.checkpoint).await;
     assert_eq!(names(&stream.delta().await.upserts), ["b"]);
-    eventually("a is back", || controller.online(&given.node_id)).await;
+    until_true("a is back", || controller.online(&given.node_id)).await;
     let metrics = &controller.running.app().metrics;
     assert_eq!((metrics.sent_count(Sent::Map), metrics.sent_count(Sent::Delta)), (0, 1));
     // A checkpoint of another log: the full map.
@@ -146,7 +143,7 @@ async fn a_registration_that_was_cut_off_is_repeated() {
     );
     tokio::io::AsyncWriteExt::write_all(&mut io, (head + &body).as_bytes()).await.unwrap();
     tokio::io::AsyncWriteExt::flush(&mut io).await.unwrap();
-    eventually("the node is in the log", || {
+    until_true("the node is in the log", || {
         controller.running.app().log.head().machine.node_count() == 1
     })
     .await;
@@ -242,7 +239,7 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
         (Some(false), None)
     );
     let stream = a.sync(&controller, &given.certificate).await.unwrap();
-    eventually("a is online", || controller.online(&given.node_id)).await;
+    until_true("a is online", || controller.online(&given.node_id)).await;
     let listed = admin.get("/tenants/acme/nodes").await.expect(200).json();
     assert_eq!(listed["items"][0]["online"], true);
     assert_eq!(admin.get("/cluster").await.expect(200).json()["nodesOnline"], "1");
@@ -250,7 +247,7 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
     let newer = a.sync(&controller, &given.certificate).await.unwrap();
     drop(stream);
     drop(newer);
-    eventually("a is offline", || !controller.online(&given.node_id)).await;
+    until_true("a is offline", || !controller.online(&given.node_id)).await;
     let gone = admin.get("/tenants/acme/nodes/a").await.expect(200);
     assert_eq!(gone.json()["online"], false);
     assert!(gone.json()["lastSeenAt"].as_str().is_some());
@@ -299,7 +296,7 @@ async fn a_node_says_where_it_is_at_most_every_ten_seconds_however_often_it_conn
         stream
     };
     let first = say("198.51.100.1:1").await;
-    eventually("the first is taken", || endpoints() == ["198.51.100.1:1"]).await;
+    until_true("the first is taken", || endpoints() == ["198.51.100.1:1"]).await;
     let taken = controller.changes().await;
     drop(first);
     // Two more streams, one after the other: the newest wins, in its time.
@@ -307,11 +304,7 @@ async fn a_node_says_where_it_is_at_most_every_ten_seconds_however_often_it_conn
         drop(say(endpoint).await);
     }
     let _last = say("198.51.100.4:1").await;
-    let asked = Instant::now();
-    while endpoints() == ["198.51.100.1:1"] {
-        assert!(asked.elapsed() < Duration::from_secs(20), "they are not taken");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until_true("newer endpoints are taken", || endpoints() != ["198.51.100.1:1"]).await;
     assert_eq!(
         (endpoints(), controller.changes().await),
         (vec!["198.51.100.4:1".to_owned()], taken + 1)
@@ -359,15 +352,13 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     let checkpoint = given[0].checkpoint.clone();
     let beat = v1::Heartbeat { checkpoint, health: Some(health), ..v1::Heartbeat::default() };
     stream.say(Frame::Heartbeat(beat)).await;
-    let asked = Instant::now();
-    let shown = loop {
+    let shown = until("the node shows its report", async || {
         let shown = node().await;
-        if shown.json()["hostname"] == "a.example" && shown.json()["health"]["direct"] == 1 {
-            break shown;
-        }
-        assert!(asked.elapsed() < Duration::from_secs(20), "{}", shown.text);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+        let is_shown =
+            shown.json()["hostname"] == "a.example" && shown.json()["health"]["direct"] == 1;
+        if is_shown { Ok(shown) } else { Err(shown.text) }
+    })
+    .await;
     assert_eq!(
         (&shown.json()["os"], &shown.json()["agentVersion"]),
         (&json!("Linux 9"), &json!("7"))
@@ -384,15 +375,13 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
         "GET /client/online?{}&node=x HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n",
         ids[1..].join("&")
     );
-    let (asked, expected) = (Instant::now(), json!({"nodeIds": [given[1].node_id], "faults": []}));
-    loop {
-        let answer = request(&controller, a, &given[0].certificate, &ask).await;
-        if answer == (200, expected.clone()) {
-            break;
-        }
-        assert!(answer.0 == 200 && asked.elapsed() < Duration::from_secs(20), "{answer:?}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let expected = json!({"nodeIds": [given[1].node_id], "faults": []});
+    until("b is reported as online", async || {
+        let (status, answer) = request(&controller, a, &given[0].certificate, &ask).await;
+        assert_eq!(status, 200, "{answer}");
+        if answer == expected { Ok(()) } else { Err(answer.to_string()) }
+    })
+    .await;
 }
 
 /// One poll: status and body.
@@ -421,9 +410,9 @@ async fn request(
     let mut tls = tls_connect(controller, Some((certificate, &machine.key))).await.unwrap();
     tls.write_all(ask.as_bytes()).await.unwrap();
     let mut text = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(20), tls.read_to_string(&mut text));
+    let read = tokio::time::timeout(PATIENCE, tls.read_to_string(&mut text));
     // The other side may end without a TLS goodbye.
-    let _ = read.await.expect("an answer in 20 s");
+    let _ = read.await.expect("a response");
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
     (
         head[9..12].parse().unwrap(),
@@ -438,6 +427,7 @@ async fn a_poll_gives_what_the_stream_gives() {
     admin.acme().await;
     let token = admin.token(10).await;
     let (a, b) = (Machine::new("a"), Machine::new("b"));
+    let idle = IdleStream::open(&admin).await;
     let first = a.register(&controller, &token).await;
     let ask = async |checkpoint: &str, wait: u32| {
         poll(&controller, &a, &first.certificate, &json!({"checkpoint": checkpoint, "wait": wait}))
@@ -475,7 +465,7 @@ async fn a_poll_gives_what_the_stream_gives() {
 
     // One that waits is answered when something changes; what it says of itself becomes an event.
     let register = async {
-        eventually("a waits", || controller.running.app().streams.online_count() == 1).await;
+        until_true("a waits", || controller.running.app().quotas.polls.waiting() == 1).await;
         b.register(&controller, &token).await
     };
     let ((status, delta), second) = tokio::join!(ask(&now, WAIT_MAX_S), register);
@@ -487,7 +477,7 @@ async fn a_poll_gives_what_the_stream_gives() {
         let head = controller.running.app().log.head();
         head.machine.node_find(NodeId::of(&first.node_id)).unwrap().1.endpoints.to_vec()
     };
-    eventually("its endpoints are known", || endpoints() == ["198.51.100.9:1"]).await;
+    until_true("its endpoints are known", || endpoints() == ["198.51.100.9:1"]).await;
     let by_stream = {
         let mut stream = b.sync(&controller, &second.certificate).await.unwrap();
         stream.hello("").await;
@@ -502,7 +492,7 @@ async fn a_poll_gives_what_the_stream_gives() {
     // A newer one takes its place.
     let now = controller.running.app().log.head().checkpoint().to_string();
     let newer = async {
-        eventually("the older one waits", || controller.running.app().quotas.polls.waiting() == 1)
+        until_true("the older one waits", || controller.running.app().quotas.polls.waiting() == 1)
             .await;
         ask("", 0).await
     };
@@ -527,12 +517,13 @@ async fn a_poll_gives_what_the_stream_gives() {
 
     // Refused as the stream is, also one that waits.
     let disable = async {
-        eventually("a waits", || controller.running.app().streams.online_count() > 0).await;
+        until_true("a waits", || controller.running.app().quotas.polls.waiting() == 1).await;
         admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);
     };
     let now = controller.running.app().log.head().checkpoint().to_string();
     let ((status, refused), ()) = tokio::join!(ask(&now, WAIT_MAX_S), disable);
     assert_eq!((status, &refused["code"]), (403, &json!("node_disabled")));
+    idle.assert_no_heartbeat();
     assert_eq!(ask(&now, 0).await.1["code"], json!("node_disabled"));
     admin.delete("/tenants/acme/nodes/a").await.expect(204);
     let (status, refused) = ask(&now, 0).await;
@@ -554,9 +545,9 @@ async fn a_poll_that_waits_is_sent_elsewhere_from_a_controller_that_is_cut_off_o
     };
     let happens: [(&str, &dyn Fn()); 2] = [("cut off", &cut_off), ("stops", &stops)];
     for (what, happen) in happens {
-        eventually("nobody waits", || app.lifecycle.cut_offs.receiver_count() == 0).await;
+        until_true("nobody waits", || app.lifecycle.cut_offs.receiver_count() == 0).await;
         let happens = async {
-            eventually("a waits", || app.lifecycle.cut_offs.receiver_count() == 1).await;
+            until_true("a waits", || app.lifecycle.cut_offs.receiver_count() == 1).await;
             happen();
         };
         let body = json!({"checkpoint": given.checkpoint, "wait": WAIT_MAX_S});

@@ -4,6 +4,7 @@ use crate::common::*;
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::CertificateFiles;
 use cvlan_api::service::backup::Schedule;
+use cvlan_testkit::{until, until_true};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
@@ -11,15 +12,18 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 /// What `cvlanctl status` shows of it.
 async fn warnings(admin: &Session<'_>) -> Vec<String> {
-    let cluster = admin.get("/cluster").await.expect(200).json();
-    let members = admin.get("/cluster/members").await.expect(200).json();
-    let texts = |answer: &Value| -> Vec<String> {
-        let texts = answer["warnings"].as_array().unwrap().iter();
-        texts.map(|text| text.as_str().unwrap().to_owned()).collect()
+    let list = async |path: &str| -> Vec<String> {
+        serde_json::from_value(admin.get(path).await.expect(200).json()["warnings"].take()).unwrap()
     };
-    // The clock in them has gone on.
-    assert_eq!(texts(&cluster).len(), texts(&members).len());
-    texts(&cluster)
+    // A warning may show the clock, so the lists are compared within one second of it.
+    let (cluster, members) = until("three requests fit in one second", async || {
+        let (cluster, members) = (list("/cluster").await, list("/cluster/members").await);
+        let again = list("/cluster").await;
+        if again == cluster { Ok((cluster, members)) } else { Err(format!("{again:?}")) }
+    })
+    .await;
+    assert_eq!(cluster, members);
+    cluster
 }
 
 /// Milliseconds from now until a time in an answer.
@@ -107,7 +111,7 @@ async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
     let with = |dir: &std::path::Path| Options { backup: Some(backup.clone()), ..options(dir) };
     let controller = Controller::with(with).await;
     let has = |line: &str| controller.metrics().contains(line);
-    eventually("the backup fails", || has("cvlan_backup_failing 1\n")).await;
-    eventually("the disk is looked at", || has("\ncvlan_disk_free_bytes ")).await;
+    until_true("the backup fails", || has("cvlan_backup_failing 1\n")).await;
+    until_true("the disk is looked at", || has("\ncvlan_disk_free_bytes ")).await;
     assert!(has("cvlan_history_export_failing 0\n"), "{}", controller.metrics());
 }

@@ -1,21 +1,14 @@
 //! An API key is good at every member at once, and at none once it is deleted.
 
-use crate::common::{Answer, Cluster};
-use cvlan_testkit::until;
+use crate::common::{Answer, Cluster, send, with_idempotency_key};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// One request that a key proves.
 async fn with_key(cluster: &Cluster, key: &str, at: usize, method: Method, body: &Value) -> Answer {
-    let port = cluster.members[at].ports[0];
-    let url = format!("https://127.0.0.1:{port}/api/v1/tenants/acme/cvlans");
-    let request = cluster.http.request(method, url).header("x-api-key", key);
-    let request = if body.is_null() { request } else { request.json(body) };
-    let response = request.send().await.unwrap();
-    let status = response.status().as_u16();
-    let body = serde_json::from_str(&response.text().await.unwrap()).unwrap_or_default();
-    Answer { status, checkpoint: String::new(), body }
+    let request = cluster.http.request(method, cluster.url(at, "/tenants/acme/cvlans"));
+    let request = request.header("x-api-key", key);
+    send(if body.is_null() { request } else { with_idempotency_key(request).json(body) }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,17 +25,12 @@ async fn a_key_opens_every_member_until_it_is_deleted() {
             let cvlan = json!({"name": format!("net-{maker}-{at}")});
             with_key(&cluster, key, at, Method::POST, &cvlan).await.expect(201);
         }
-        let path = "/tenants/acme/api-keys/ci";
-        cluster.ask(maker, Method::DELETE, path, None).await.unwrap().expect(204);
-        let refused = async || {
-            for at in 0..3 {
-                let answer = with_key(&cluster, key, at, Method::GET, &Value::Null).await;
-                if answer.body["code"] != "api_key_invalid" {
-                    return Err(format!("member {at}: {answer:?}"));
-                }
-            }
-            Ok(())
-        };
-        until("every member refuses the key", refused).await;
+        cluster.delete(maker, "/tenants/acme/api-keys/ci").await.expect(204);
+        // No cache outlives the key: a member refuses it as soon as it has applied the deletion.
+        for at in 0..3 {
+            cluster.get(at, "/tenants/acme").await.expect(200);
+            let answer = with_key(&cluster, key, at, Method::GET, &Value::Null).await;
+            answer.problem(401, "api_key_invalid");
+        }
     }
 }

@@ -5,12 +5,10 @@ use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
 use crate::life::node;
 use crate::presence::agents;
 use cvlan_api::cluster::backup_file::check;
-use cvlan_testkit::{Machine, Sync, tls_connect};
-use reqwest::Method;
+use cvlan_testkit::{Machine, Sync, tls_connect, until};
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// What the running member sends.
 pub async fn backup(cluster: &Cluster, at: usize, file: &Path) {
@@ -70,12 +68,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
         cluster.get(2, &format!("/tenants/acme/nodes/n{n}")).await.expect(200);
     }
     cluster.get(2, "/tenants/acme/nodes/n99").await.problem(404, "node_not_found");
-    let verified = cluster
-        .ask(2, Method::POST, "/log/verify", Some(json!({})))
-        .await
-        .unwrap()
-        .expect(200)
-        .body;
+    let verified = cluster.post(2, "/log/verify", json!({})).await.expect(200).body;
     assert_eq!(verified["ok"], true, "{verified}");
     // A machine of before, with its certificate and where it was: it gets the whole map.
     let mut stream = agent.connect(&cluster, 2).await;
@@ -106,19 +99,16 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     cluster.post(3, "/tenants/acme/nodes", node(100)).await.expect(201);
 
     // Two stay of those that it made, and each is whole, the newest with what came last.
-    let end = Instant::now() + Duration::from_secs(60);
     let seq = cluster.seen.split_once('.').unwrap().1.parse::<u64>().unwrap();
-    loop {
+    until("two backups are kept", async || {
         let found =
             std::fs::read_dir(&made).into_iter().flatten().map(|entry| entry.unwrap().path());
         let mut found: Vec<_> =
             found.filter(|path| path.extension().is_some_and(|e| e == "cvbackup")).collect();
         found.sort();
         let newest = found.last().and_then(|path| check(path, Vec::new()).ok());
-        if found.len() == 2 && newest.is_some_and(|report| report.events >= seq) {
-            break;
-        }
-        assert!(Instant::now() < end, "{found:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        let is_current = newest.is_some_and(|report| report.events >= seq);
+        if found.len() == 2 && is_current { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
 }

@@ -1,6 +1,6 @@
 //! Another certificate authority, while a controller is down and another one leads.
 
-use crate::common::{Cluster, Member, free_ports, voters};
+use crate::common::{Cluster, Member, free_ports, send, voters};
 use crate::life::prod;
 use cvlan_testkit::{AgentListener as _, Machine, http_client, until};
 use reqwest::Method;
@@ -28,7 +28,6 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
     let made = cluster.post(0, "/tenants/acme/tokens", wanted).await.expect(201).body;
     let machine = Machine::new("web");
     let given = machine.register(&cluster.members[0], made["secret"].as_str().unwrap()).await;
-    let early = cluster.admit(0, "m4").await;
 
     // Two voters go on. The one that made the new authority dies.
     cluster.members[2].kill();
@@ -46,9 +45,7 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
         let mut body = machine.renewal(&given.certificate);
         body["caFingerprint"] = status["fingerprint"].clone();
         let url = format!("https://127.0.0.1:{}/client/renew", cluster.members[at].ports[1]);
-        let answer = cluster.http.post(url).json(&body).send().await.unwrap();
-        assert_eq!(answer.status(), 200);
-        let renewed: Value = answer.json().await.unwrap();
+        let renewed = send(cluster.http.post(url).json(&body)).await.expect(200).body;
         let certificate = renewed["certificate"].as_str().unwrap();
         for there in [1, 2] {
             for certificate in [certificate, &given.certificate] {
@@ -59,6 +56,18 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
     }
     cluster.members[0].again();
     cluster.until_waiting(0, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn controllers_join_and_restart_after_the_authority_is_replaced() {
+    let mut cluster = Cluster::three().await;
+    let early = cluster.admit(0, "m4").await;
+    cluster.post(0, "/cluster/ca", Value::Null).await.expect(204);
+    for at in 0..3 {
+        cluster.get(at, "/cluster/ca").await.expect(200);
+        cluster.until_waiting(at, &[]).await;
+    }
+    cluster.http = http_client(&cluster.members[2].ca_pem());
 
     // A controller comes with a token that names the former one.
     let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&early));

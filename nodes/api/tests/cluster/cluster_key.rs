@@ -1,9 +1,9 @@
 //! Another cluster key, while a voter is down, and after all have it.
 
 use crate::common::Cluster;
-use crate::keys::{login, password};
+use crate::keys::password;
 use crate::life::prod;
-use cvlan_testkit::{Machine, until};
+use cvlan_testkit::{Machine, is_transient, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -11,8 +11,7 @@ impl Cluster {
     /// Logs in again: the former session has ended.
     async fn log_in_again(&mut self, at: usize, password: &str) {
         let body = json!({"name": "admin", "password": password});
-        let (status, answer) = login(self, at, body).await;
-        assert_eq!(status, 200, "{answer}");
+        let answer = self.login(at, &body).await.expect(200).body;
         self.token = answer["accessToken"].as_str().unwrap().to_owned();
     }
 
@@ -49,12 +48,16 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     cluster.members[2].again();
     cluster.until("all vote", |c| crate::common::voters(c) == 3).await;
 
+    let mut may_be_done = false;
     let replaced = async || {
         let answer = cluster.ask(1, Method::POST, "/cluster/key", None).await;
-        match answer.map_err(|e| e.to_string())?.status {
-            204 => Ok(()),
-            status => Err(format!("status {status}")),
+        let answer = answer.map_err(|e| e.to_string())?;
+        // The new key ends this session, so a repeated request cannot get the lost response.
+        if answer.status == 204 || (answer.status == 401 && may_be_done) {
+            return Ok(());
         }
+        may_be_done |= is_transient(answer.status, &answer.body);
+        Err(answer.body.to_string())
     };
     until("the cluster key is replaced", replaced).await;
     assert_eq!(cluster.get(1, "/tenants/acme").await.status, 401, "all sessions have ended");

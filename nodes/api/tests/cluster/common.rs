@@ -2,8 +2,10 @@
 
 pub use cvlan_testkit::{Member, free_ports};
 
-use cvlan_testkit::{AgentListener as _, announced, http_client, until};
-use reqwest::{Client, Method};
+use cvlan_testkit::{
+    AgentListener as _, announced, http_client, is_transient, random, until, until_blocking,
+};
+use reqwest::{Client, Method, RequestBuilder};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,10 +26,64 @@ pub struct Cluster {
 pub struct Answer {
     pub status: u16,
     pub checkpoint: String,
+    pub location: String,
+    /// The controller had carried out this request before.
+    pub replayed: bool,
+    /// How often the request was sent.
+    pub attempts: usize,
     pub body: Value,
 }
 
+/// Sends a request exactly once, for tests that expect the cluster to be unavailable.
+pub async fn send_once(request: RequestBuilder) -> reqwest::Result<Answer> {
+    let response = request.send().await?;
+    let header = |name: &str| {
+        response.headers().get(name).map_or("", |value| value.to_str().unwrap()).to_owned()
+    };
+    let (checkpoint, location) = (header("cvlan-checkpoint"), header("location"));
+    let replayed = header("idempotency-replayed") == "true";
+    let status = response.status().as_u16();
+    let body = serde_json::from_str(&response.text().await?).unwrap_or_default();
+    Ok(Answer { status, checkpoint, location, replayed, attempts: 1, body })
+}
+
+/// Repeats a request for as long as an election prevents its final response. A write must be
+/// idempotent, or have an idempotency key.
+pub async fn send(request: RequestBuilder) -> Answer {
+    let mut attempts = 0;
+    let attempt = || {
+        attempts += 1;
+        Answer::settled(request.try_clone().unwrap())
+    };
+    let answer = until(&format!("a final response to {request:?}"), attempt).await;
+    Answer { attempts, ..answer }
+}
+
+pub fn with_idempotency_key(request: RequestBuilder) -> RequestBuilder {
+    request.header("idempotency-key", hex::encode(random::<16>()))
+}
+
+/// The value of a metric without labels.
+pub async fn metric(http: &Client, port: u16, name: &str) -> u64 {
+    let response = http.get(format!("http://127.0.0.1:{port}/metrics")).send().await.unwrap();
+    let text = response.text().await.unwrap();
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("no {name}: {text}")).parse().unwrap()
+}
+
 impl Answer {
+    /// One attempt. An `Err` means that the request has to be sent again.
+    pub async fn settled(request: RequestBuilder) -> Result<Self, String> {
+        let answer = send_once(request).await.map_err(|error| format!("{error:?}"))?;
+        let is_final = !is_transient(answer.status, &answer.body);
+        if is_final { Ok(answer) } else { Err(answer.body.to_string()) }
+    }
+
+    /// Returns true if no earlier request had this idempotency key.
+    pub fn is_first(&self) -> bool {
+        !self.replayed || self.attempts > 1
+    }
+
     #[track_caller]
     pub fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", self.body);
@@ -61,8 +117,7 @@ impl Cluster {
             _dir: dir,
         };
         let body = json!({"name": "admin", "password": password});
-        let answer =
-            cluster.ask(0, Method::POST, "/auth/login", Some(body)).await.unwrap().expect(200);
+        let answer = cluster.login(0, &body).await.expect(200);
         cluster.token = answer.body["accessToken"].as_str().unwrap().to_owned();
         cluster
     }
@@ -131,7 +186,7 @@ impl Cluster {
             {
                 let path = format!("/tenants/acme/nodes/{name}");
                 let look = async || {
-                    let answer = self.ask(at, Method::GET, &path, None).await.unwrap().expect(200);
+                    let answer = self.get(at, &path).await.expect(200);
                     if answer.body["online"] == wanted {
                         Ok(())
                     } else {
@@ -150,7 +205,71 @@ impl Cluster {
         ["founder", "m2", "m3"].iter().position(|n| *n == name).unwrap()
     }
 
-    /// One request to one member.
+    /// Makes this cluster member the leader, by a request to the one at `at`.
+    pub async fn transfer_leader(&mut self, at: usize, to: &str) {
+        let transfer = async || {
+            let answer = self.post(at, "/cluster/transfer-leader", json!({ "to": to })).await;
+            // An election can make the target seem behind, or overtake the transfer.
+            if answer.body["code"] == "member_behind" {
+                return Err(answer.body.to_string());
+            }
+            let leader = answer.expect(200).body;
+            assert_eq!(leader["role"], "leader");
+            let list = self.get(at, "/cluster/members?consistency=linearizable").await.expect(200);
+            let leads = roles(&list.body).contains(&(to.into(), "leader".into()));
+            if leader["name"] == to && leads { Ok(()) } else { Err(list.body.to_string()) }
+        };
+        until(&format!("{to} leads"), transfer).await;
+    }
+
+    /// Removes a cluster member while all voters run. After a pause they seem silent for a moment.
+    pub async fn remove(&mut self, at: usize, name: &str) {
+        let remove = async || {
+            let answer = self.delete(at, &format!("/cluster/members/{name}")).await;
+            match answer.body["code"].as_str() {
+                Some("quorum_would_be_lost" | "member_behind") => Err(answer.body.to_string()),
+                _ => Ok(answer),
+            }
+        };
+        until(&format!("{name} is removed"), remove).await.expect(204);
+    }
+
+    /// Waits until `/readyz` has this status and contains this text.
+    pub async fn until_readiness(&self, at: usize, status: u16, text: &str) {
+        let url = format!("http://127.0.0.1:{}/readyz", self.members[at].ports[2]);
+        let check = async || {
+            let response = self.http.get(&url).send().await.map_err(|e| e.to_string())?;
+            let found = (response.status(), response.text().await.unwrap());
+            if found.0 == status && found.1.contains(text) { Ok(()) } else { Err(found.1) }
+        };
+        until(&format!("member {at} reports: {text}"), check).await;
+    }
+
+    /// Verifies the logs of the first three cluster members, and waits until they are equal.
+    pub async fn until_logs_are_equal(&mut self) {
+        let compare = async || {
+            let mut ends = Vec::new();
+            for at in 0..3 {
+                let report = self.post(at, "/log/verify", json!({})).await.expect(200).body;
+                assert_eq!(report["ok"], true, "{report}");
+                ends.push((report["events"].clone(), report["root"].clone()));
+            }
+            if ends.iter().all(|end| *end == ends[0]) { Ok(()) } else { Err(format!("{ends:?}")) }
+        };
+        until("all logs have the same root", compare).await;
+    }
+
+    pub fn url(&self, at: usize, path: &str) -> String {
+        format!("https://127.0.0.1:{}/api/v1{path}", self.members[at].ports[0])
+    }
+
+    /// A request of the superadmin to one cluster member.
+    pub fn request(&self, at: usize, method: Method, path: &str) -> RequestBuilder {
+        let request = self.http.request(method, self.url(at, path));
+        request.bearer_auth(&self.token).header("accept", "application/json")
+    }
+
+    /// Sends one request, exactly once.
     pub async fn ask(
         &self,
         at: usize,
@@ -158,73 +277,72 @@ impl Cluster {
         path: &str,
         body: Option<Value>,
     ) -> reqwest::Result<Answer> {
-        self.ask_fresh(at, method, path, body, "").await
+        let request = self.request(at, method, path);
+        send_once(if let Some(body) = body { request.json(&body) } else { request }).await
     }
 
-    pub async fn ask_fresh(
-        &self,
-        at: usize,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-        checkpoint: &str,
-    ) -> reqwest::Result<Answer> {
-        let url = format!("https://127.0.0.1:{}/api/v1{path}", self.members[at].ports[0]);
-        let mut request = self
-            .http
-            .request(method, url)
-            .bearer_auth(&self.token)
-            .header("accept", "application/json");
-        if !checkpoint.is_empty() {
-            request = request.header("cvlan-checkpoint", checkpoint);
+    pub async fn login(&self, at: usize, body: &Value) -> Answer {
+        send(self.http.post(self.url(at, "/auth/login")).json(body)).await
+    }
+
+    /// POST with this idempotency key.
+    pub async fn keyed(&self, at: usize, path: &str, key: &str, body: &Value) -> Answer {
+        send(self.request(at, Method::POST, path).header("idempotency-key", key).json(body)).await
+    }
+
+    /// A write that outlasts elections. Later reads ask for its checkpoint.
+    pub async fn write(&mut self, at: usize, method: Method, path: &str, body: Value) -> Answer {
+        let mut request = self.request(at, method, path);
+        // The response to a checkpoint cannot be replayed, and a second checkpoint is harmless.
+        if path != "/log/checkpoint" {
+            request = with_idempotency_key(request);
         }
-        if let Some(body) = body {
-            request = request.json(&body);
-        }
-        let response = request.send().await?;
-        let header =
-            response.headers().get("cvlan-checkpoint").map(|v| v.to_str().unwrap().to_owned());
-        let (status, text) = (response.status().as_u16(), response.text().await?);
-        let body = serde_json::from_str(&text).unwrap_or(Value::Null);
-        Ok(Answer { status, checkpoint: header.unwrap_or_default(), body })
-    }
-
-    /// POST under an `Idempotency-Key`; `true` = the answer was given before.
-    pub async fn keyed(&self, at: usize, path: &str, key: &str, body: &Value) -> (bool, Answer) {
-        let url = format!("https://127.0.0.1:{}/api/v1{path}", self.members[at].ports[0]);
-        let request =
-            self.http.post(url).bearer_auth(&self.token).header("idempotency-key", key).json(body);
-        let response = request.send().await.unwrap();
-        let header =
-            |name: &str| response.headers().get(name).map(|v| v.to_str().unwrap().to_owned());
-        let (replayed, checkpoint) =
-            (header("idempotency-replayed"), header("cvlan-checkpoint").unwrap_or_default());
-        let (status, text) = (response.status().as_u16(), response.text().await.unwrap());
-        let body = serde_json::from_str(&text).unwrap_or(Value::Null);
-        (replayed.as_deref() == Some("true"), Answer { status, checkpoint, body })
-    }
-
-    /// A write; its checkpoint is what later reads want to see.
-    pub async fn post(&mut self, at: usize, path: &str, body: Value) -> Answer {
-        let answer = self.ask(at, Method::POST, path, Some(body)).await.unwrap();
+        let answer = send(if body.is_null() { request } else { request.json(&body) }).await;
         if !answer.checkpoint.is_empty() {
             self.seen.clone_from(&answer.checkpoint);
         }
         answer
     }
 
-    /// A read that sees what was seen.
+    pub async fn post(&mut self, at: usize, path: &str, body: Value) -> Answer {
+        let create = async || {
+            let answer = self.write(at, Method::POST, path, body.clone()).await;
+            if answer.body["shownOnce"] != true {
+                return Ok(answer);
+            }
+            // Only the lost response had the secret, so the token or key is replaced.
+            self.delete(at, answer.location.strip_prefix("/api/v1").unwrap()).await.expect(204);
+            Err("the secret was lost".to_owned())
+        };
+        until(path, create).await
+    }
+
+    pub async fn delete(&mut self, at: usize, path: &str) -> Answer {
+        self.write(at, Method::DELETE, path, Value::Null).await
+    }
+
+    /// A read that sees all earlier writes.
     pub async fn get(&self, at: usize, path: &str) -> Answer {
-        self.ask_fresh(at, Method::GET, path, None, &self.seen).await.unwrap()
+        self.get_at_least(at, path, &self.seen).await
+    }
+
+    /// A read that sees this checkpoint, unless it is empty.
+    pub async fn get_at_least(&self, at: usize, path: &str, checkpoint: &str) -> Answer {
+        let mut request = self.request(at, Method::GET, path);
+        if !checkpoint.is_empty() {
+            request = request.header("cvlan-checkpoint", checkpoint);
+        }
+        send(request).await
     }
 }
 
 /// As an operator copies the keys of a member that runs, which may replace a file meanwhile: again,
 /// where one is gone.
 pub fn keys_copy(dir: &Path, to: &Path) {
-    let copied =
-        || Command::new("cp").arg("-rT").arg(dir.join("keys")).arg(to).status().unwrap().success();
-    assert!((0..20).any(|_| copied()));
+    until_blocking("the keys are copied", || {
+        let status = Command::new("cp").arg("-rT").arg(dir.join("keys")).arg(to).status().unwrap();
+        if status.success() { Ok(()) } else { Err(status.to_string()) }
+    });
 }
 
 /// Name and role of each member in the list.

@@ -1,10 +1,10 @@
 //! A leader that was deposed while it was paused, and one that is cut off.
 
-use crate::common::Cluster;
+use crate::common::{Cluster, send, with_idempotency_key};
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const WG_KEYS: [&str; 2] = [
     "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=",
@@ -25,32 +25,20 @@ async fn a_deposed_leader_takes_no_old_name_for_another_thing() {
     cluster.members[leader].pause();
 
     // Through another one: `x` becomes `y`, and there is a new `x`.
-    let end = Instant::now() + Duration::from_secs(30);
-    loop {
-        let path = "/tenants/acme/nodes/x";
-        let renamed = cluster.ask(other, Method::PATCH, path, Some(json!({"name": "y"}))).await;
-        match renamed.unwrap().status {
-            200 => break,
-            _ => assert!(Instant::now() < end, "no other member leads"),
-        }
-    }
+    let path = "/tenants/acme/nodes/x";
+    cluster.write(other, Method::PATCH, path, json!({"name": "y"})).await.expect(200);
     cluster.post(other, "/tenants/acme/nodes", node("x", 1)).await.expect(201);
-    let delete = cluster.ask(leader, Method::DELETE, "/tenants/acme/nodes/x", None);
+    let delete = send(with_idempotency_key(cluster.request(leader, Method::DELETE, path)));
     let go_on = async {
+        // Real time: lets the request arrive first. Its result must be the same in either order.
         tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.members[leader].signal(Signal::CONT);
     };
     let (deleted, ()) = tokio::join!(delete, go_on);
-    let mut deleted = deleted.unwrap().status;
-    // It may need a moment to find the next leader, and did nothing until then.
-    while deleted == 503 && Instant::now() < end {
-        let again = cluster.ask(leader, Method::DELETE, "/tenants/acme/nodes/x", None).await;
-        deleted = again.unwrap().status;
-    }
-    assert_eq!(deleted, 204);
+    deleted.expect(204);
     let status = async |name: &str| {
         let path = format!("/tenants/acme/nodes/{name}?consistency=linearizable");
-        cluster.ask(other, Method::GET, &path, None).await.unwrap().status
+        cluster.get(other, &path).await.status
     };
     assert_eq!((status("x").await, status("y").await), (404, 200));
 

@@ -2,7 +2,7 @@
 //! the same.
 
 use crate::common::{Cluster, Member, free_ports, voters};
-use cvlan_testkit::{AgentListener, Machine};
+use cvlan_testkit::{AgentListener, Machine, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
@@ -39,9 +39,9 @@ async fn ask(
     (status, body["code"].as_str().unwrap_or_default().to_owned(), after, body)
 }
 
-pub async fn login(cluster: &Cluster, at: usize, body: Value) -> (u16, Value) {
-    let (status, _, _, body) = ask(cluster, at, "/auth/login", "", Some(body)).await;
-    (status, body)
+async fn login(cluster: &Cluster, at: usize, body: Value) -> (u16, Value) {
+    let answer = cluster.login(at, &body).await;
+    (answer.status, answer.body)
 }
 
 fn text(body: &Value, key: &str) -> String {
@@ -66,13 +66,8 @@ fn has_none(founder: &Path, folder: &Path) {
     assert!(all.iter().any(|path| path.ends_with("keys/member.key")));
     for path in all {
         let bytes = std::fs::read(&path).unwrap_or_default();
-        for secret in &secrets {
-            assert!(
-                !bytes.windows(secret.len()).any(|w| w == secret.as_bytes()),
-                "{}",
-                path.display()
-            );
-        }
+        let content = String::from_utf8_lossy(&bytes);
+        assert!(!secrets.iter().any(|secret| content.contains(secret)), "{}", path.display());
     }
     assert!(KEYS.iter().all(|name| !folder.join("keys").join(name).exists()));
 }
@@ -123,18 +118,14 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     for (first, then) in [(1, 0), (0, 1)] {
         let (key, path) = (format!("k{first}"), "/tenants/acme/cvlans");
         let body = cvlan(&key);
-        let (replayed, made) = cluster.keyed(first, path, &key, &body).await;
-        let made = made.expect(201);
-        let (again, same) = cluster.keyed(then, path, &key, &body).await;
-        assert_eq!((replayed, again, same.status, &same.body), (false, true, 201, &made.body));
-        cluster
-            .keyed(then, path, &key, &cvlan("other"))
-            .await
-            .1
-            .problem(422, "idempotency_key_reused");
+        let made = cluster.keyed(first, path, &key, &body).await.expect(201);
+        let same = cluster.keyed(then, path, &key, &body).await.expect(201);
+        assert_eq!((made.is_first(), same.replayed, &same.body), (true, true, &made.body));
+        let other = cluster.keyed(then, path, &key, &cvlan("other")).await;
+        other.problem(422, "idempotency_key_reused");
     }
     // What is about the member itself takes no keys, whatever the caller sends along.
-    cluster.keyed(1, "/log/verify", "verify", &json!({})).await.1.expect(200);
+    cluster.keyed(1, "/log/verify", "verify", &json!({})).await.expect(200);
 
     // Nobody may more than elsewhere.
     cluster.post(1, "/tenants", json!({"slug": "other"})).await.expect(201);
@@ -226,7 +217,11 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     cluster.members[1].again();
     assert_eq!(ask(&cluster, 1, "/me", &unseen, None).await.1, "voter_unreachable");
     cluster.members[0].again();
-    assert_eq!(ask(&cluster, 1, "/me", &unseen, None).await.0, 200);
+    until("the voter vouches for the session", async || {
+        let (status, code, ..) = ask(&cluster, 1, "/me", &unseen, None).await;
+        if status == 200 { Ok(()) } else { Err(code) }
+    })
+    .await;
 
     // Once it votes it has them, and needs nobody.
     let token = cluster.admit(1, "m3").await;
@@ -259,8 +254,16 @@ async fn nobody_votes_before_it_has_the_keys() {
             ready && crate::common::roles(c).iter().any(|(name, r)| name == "m2" && r == "learner")
         })
         .await;
-    let promoted = cluster.post(1, "/cluster/members/m2/promote", json!({})).await;
-    promoted.problem(503, "keys_not_handed_over");
+    let promote = async || {
+        let answer = cluster.post(1, "/cluster/members/m2/promote", json!({})).await;
+        // After a pause the learner seems silent for a moment.
+        if answer.body["code"] == "member_behind" {
+            Err(answer.body.to_string())
+        } else {
+            Ok(answer)
+        }
+    };
+    until("m2 has caught up", promote).await.problem(503, "keys_not_handed_over");
     let token = cluster.admit(0, "m3").await;
     let m3 = Member::start(cluster.folder("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
@@ -268,6 +271,7 @@ async fn nobody_votes_before_it_has_the_keys() {
     let list = cluster.until_at(0..1, "it says why", waits).await;
     assert_eq!(voters(&list), 1, "{list}");
     std::fs::remove_dir(&blocked).unwrap();
-    let list = cluster.until("three vote", |c| voters(c) == 3).await;
-    assert_eq!(list["items"][1]["waits"].as_str().unwrap_or_default(), "");
+    let is_done =
+        |c: &Value| voters(c) == 3 && c["items"][1]["waits"].as_str().is_none_or(str::is_empty);
+    cluster.until_at(0..1, "three vote, and m2 waits for nothing", is_done).await;
 }

@@ -1,13 +1,12 @@
 //! Join, write, lose the leader, hand over, remove.
 
-use crate::common::{Cluster, Member, free_ports, roles, voters};
+use crate::common::{Cluster, Member, free_ports, metric, roles, send, voters};
 use crate::rebuild::refused as told;
-use cvlan_testkit::{PATIENCE, wg_key_of};
+use crate::writer::{FAST, Writer};
+use cvlan_testkit::wg_key_of;
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -44,14 +43,12 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
             list.body
         );
         let path = format!("/tenants/acme/nodes/n{n}?consistency=linearizable");
-        cluster.ask((elsewhere + 1) % 3, Method::GET, &path, None).await.unwrap().expect(200);
+        cluster.get_at_least((elsewhere + 1) % 3, &path, "").await.expect(200);
     }
     for at in ALL {
         let (epoch, seq) = cluster.seen.split_once('.').unwrap();
         let beyond = format!("{epoch}.{}", seq.parse::<u64>().unwrap() + 1000);
-        let get = async |path: &str, at_least: &str| {
-            cluster.ask_fresh(at, Method::GET, path, None, at_least).await.unwrap()
-        };
+        let get = async |path: &str, at_least: &str| cluster.get_at_least(at, path, at_least).await;
         get("/tenants", &beyond).await.problem(400, "checkpoint_beyond");
         get("/tenants", &format!("{}.1", "0".repeat(32))).await.problem(412, "epoch_other");
         get("/tenants?consistency=strong", "").await.problem(400, "query_invalid");
@@ -59,73 +56,41 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
 
     // A request that is sent again through another member has one effect, also once its thing has
     // changed.
-    let (replayed, made) = cluster.keyed(0, "/tenants/acme/nodes", "k", &node(90)).await;
-    assert!(!replayed);
-    let made = made.expect(201);
-    let again = async |at: usize| {
-        let (replayed, again) = cluster.keyed(at, "/tenants/acme/nodes", "k", &node(90)).await;
-        assert_eq!((replayed, again.status), (true, 201), "through member {at}: {}", again.body);
+    let made = cluster.keyed(0, "/tenants/acme/nodes", "k", &node(90)).await.expect(201);
+    assert!(made.is_first());
+    let again = async |cluster: &Cluster, at: usize| {
+        let again = cluster.keyed(at, "/tenants/acme/nodes", "k", &node(90)).await;
+        assert_eq!((again.replayed, again.status), (true, 201), "through member {at}: {again:?}");
         assert_eq!(
             (&again.body, &again.checkpoint),
             (&made.body, &made.checkpoint),
             "through member {at}"
         );
     };
-    again(1).await;
-    again(2).await;
-    let (_, other) = cluster.keyed(1, "/tenants/acme/nodes", "k", &node(91)).await;
+    again(&cluster, 1).await;
+    again(&cluster, 2).await;
+    let other = cluster.keyed(1, "/tenants/acme/nodes", "k", &node(91)).await;
     other.problem(422, "idempotency_key_reused");
     let rename = json!({"name": "renamed"});
-    cluster
-        .ask(2, Method::PATCH, "/tenants/acme/nodes/n90", Some(rename))
-        .await
-        .unwrap()
-        .expect(200);
-    again(1).await;
+    cluster.write(2, Method::PATCH, "/tenants/acme/nodes/n90", rename).await.expect(200);
+    again(&cluster, 1).await;
 
     // kill -9 of the leader: the others go on.
     let leader = cluster.leader().await;
     let others: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     cluster.members[leader].kill();
-    let (killed, mut n) = (Instant::now(), 100);
-    loop {
-        n += 1;
-        let at = others[n as usize % 2];
-        if cluster
-            .ask(at, Method::POST, "/tenants/acme/nodes", Some(node(n)))
-            .await
-            .is_ok_and(|a| a.status == 201)
-        {
-            break;
-        }
-        assert!(killed.elapsed() < Duration::from_secs(60), "no write is taken");
-    }
-    eprintln!(
-        "kill -9 of the leader: the next write was acknowledged after {:?}",
-        killed.elapsed()
-    );
-    let path = format!("/tenants/acme/nodes/n{n}?consistency=linearizable");
-    for at in &others {
-        cluster.ask(*at, Method::GET, &path, None).await.unwrap().expect(200);
-    }
-
-    for at in &others {
-        let (replayed, again) = cluster.keyed(*at, "/tenants/acme/nodes", "k", &node(90)).await;
-        assert_eq!((replayed, again.status, &again.body), (true, 201, &made.body));
+    cluster.post(others[0], "/tenants/acme/nodes", node(100)).await.expect(201);
+    let path = "/tenants/acme/nodes/n100?consistency=linearizable";
+    for at in others {
+        cluster.get_at_least(at, path, "").await.expect(200);
+        again(&cluster, at).await;
     }
 
     // It comes back without a flag, as the member that it is, and has everything.
     cluster.members[leader].again();
-    cluster.ask(leader, Method::GET, &path, None).await.unwrap().expect(200);
+    cluster.get_at_least(leader, path, "").await.expect(200);
     cluster.until("three vote again", |c| voters(c) == 3).await;
-    let reports = [
-        cluster.post(0, "/log/verify", json!({})).await.expect(200).body,
-        cluster.post(1, "/log/verify", json!({})).await.expect(200).body,
-        cluster.post(2, "/log/verify", json!({})).await.expect(200).body,
-    ];
-    assert!(reports.iter().all(|r| r["ok"] == true), "{reports:?}");
-    let roots: Vec<_> = reports.iter().map(|r| (&r["events"], &r["root"])).collect();
-    assert!(roots.iter().all(|r| r == &roots[0]), "{roots:?}");
+    cluster.until_logs_are_equal().await;
 }
 
 /// SIGTERM of the leader: it hands over, and no request through the other members fails.
@@ -134,77 +99,38 @@ async fn a_leader_that_is_stopped_hands_over() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
     let leader = cluster.leader().await;
-    let others: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
-    let (cluster, stop) =
-        (Arc::new(tokio::sync::RwLock::new(cluster)), Arc::new(AtomicBool::new(false)));
-    let writers = others.iter().map(|at| {
-        let (cluster, stop, at) = (cluster.clone(), stop.clone(), *at);
-        tokio::spawn(async move {
-            let (mut n, mut longest) = (0, Duration::ZERO);
-            while !stop.load(SeqCst) {
-                n += 1;
-                let (id, started) = (1_000_000 * (at as u64 + 1) + n, Instant::now());
-                let cluster = cluster.read().await;
-                let answer = cluster
-                    .ask(at, Method::POST, "/tenants/acme/nodes", Some(node(id)))
-                    .await
-                    .unwrap();
-                answer.expect(201);
-                longest = longest.max(started.elapsed());
-            }
-            (n, longest)
-        })
-    });
-    let writers: Vec<_> = writers.collect();
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    cluster.read().await.members[leader].terminate();
-    cluster
-        .read()
-        .await
-        .until("another leads", |c| {
-            let names = ["founder", "m2", "m3"];
-            roles(c).iter().any(|(name, role)| role == "leader" && name != names[leader])
-        })
-        .await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    stop.store(true, SeqCst);
-    for writer in writers {
-        let (n, longest) = writer.await.unwrap();
-        assert!(n > 10, "{n} writes");
-        eprintln!(
-            "SIGTERM of the leader: {n} writes through another member, none failed, the longest took {longest:?}"
-        );
+    let mut writers = Vec::new();
+    for at in ALL.into_iter().filter(|at| *at != leader) {
+        writers.push(Writer::start(&cluster, &[at], 1_000_000 * (at as u64 + 1), FAST).await);
     }
-    let mut cluster = cluster.write().await;
+    for writer in &writers {
+        writer.wait_for_writes(10).await;
+    }
+    writers.iter().for_each(Writer::expect_handover);
+    cluster.members[leader].terminate();
     assert!(cluster.members[leader].ended().await.success());
+    for writer in writers {
+        writer.wait_for_writes(10).await;
+        writer.stop().await;
+    }
+}
+
+/// Milliseconds since m3 last replied.
+fn silence_of_m3(list: &Value) -> Option<u64> {
+    list["items"][2]["heardMs"].as_str()?.parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_removed_for_good() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
-    cluster
-        .ask(0, Method::DELETE, "/cluster/members/nobody", None)
-        .await
-        .unwrap()
-        .problem(404, "member_not_found");
-    let moved =
-        cluster.post(1, "/cluster/transfer-leader", json!({"to": "founder"})).await.expect(200);
-    assert_eq!((&moved.body["name"], &moved.body["role"]), (&json!("founder"), &json!("leader")));
-    assert_eq!(cluster.leader().await, 0);
+    cluster.delete(0, "/cluster/members/nobody").await.problem(404, "member_not_found");
+    cluster.transfer_leader(1, "founder").await;
 
     // One is away: without another one too few would be left.
     cluster.members[2].kill();
-    cluster
-        .until_at(0..1, "m3 is silent", |c| {
-            c["items"][2]["heardMs"].as_str().is_some_and(|ms| ms.len() > 3 && ms >= "3000")
-        })
-        .await;
-    cluster
-        .ask(0, Method::DELETE, "/cluster/members/m2", None)
-        .await
-        .unwrap()
-        .problem(409, "quorum_would_be_lost");
+    cluster.until_at(0..1, "m3 is silent", |c| silence_of_m3(c) >= Some(3_000)).await;
+    cluster.delete(0, "/cluster/members/m2").await.problem(409, "quorum_would_be_lost");
     assert_eq!(
         roles(&cluster.get(1, "/cluster/members").await.body).len(),
         3,
@@ -213,23 +139,12 @@ async fn a_member_is_removed_for_good() {
     cluster.members[2].again();
 
     // What is refused for another reason changes nothing either.
-    let url =
-        format!("https://127.0.0.1:{}/api/v1/cluster/members/m3", cluster.members[0].ports[0]);
-    let request = cluster
-        .http
-        .delete(url)
-        .bearer_auth(&cluster.token)
-        .header("cvlan-reason", "x".repeat(257));
-    assert_eq!(request.send().await.unwrap().status(), 400);
+    let request = cluster.request(0, Method::DELETE, "/cluster/members/m3");
+    send(request.header("cvlan-reason", "x".repeat(257))).await.expect(400);
     assert_eq!(voters(&cluster.get(0, "/cluster/members").await.body), 3);
 
     // The one that leads may be removed; it says so and ends by itself.
-    cluster
-        .until_at(0..1, "m3 is heard", |c| {
-            c["items"][2]["heardMs"].as_str().is_some_and(|ms| ms.len() < 4)
-        })
-        .await;
-    cluster.ask(1, Method::DELETE, "/cluster/members/founder", None).await.unwrap().expect(204);
+    cluster.remove(1, "founder").await;
     assert!(cluster.members[0].ended().await.success());
     cluster
         .until("two are left", |c| {
@@ -255,33 +170,24 @@ async fn a_member_is_removed_for_good() {
     cluster.post(3, "/tenants/acme/nodes", node(3)).await.expect(201);
 }
 
-/// The door of the very member is as good as another one: of one that follows, and of one that
-/// leads.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_removed_through_its_own_door() {
-    for leads in [false, true] {
-        let mut cluster = Cluster::three().await;
-        let to = if leads { "m2" } else { "founder" };
-        // The last of the three may still be on its way to its vote.
-        let end = Instant::now() + PATIENCE;
-        while cluster.post(0, "/cluster/transfer-leader", json!({ "to": to })).await.status != 200 {
-            assert!(Instant::now() < end, "{to} is to lead");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        cluster.until("it leads", |c| roles(c).contains(&(to.into(), "leader".into()))).await;
-        cluster.ask(1, Method::DELETE, "/cluster/members/m2", None).await.unwrap().expect(204);
-        assert!(cluster.members[1].ended().await.success());
-        cluster.until("two are left", |c| roles(c).len() == 2 && voters(c) == 2).await;
-        cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
-        cluster.post(2, "/tenants", json!({"slug": "beta"})).await.expect(201);
-    }
+async fn a_follower_is_removed_through_its_own_listener() {
+    remove_m2_through_itself("founder").await;
 }
 
-/// Whether it is ready, and why not.
-async fn ready(cluster: &Cluster, at: usize) -> (u16, String) {
-    let url = format!("http://127.0.0.1:{}/readyz", cluster.members[at].ports[2]);
-    let answer = cluster.http.get(url).send().await.unwrap();
-    (answer.status().as_u16(), answer.text().await.unwrap())
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_is_removed_through_its_own_listener() {
+    remove_m2_through_itself("m2").await;
+}
+
+async fn remove_m2_through_itself(leader: &str) {
+    let mut cluster = Cluster::three().await;
+    cluster.transfer_leader(0, leader).await;
+    cluster.remove(1, "m2").await;
+    assert!(cluster.members[1].ended().await.success());
+    cluster.until("two are left", |c| roles(c).len() == 2 && voters(c) == 2).await;
+    cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
+    cluster.post(2, "/tenants", json!({"slug": "beta"})).await.expect(201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -295,19 +201,8 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
         let request = cluster.http.get(url).send();
         async move { request.await.unwrap().status().as_u16() }
     };
-    let settled = async |cluster: &Cluster, at: usize, code: u16, why: &str| {
-        let end = std::time::Instant::now() + std::time::Duration::from_secs(20);
-        loop {
-            let (status, said) = ready(cluster, at).await;
-            if status == code && said.contains(why) {
-                return;
-            }
-            assert!(std::time::Instant::now() < end, "{status} {said}");
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
     for at in ALL {
-        settled(&cluster, at, 200, "ready").await;
+        cluster.until_readiness(at, 200, "ready").await;
         assert_eq!(discovered(&cluster, at).await, 200);
     }
     let leader = cluster.leader().await;
@@ -315,24 +210,25 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
     for at in ALL.into_iter().filter(|at| *at != follower) {
         cluster.members[at].kill();
     }
-    settled(&cluster, follower, 503, "no leader").await;
+    cluster.until_readiness(follower, 503, "no leader").await;
     // A machine that looks for its controllers is told of all that are known.
     assert_eq!(discovered(&cluster, follower).await, 200);
     cluster.members[follower].kill();
     cluster.members[follower].again();
-    settled(&cluster, follower, 503, "no leader").await;
+    cluster.until_readiness(follower, 503, "no leader").await;
     cluster.members[leader].again();
-    settled(&cluster, leader, 200, "ready").await;
-    settled(&cluster, follower, 200, "ready").await;
+    cluster.until_readiness(leader, 200, "ready").await;
+    cluster.until_readiness(follower, 200, "ready").await;
 
     // One that leads and hears nobody.
     let now = cluster.leader().await;
     let other = if now == leader { follower } else { leader };
     cluster.members[other].kill();
-    settled(&cluster, now, 503, "no majority").await;
-    let url = format!("http://127.0.0.1:{}/metrics", cluster.members[now].ports[2]);
-    let metrics = cluster.http.get(url).send().await.unwrap().text().await.unwrap();
-    assert!(metrics.contains("\ncvlan_voters_silent 2\n"), "{metrics}");
+    cluster.until_readiness(now, 503, "no majority").await;
+    assert_eq!(
+        metric(&cluster.http, cluster.members[now].ports[2], "cvlan_voters_silent").await,
+        2
+    );
     let late =
         cluster.ask(now, Method::POST, "/tenants", Some(json!({"slug": "acme"}))).await.unwrap();
     assert_eq!(late.status, 503, "{}", late.body);
@@ -350,8 +246,8 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
     }
     for at in ALL {
         cluster.get(at, "/tenants/acme/nodes/n4").await.expect(200);
-        cluster.members[at].kill();
     }
+    cluster.members.iter_mut().for_each(Member::kill);
     let (dir, ports) = (cluster.members[1].dir.clone(), cluster.members[1].ports);
     let refused = |flags: &str| {
         let mut command = Member::command(&dir, ports, None);
@@ -436,17 +332,7 @@ async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
     }
     cluster.members[follower].again();
     // What comes to it goes to the leader through that door.
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(12);
-    let came = async || {
-        let answer =
-            cluster.ask(follower, Method::POST, "/tenants", Some(json!({"slug": "acme"}))).await;
-        // 409: the one before came too, and its answer did not.
-        answer.is_ok_and(|answer| matches!(answer.status, 201 | 409))
-    };
-    while !came().await {
-        assert!(std::time::Instant::now() < end, "it does not come in");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    cluster.post(follower, "/tenants", json!({"slug": "acme"})).await.expect(201);
     drop(idle);
 }
 
@@ -459,10 +345,11 @@ async fn members_that_are_not_where_the_log_says_are_found() {
     let announced = |c: &Value| c["items"][1]["address"] == *wrong;
     cluster.until("it has said where it is not", announced).await;
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
+    // Real time: the others must keep the working address, however long they know the wrong one.
     tokio::time::sleep(Duration::from_secs(2)).await;
     // The others still know where it is: with one of them it is a majority.
     cluster.members[2].kill();
-    made(&cluster, 0, "beta").await;
+    cluster.post(0, "/tenants", json!({"slug": "beta"})).await.expect(201);
     cluster.members[2].again();
 
     for member in &mut cluster.members {
@@ -482,7 +369,7 @@ async fn members_that_are_not_where_the_log_says_are_found() {
     {
         *member = Member::start_with(member.dir.clone(), member.ports, None, flags);
     }
-    made(&cluster, 0, "gamma").await;
+    cluster.post(0, "/tenants", json!({"slug": "gamma"})).await.expect(201);
     // From then on the log says it.
     let ports: Vec<String> =
         cluster.members.iter().map(|m| format!("127.0.0.1:{}", m.ports[3])).collect();
@@ -490,20 +377,5 @@ async fn members_that_are_not_where_the_log_says_are_found() {
         .until("all have moved", |c| (0..3).all(|at| c["items"][at]["address"] == *ports[at]))
         .await;
     cluster.members[0].kill();
-    made(&cluster, 1, "delta").await;
-}
-
-/// Makes a tenant, over an election or two.
-async fn made(cluster: &Cluster, at: usize, slug: &str) {
-    let end = Instant::now() + Duration::from_secs(40);
-    loop {
-        let answer =
-            cluster.ask(at, Method::POST, "/tenants", Some(json!({ "slug": slug }))).await.unwrap();
-        // Made by one that was answered with an unknown outcome.
-        if [201, 409].contains(&answer.status) {
-            return;
-        }
-        assert!(answer.status == 503 && Instant::now() < end, "{}", answer.body);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    cluster.post(1, "/tenants", json!({"slug": "delta"})).await.expect(201);
 }

@@ -23,3 +23,4 @@ mod proof;
 mod rebuild;
 mod refusals;
 mod upgrade;
+mod writer;

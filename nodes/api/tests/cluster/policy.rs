@@ -18,7 +18,7 @@ async fn another_leader_takes_rules_on_trial_back() {
     let trial = json!({"rules": [rule], "confirmWithinSeconds": TRIAL_S});
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
-    let tried = cluster.ask(other, Method::PUT, POLICY, Some(trial)).await.unwrap().expect(200);
+    let tried = cluster.write(other, Method::PUT, POLICY, trial).await.expect(200);
     assert!(tried.body["confirmBy"].is_string(), "{}", tried.body);
     cluster.members[leader].kill();
 
@@ -29,8 +29,7 @@ async fn another_leader_takes_rules_on_trial_back() {
     assert_eq!(names(&tried.body), ["ssh"]);
     for at in [other, (leader + 2) % 3] {
         let look = async || {
-            let answer = cluster.ask(at, Method::GET, POLICY, None).await;
-            let policy = answer.map_err(|e| e.to_string())?.body;
+            let policy = cluster.get(at, POLICY).await.expect(200).body;
             let is_back = names(&policy) == ["within-cvlan"] && policy["confirmBy"].is_null();
             if is_back { Ok(()) } else { Err(policy.to_string()) }
         };

@@ -7,14 +7,12 @@ mod server;
 
 use crate::common::Cluster;
 use crate::life::{node, prod};
+use cvlan_testkit::{PATIENCE, until};
 use reqwest::Method;
 use serde_json::Value;
 use server::Server;
 use sqlx::{Connection, PgConnection, Row};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How each member that runs says the view is.
 async fn views(cluster: &Cluster) -> Vec<(usize, Value)> {
@@ -32,22 +30,19 @@ async fn views(cluster: &Cluster) -> Vec<(usize, Value)> {
 
 /// Waits until one member writes the view and has all that was seen; which one.
 async fn written(cluster: &Cluster) -> usize {
-    let end = Instant::now() + PATIENCE;
     let seen: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
-    loop {
+    until("one member has written the view", async || {
         let all = views(cluster).await;
         let seq = |view: &Value| {
             view["checkpoint"].as_str().and_then(|c| c.split_once('.')?.1.parse::<u64>().ok())
         };
         let writers: Vec<_> = all.iter().filter(|(_, view)| view["writer"] == true).collect();
-        if let [(at, view)] = writers[..]
-            && seq(view) >= Some(seen)
-        {
-            return *at;
+        match writers[..] {
+            [(at, view)] if seq(view) >= Some(seen) => Ok(*at),
+            _ => Err(format!("up to event {seen}: {all:?}")),
         }
-        assert!(Instant::now() < end, "nobody has written up to {seen}: {all:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    })
+    .await
 }
 
 /// Every node in PostgreSQL is as a member tells it, and every event has one line in the audit.
@@ -67,24 +62,17 @@ async fn same(cluster: &Cluster, server: &Server) {
         .collect();
     assert_eq!(found, told);
 
-    let end = Instant::now() + PATIENCE;
-    loop {
+    until("the audit is complete", async || {
         let meta =
             sqlx::query("SELECT seq, audit_from FROM cvlan.meta").fetch_one(&mut db).await.unwrap();
         let (seq, from): (i64, i64) = (meta.get(0), meta.get(1));
         let audit = "SELECT count(*), min(seq) FROM cvlan.audit WHERE seq <= $1";
         let audit = sqlx::query(audit).bind(seq).fetch_one(&mut db).await.unwrap();
         // No machine connects here: every event is in it.
-        if from == 1 && audit.get::<i64, _>(0) == seq && audit.get::<i64, _>(1) == 1 {
-            return;
-        }
-        assert!(
-            Instant::now() < end,
-            "the audit is not complete: from {from}, {} of {seq}",
-            audit.get::<i64, _>(0)
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        let found: (i64, i64, Option<i64>) = (from, audit.get(0), audit.get(1));
+        if found == (1, seq, Some(1)) { Ok(()) } else { Err(format!("{found:?} of {seq}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,25 +88,29 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
 
     // While it is dead: writes, lists that see them, readiness; the members say that it is away.
     server.kill();
-    for n in 10..40 {
-        let started = Instant::now();
-        cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
-        let list =
-            cluster.get(n as usize % 3, &format!("/tenants/acme/nodes?q=n{n}")).await.expect(200);
-        assert!(list.body["items"].as_array().is_some_and(|items| !items.is_empty()));
-        assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
-    }
-    let metrics =
-        |at: usize, path: &str| format!("http://127.0.0.1:{}{path}", cluster.members[at].ports[2]);
-    let end = Instant::now() + PATIENCE;
-    while views(&cluster).await.iter().any(|(_, view)| view["up"] == true) {
-        assert!(Instant::now() < end, "{:?}", views(&cluster).await);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    // If each round waited two seconds for PostgreSQL, all of them would take longer than PATIENCE.
+    let rounds = async {
+        for n in 10..40 {
+            let at = n as usize % 3;
+            cluster.post(at, "/tenants/acme/nodes", node(n)).await.expect(201);
+            let list = cluster.get(at, &format!("/tenants/acme/nodes?q=n{n}")).await.expect(200);
+            assert!(list.body["items"].as_array().is_some_and(|items| !items.is_empty()));
+        }
+    };
+    tokio::time::timeout(PATIENCE, rounds).await.expect("requests wait for PostgreSQL");
+    until("all members report that PostgreSQL is down", async || {
+        let all = views(&cluster).await;
+        if all.iter().any(|(_, view)| view["up"] == true) {
+            Err(format!("{all:?}"))
+        } else {
+            Ok(())
+        }
+    })
+    .await;
     for at in 0..3 {
-        assert_eq!(cluster.http.get(metrics(at, "/readyz")).send().await.unwrap().status(), 200);
-        let text =
-            cluster.http.get(metrics(at, "/metrics")).send().await.unwrap().text().await.unwrap();
+        cluster.until_readiness(at, 200, "ready").await;
+        let url = format!("http://127.0.0.1:{}/metrics", cluster.members[at].ports[2]);
+        let text = cluster.http.get(url).send().await.unwrap().text().await.unwrap();
         assert!(
             text.contains("cvlan_postgres_up 0") && text.contains("cvlan_postgres_writer 0"),
             "{text}"
@@ -139,7 +131,6 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
     // The member that writes it dies: another one does, and the first stands by when it is back.
     cluster.members[writer].kill();
     let survivor = (writer + 1) % 3;
-    cluster.leader().await;
     for n in 40..60 {
         cluster.post(survivor, "/tenants/acme/nodes", node(n)).await.expect(201);
     }

@@ -2,9 +2,11 @@
 
 use crate::common::Cluster;
 use cvlan_proto::v1::sync_frame::Frame;
-use cvlan_testkit::{Machine, Sync};
+use cvlan_testkit::{AgentListener, Machine, Sync, until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 /// A machine that is a node of `acme/prod`.
 pub struct Agent {
@@ -13,11 +15,50 @@ pub struct Agent {
     checkpoint: String,
 }
 
+/// A controller's listener for agents. It does not borrow the cluster.
+struct Listener(SocketAddr, String);
+
+impl Listener {
+    fn of(cluster: &Cluster, at: usize) -> Self {
+        Self(cluster.members[at].node_address(), cluster.members[at].ca_pem())
+    }
+}
+
+impl AgentListener for Listener {
+    fn node_address(&self) -> SocketAddr {
+        self.0
+    }
+
+    fn ca_pem(&self) -> String {
+        self.1.clone()
+    }
+}
+
 impl Agent {
     pub async fn connect(&self, cluster: &Cluster, at: usize) -> Sync {
-        let mut stream = self.machine.sync(&cluster.members[at], &self.certificate).await.unwrap();
+        self.connect_to(&Listener::of(cluster, at)).await
+    }
+
+    async fn connect_to(&self, listener: &Listener) -> Sync {
+        let open = async || self.machine.sync(listener, &self.certificate).await;
+        let mut stream = until("the agent connects", open).await;
         stream.hello(&self.checkpoint).await;
         stream
+    }
+
+    /// Stays connected during `scenario`. With a short presence expiry a slow election redirects the
+    /// agent, which then comes back.
+    async fn connected_during(&self, listener: Listener, scenario: impl Future<Output = ()>) {
+        let reconnect = async {
+            loop {
+                let mut stream = self.connect_to(&listener).await;
+                while stream.next().await.is_some() {}
+            }
+        };
+        tokio::select! {
+            () = reconnect => {}
+            () = scenario => {}
+        }
     }
 }
 
@@ -53,8 +94,8 @@ async fn transitions(cluster: &Cluster, at: usize) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_stays_with_a_member_that_is_killed_is_offline_and_who_moved_is_not() {
-    let mut cluster = Cluster::three_with(&["--presence-expiry", "3"]).await;
+async fn an_agent_that_moves_to_another_member_stays_online() {
+    let mut cluster = Cluster::three().await;
     let [stays, moves] = agents(&mut cluster, ["stays", "moves"]).await;
     let lost = cluster.leader().await;
     let to = (lost + 1) % 3;
@@ -64,27 +105,43 @@ async fn who_stays_with_a_member_that_is_killed_is_offline_and_who_moved_is_not(
 
     // It moves: the member that it leaves sees that late, and does not send it away.
     let _moved = moves.connect(&cluster, to).await;
-    let asked = Instant::now();
-    while transitions(&cluster, to).await.len() < 3 {
-        assert!(asked.elapsed() < Duration::from_secs(20), "it has not moved");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the log has the move", async || {
+        let all = transitions(&cluster, to).await;
+        if all.len() >= 3 { Ok(()) } else { Err(format!("{all:?}")) }
+    })
+    .await;
     drop(left);
     drop(at_first);
     cluster.until_online(&["moves"], &["stays"]).await;
     let all = transitions(&cluster, to).await;
     assert_eq!((all.len(), all.iter().filter(|t| t["online"] == false).count()), (4, 1), "{all:?}");
+}
 
-    // It is killed with one on it.
-    let _with_it = stays.connect(&cluster, lost).await;
-    cluster.until_online(&["stays", "moves"], &[]).await;
-    cluster.members[lost].kill();
-    cluster.until_online(&["moves"], &["stays"]).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_agents_of_a_killed_member_go_offline() {
+    let mut cluster = Cluster::three_with(&["--presence-expiry", "3"]).await;
+    let [stays, moves] = agents(&mut cluster, ["stays", "moves"]).await;
+    let lost = cluster.leader().await;
+    let _left = moves.connect(&cluster, lost).await;
+    cluster.until_online(&["moves"], &[]).await;
+    let survivor = Listener::of(&cluster, (lost + 1) % 3);
+    let scenario = async {
+        let both = cluster.until_online(&["stays", "moves"], &[]);
+        stays
+            .connected_during(Listener::of(&cluster, lost), async {
+                both.await;
+                cluster.members[lost].signal(Signal::KILL);
+            })
+            .await;
+        cluster.members[lost].ended().await;
+        cluster.until_online(&["moves"], &["stays"]).await;
 
-    // Back, as the member that it was.
-    cluster.members[lost].again();
-    let _again = stays.connect(&cluster, lost).await;
-    cluster.until_online(&["stays", "moves"], &[]).await;
+        // Back, as the member that it was.
+        cluster.members[lost].again();
+        let both = cluster.until_online(&["stays", "moves"], &[]);
+        stays.connected_during(Listener::of(&cluster, lost), both).await;
+    };
+    moves.connected_during(survivor, scenario).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,8 +161,7 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
     cluster.until_online(&["one", "two"], &[]).await;
 
     let name = ["founder", "m2", "m3"][removed];
-    let path = format!("/cluster/members/{name}");
-    cluster.ask(leader, reqwest::Method::DELETE, &path, None).await.unwrap().expect(204);
+    cluster.remove(leader, name).await;
     assert!(cluster.members[removed].ended().await.success());
     cluster.until_online(&["one"], &["two"]).await;
 }
@@ -137,6 +193,7 @@ async fn who_is_with_a_member_that_is_cut_off_is_sent_elsewhere_once() {
             }
         }
     };
+    // Real time: nothing may arrive, and a pause cannot cause a frame.
     assert!(
         tokio::time::timeout(Duration::from_secs(6), sent_away).await.is_err(),
         "who came since stays"

@@ -2,11 +2,11 @@
 
 use crate::common::{Cluster, Member, free_ports};
 use crate::life::{node, prod};
+use cvlan_testkit::{skip, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 async fn proof(cluster: &Cluster, at: usize, query: &str) -> Value {
     cluster.get(at, &format!("/log/proof{query}")).await.expect(200).body
@@ -14,6 +14,15 @@ async fn proof(cluster: &Cluster, at: usize, query: &str) -> Value {
 
 fn signers(proof: &Value) -> usize {
     proof["signers"].as_array().unwrap().len()
+}
+
+/// Waits for a proof with this number of signatures. A voter that is slow does not sign.
+async fn signed_by(cluster: &Cluster, at: usize, query: &str, count: usize) -> Value {
+    until(&format!("{count} voters sign"), async || {
+        let proof = proof(cluster, at, query).await;
+        if signers(&proof) == count { Ok(proof) } else { Err(proof.to_string()) }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,32 +33,27 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
     // More than a tile.
-    for n in 0..220 {
-        cluster.post(n % 3, "/tenants", json!({"slug": format!("t{n}")})).await.expect(201);
-    }
+    let devices: Vec<_> = (40..260).map(node).collect();
+    cluster.post(0, "/tenants/acme/nodes:bulk", json!({ "items": devices })).await.expect(201);
     // A key is told by its member, a moment after it is there.
-    let end = Instant::now() + Duration::from_secs(30);
-    let keys = loop {
+    let keys = until("all voters have announced their keys", async || {
         let keys = cluster.get(0, "/log/keys").await.expect(200).body;
-        if keys["items"].as_array().unwrap().iter().filter(|key| key["voter"] == true).count() == 3
-        {
-            break keys;
-        }
-        assert!(Instant::now() < end, "{keys}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+        let voters = keys["items"].as_array().unwrap().iter().filter(|key| key["voter"] == true);
+        if voters.count() == 3 { Ok(keys) } else { Err(keys.to_string()) }
+    })
+    .await;
     let size: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
     // Asked of any, all three sign the same.
     for at in 0..3 {
-        let proof = proof(&cluster, at, &format!("?size={size}&seq=7&since=9")).await;
-        assert_eq!((signers(&proof), proof["voters"].as_u64()), (3, Some(3)), "{proof}");
+        let proof = signed_by(&cluster, at, &format!("?size={size}&seq=7&since=9"), 3).await;
+        assert_eq!(proof["voters"], 3, "{proof}");
     }
     let cases = json!([
-        {"proof": proof(&cluster, 1, &format!("?size={size}&seq=1&since=1")).await},
-        {"proof": proof(&cluster, 2, &format!("?size={size}&seq={size}&since={size}")).await},
-        {"proof": proof(&cluster, 0, &format!("?size={}&seq=5&since=16", size - 3)).await},
-        {"proof": proof(&cluster, 0, "?size=17&seq=17&since=16").await},
-        {"proof": proof(&cluster, 0, "?size=1&seq=1").await},
+        {"proof": signed_by(&cluster, 1, &format!("?size={size}&seq=1&since=1"), 3).await},
+        {"proof": signed_by(&cluster, 2, &format!("?size={size}&seq={size}&since={size}"), 3).await},
+        {"proof": signed_by(&cluster, 0, &format!("?size={}&seq=5&since=16", size - 3), 3).await},
+        {"proof": signed_by(&cluster, 0, "?size=17&seq=17&since=16", 3).await},
+        {"proof": signed_by(&cluster, 0, "?size=1&seq=1", 3).await},
     ]);
     go_says(
         &json!({"keys": keys["items"], "cases": cases, "size": size.to_string(), "tiles": tiles(&cluster, size).await}),
@@ -70,8 +74,7 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
     cluster.members[(leader + 1) % 3].kill();
     let made = cluster.post(leader, "/log/checkpoint", json!({})).await.expect(200).body;
     let seq = made["seq"].as_str().unwrap().parse::<u64>().unwrap();
-    let two = proof(&cluster, leader, &format!("?size={seq}")).await;
-    assert_eq!(signers(&two), 2, "{two}");
+    let two = signed_by(&cluster, leader, &format!("?size={seq}"), 2).await;
     let notes = cluster.members[leader].dir.join("notes");
     let kept = std::fs::read_to_string(notes.join(format!("{seq:020}.note"))).unwrap();
     assert_eq!(kept, two["note"].as_str().unwrap());
@@ -157,9 +160,7 @@ fn go_says(given: &Value) {
         .status()
         .is_err()
     {
-        eprintln!(
-            "SKIPPED: there is no Go (GO_BIN) to check notes and proofs with: apt install golang-go"
-        );
+        skip("Go is missing, which checks notes and proofs: install it, or set GO_BIN");
         return;
     }
     let run = Command::new(go)

@@ -2,14 +2,11 @@
 
 use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
 use crate::life::{node, prod};
-use reqwest::Method;
+use crate::writer::{SLOW, Writer};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use tokio::task::JoinHandle;
 
 fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
@@ -71,27 +68,9 @@ fn keys_copied(cluster: &Cluster, dir: &Path) -> PathBuf {
     copy
 }
 
-/// Writes through two members, without a pause; none may fail.
-fn writer(cluster: &Cluster, stop: &Arc<AtomicBool>, first: u64) -> JoinHandle<u64> {
-    let (http, token, stop) = (cluster.http.clone(), cluster.token.clone(), stop.clone());
-    let ports = [0, 1, 2].map(|at| cluster.members[at].ports[0]);
-    let through: Vec<u16> =
-        ports.into_iter().zip(&cluster.members).filter(|(_, m)| m.runs()).map(|(p, _)| p).collect();
-    tokio::spawn(async move {
-        let mut n = 0;
-        while !stop.load(SeqCst) {
-            let url = format!(
-                "https://127.0.0.1:{}/api/v1/tenants/acme/nodes",
-                through[n as usize % through.len()]
-            );
-            let answer =
-                http.post(url).bearer_auth(&token).json(&node(first + n)).send().await.unwrap();
-            let (status, body) = (answer.status().as_u16(), answer.text().await.unwrap());
-            assert_eq!(status, 201, "write {n}: {body}");
-            n += 1;
-        }
-        n
-    })
+/// The list of cluster members, with every change so far.
+async fn members(cluster: &Cluster) -> Value {
+    cluster.get(0, "/cluster/members?consistency=linearizable").await.expect(200).body
 }
 
 fn id_of(list: &serde_json::Value, name: &str) -> u64 {
@@ -99,19 +78,6 @@ fn id_of(list: &serde_json::Value, name: &str) -> u64 {
     let found: Vec<_> = items.iter().filter(|m| m["name"] == name).collect();
     assert_eq!(found.len(), 1, "{list}");
     found[0]["id"].as_str().unwrap().parse().unwrap()
-}
-
-/// All have the same log, from its first event.
-async fn same(cluster: &mut Cluster) {
-    let mut reports = Vec::new();
-    for at in 0..3 {
-        cluster.get(at, "/tenants").await.expect(200);
-        reports.push(cluster.post(at, "/log/verify", json!({})).await.expect(200).body);
-    }
-    assert!(
-        reports.iter().all(|r| r["ok"] == true && r["root"] == reports[0]["root"]),
-        "{reports:?}"
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,16 +94,16 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     for n in 0..30 {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
-    cluster.post(1, "/cluster/transfer-leader", json!({"to": "m2"})).await.expect(200);
-    let before = cluster.get(0, "/cluster/members").await.body;
+    cluster.transfer_leader(1, "m2").await;
+    let before = members(&cluster).await;
     let (dir, ports) = (cluster.members[2].dir.clone(), cluster.members[2].ports);
     refused(&dir, &["rebuild", "--yes"], &["locked by another process"]);
     // A copy of the folder of one that runs takes its place from nobody.
     let copy = keys_copied(&cluster, &dir);
     refused(&copy, &["rebuild", "--yes"], &["member_alive", "stop it first"]);
+    let writer = Writer::start(&cluster, &[0, 1], 1_000, SLOW).await;
     cluster.members[2].kill();
-    let stop = Arc::new(AtomicBool::new(false));
-    let writing = writer(&cluster, &stop, 1_000);
+    writer.wait_for_writes(10).await;
 
     // It names the record, and what to do.
     flip(&dir, b"n7");
@@ -159,10 +125,12 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     let aside = aside.into_iter().find(|f| f.to_string_lossy().contains("set-aside-")).unwrap();
     assert!(aside.join("log").is_dir() && aside.join("views.db").is_file());
     // Twice is once, and a copy of what it was is nobody.
-    let now = cluster.get(0, "/cluster/members").await.body;
+    let now = members(&cluster).await;
     done(&dir, &["rebuild", "--yes"]);
-    assert_eq!(id_of(&cluster.get(0, "/cluster/members").await.body, "m3"), id_of(&now, "m3"));
+    assert_eq!(id_of(&members(&cluster).await, "m3"), id_of(&now, "m3"));
     refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "an old copy"]);
+
+    writer.wait_for_writes(10).await;
 
     // Its join token may be set still: it is an older one now.
     cluster.members[2] = Member::start(dir.clone(), ports, Some(&token));
@@ -171,21 +139,14 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
         cluster.until_at(0..2, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
     assert!(id_of(&now, "m3") > id_of(&before, "m3"), "{now}");
     assert_eq!(id_of(&after, "m3"), id_of(&now, "m3"));
-    stop.store(true, SeqCst);
-    let written = writing.await.unwrap();
-    assert!(written > 30, "{written} writes");
-    eprintln!("{written} writes while a member was rebuilt, none failed");
+    writer.wait_for_writes(10).await;
+    writer.stop().await;
     cluster.seen.clear();
     cluster.post(2, "/tenants/acme/nodes", node(500)).await.expect(201);
-    same(&mut cluster).await;
+    cluster.until_logs_are_equal().await;
     // It counts: with it alone the rest go on without another one.
     cluster.members[0].kill();
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while cluster.ask(2, Method::POST, "/tenants/acme/nodes", Some(node(501))).await.unwrap().status
-        != 201
-    {
-        assert!(std::time::Instant::now() < end, "its vote does not count");
-    }
+    cluster.post(2, "/tenants/acme/nodes", node(501)).await.expect(201);
     cluster.members[2].terminate();
     assert!(cluster.members[2].ended().await.success());
     assert!(done(&dir, &["log", "verify"]).contains("ok "));
@@ -196,14 +157,13 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
 async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
-    cluster.post(1, "/cluster/transfer-leader", json!({"to": "m3"})).await.expect(200);
+    cluster.transfer_leader(1, "m3").await;
     for n in 0..5 {
         cluster.post(1, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
     let (dir, ports) = (cluster.members[0].dir.clone(), cluster.members[0].ports);
+    let writer = Writer::start(&cluster, &[1, 2], 1_000, SLOW).await;
     cluster.members[0].kill();
-    let stop = Arc::new(AtomicBool::new(false));
-    let writing = writer(&cluster, &stop, 1_000);
     std::fs::remove_dir_all(dir.join("log")).unwrap();
     let out = Member::command(&dir, ports, None).stderr(Stdio::piped()).output().unwrap();
     assert!(!out.status.success() && text(&out).contains("`cvlan-api rebuild`"), "{}", text(&out));
@@ -218,14 +178,13 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
         cluster.until_at(1..3, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
     assert!(id_of(&after, "founder") > 1, "{after}");
     refused(&copy, &["rebuild", "--yes"], &["member_rebuilt", "votes already"]);
-    stop.store(true, SeqCst);
-    writing.await.unwrap();
+    writer.stop().await;
     cluster.seen.clear();
     cluster.post(0, "/tenants/acme/nodes", node(500)).await.expect(201);
-    same(&mut cluster).await;
+    cluster.until_logs_are_equal().await;
 
     // Whoever was removed on purpose does not come back by it.
-    cluster.ask(0, Method::DELETE, "/cluster/members/m2", None).await.unwrap().expect(204);
+    cluster.remove(0, "m2").await;
     assert!(cluster.members[1].ended().await.success());
     refused(&cluster.members[1].dir, &["rebuild", "--yes"], &["member_gone", "cluster add"]);
 }

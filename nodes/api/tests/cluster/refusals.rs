@@ -1,7 +1,7 @@
 //! Machines that a controller refuses are listed by all of them.
 
-use crate::common::Cluster;
-use cvlan_testkit::{AgentListener, Machine, http_client};
+use crate::common::{Cluster, send};
+use cvlan_testkit::{AgentListener, Machine, http_client, until};
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,13 +20,17 @@ async fn a_machine_that_one_controller_refused_is_listed_by_all() {
         let body = Machine::new(name).request(controller, token).await;
         let url = format!("https://{}/client/register", controller.node_address());
         let request = http_client(&controller.ca_pem()).post(url).json(&body);
-        assert!(request.send().await.unwrap().status().is_client_error());
+        send(request).await.problem(409, "token_used_up");
     }
+    // The list leaves out the refusals of a member that is slow to reply.
     for at in 0..3 {
-        let list = cluster.get(at, "/tenants/acme/refusals").await.expect(200).body;
-        let refusals = list["items"].as_array().unwrap();
-        let names: Vec<&Value> = refusals.iter().map(|refusal| &refusal["hostname"]).collect();
-        assert_eq!(names, ["third", "second"], "by member {at}");
+        until(&format!("member {at} lists both"), async || {
+            let list = cluster.get(at, "/tenants/acme/refusals").await.expect(200).body;
+            let refusals = list["items"].as_array().unwrap();
+            let names: Vec<&Value> = refusals.iter().map(|refusal| &refusal["hostname"]).collect();
+            if names == ["third", "second"] { Ok(()) } else { Err(list.to_string()) }
+        })
+        .await;
     }
     let newest = cluster.get(0, "/tenants/acme/refusals?limit=1").await.expect(200).body;
     assert_eq!(newest["items"][0]["hostname"], "third");

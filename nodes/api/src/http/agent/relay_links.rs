@@ -244,6 +244,7 @@ mod tests {
     use crate::http::agent::relay_links::*;
     use cvlan_core::id::{CvlanId, NodeId};
     use cvlan_core::relay::Frame;
+    use cvlan_testkit::PATIENCE;
     use uuid::Uuid;
 
     const CVLAN: CvlanId = CvlanId(Uuid::from_u128(1));
@@ -264,7 +265,7 @@ mod tests {
                 waiting = seat.mailbox.queue.take();
             }
         };
-        timeout(Duration::from_secs(10), frame).await.expect("no frame")
+        timeout(PATIENCE, frame).await.expect("no frame")
     }
 
     /// Two members, each connected to the other.
@@ -300,7 +301,7 @@ mod tests {
 
         // b goes to the other member, and its old connection ends.
         let newer = enter(&one, 2);
-        let out = timeout(Duration::from_secs(10), b.mailbox.out.notified());
+        let out = timeout(PATIENCE, b.mailbox.out.notified());
         out.await.expect("the old connection stays");
         drop(b);
         assert_eq!(next(&newer).await, Frame::Welcome);

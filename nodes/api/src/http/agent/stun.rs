@@ -110,7 +110,7 @@ impl Server {
 mod tests {
     use super::*;
     use cvlan_core::stun::{answer_read, request};
-    use std::time::Duration;
+    use cvlan_testkit::PATIENCE;
 
     #[tokio::test]
     async fn an_answer_leaves_from_the_address_that_was_called() {
@@ -123,7 +123,7 @@ mod tests {
                 }
                 let from = if called.contains(':') { "[::1]:0" } else { "127.0.0.1:0" };
                 let machine = std::net::UdpSocket::bind(from).unwrap();
-                machine.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+                machine.set_read_timeout(Some(PATIENCE)).unwrap();
                 machine.connect((called, port)).unwrap();
                 machine.send(&request([7; 12])).unwrap();
                 server.answer_next().await.unwrap();

@@ -287,21 +287,25 @@ async fn waited<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use crate::service::sinks::feed::*;
+    use cvlan_testkit::{PATIENCE, until_true};
 
     #[tokio::test]
     async fn a_slow_disk_is_waited_for_and_told_of() {
         let sink = Sink::new(1, Target::parse("file:/nowhere/x").unwrap());
-        let slow = || {
-            std::thread::sleep(Duration::from_millis(100));
-            Ok(7)
-        };
-        assert_eq!(waited(&sink, Duration::from_secs(5), slow).await, Ok(7));
+        assert_eq!(waited(&sink, PATIENCE, || Ok(7)).await, Ok(7));
         assert_eq!(sink.why(), None);
-        assert_eq!(waited(&sink, Duration::from_millis(1), slow).await, Ok(7));
+        let (finish, finished) = std::sync::mpsc::channel();
+        let slow = move || finished.recv().map_err(io::Error::other);
+        let reported = async {
+            until_true("the delay is reported", || sink.why().is_some()).await;
+            finish.send(7).unwrap();
+        };
+        let (result, ()) = tokio::join!(waited(&sink, Duration::from_millis(1), slow), reported);
+        assert_eq!(result, Ok(7));
         assert!(sink.why().unwrap().contains("waited for"));
         sink.took(Seq(3));
         assert_eq!((sink.why(), sink.seq()), (None, 3));
         let fails = || Err::<(), _>(io::Error::other("full"));
-        assert_eq!(waited(&sink, Duration::from_secs(5), fails).await, Err("full".to_owned()));
+        assert_eq!(waited(&sink, PATIENCE, fails).await, Err("full".to_owned()));
     }
 }

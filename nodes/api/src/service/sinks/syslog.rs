@@ -134,46 +134,51 @@ fn broken(ended: io::Result<()>) -> String {
 mod tests {
     use crate::service::sinks::syslog::*;
     use tokio::net::TcpListener;
+    use tokio::sync::oneshot;
 
-    /// What comes of a few events and a close, beside a collector that does this.
+    /// The result of two events and a close. The collector is notified when both are sent.
     async fn outcome<F: Future<Output = ()>>(
-        collector: impl FnOnce(TcpListener) -> F,
+        collector: impl FnOnce(TcpListener, oneshot::Receiver<()>) -> F,
     ) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+        let (notify, all_sent) = oneshot::channel();
         let sends = async {
             let mut syslog = Syslog::open("127.0.0.1", port, None).await?;
             syslog.send(b"5 first").await?;
-            tokio::time::sleep(Duration::from_millis(50)).await;
             syslog.send(b"6 second").await?;
+            drop(notify);
             syslog.close().await
         };
-        let (sent, ()) = tokio::join!(sends, collector(listener));
+        let (sent, ()) = tokio::join!(sends, collector(listener, all_sent));
         sent
     }
 
     #[tokio::test]
     async fn events_are_taken_once_the_collector_has_read_them_all() {
-        let reads_all = |listener: TcpListener| async move {
+        let reads_all = |listener: TcpListener, _| async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut read = Vec::new();
             stream.read_to_end(&mut read).await.unwrap();
             assert_eq!(read, b"5 first6 second");
         };
         assert_eq!(outcome(reads_all).await, Ok(()));
-        let reads_some = |listener: TcpListener| async move {
+        let reads_some = |listener: TcpListener, all_sent: oneshot::Receiver<()>| async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_exact(&mut [0; 7]).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            let _ = all_sent.await;
+            // The close resets the connection only if unread bytes have arrived.
+            stream.peek(&mut [0]).await.unwrap();
         };
         assert!(outcome(reads_some).await.is_err());
-        let hangs_up = |listener: TcpListener| async move {
-            drop(listener.accept().await.unwrap());
+        let hangs_up = |listener: TcpListener, _| async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            stream.peek(&mut [0]).await.unwrap();
         };
         assert!(outcome(hangs_up).await.is_err());
         // The system takes connections for a program that never does.
-        let accepts_nothing = |listener: TcpListener| async move {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+        let accepts_nothing = |listener: TcpListener, all_sent: oneshot::Receiver<()>| async move {
+            let _ = all_sent.await;
             drop(listener);
         };
         assert!(outcome(accepts_nothing).await.is_err());
