@@ -1,7 +1,7 @@
 //! The real binary: what it says when it cannot start, and what is there after kill -9.
 
 use crate::common::{http_client, send, wg_key};
-use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, free_ports, start, until_true};
+use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, free_ports, start, until_blocking, until_true};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -234,7 +234,9 @@ fn a_service_manager_hears_of_the_start_once_the_password_is_printed() {
     command.env("NOTIFY_SOCKET", &socket).stdout(std::fs::File::create(&printed).unwrap());
     let _controller = cvlan_testkit::Process::start(&mut command).unwrap();
     let mut said = [0; 16];
-    let length = manager.recv(&mut said).unwrap();
+    // A pause of the process interrupts a receive that has a timeout.
+    let length =
+        until_blocking("it notifies", || manager.recv(&mut said).map_err(|e| e.to_string()));
     assert_eq!(&said[..length], b"READY=1");
     assert!(std::fs::read_to_string(printed).unwrap().contains("superadmin"));
 }
