@@ -22,7 +22,8 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use uuid::Uuid;
 
 /// Between two looks whether it is time: a machine that sleeps does not count the hours, and its clock may be set.
@@ -31,6 +32,8 @@ const LOOK: Duration = Duration::from_secs(20);
 const RENEWED_REST: Duration = Duration::from_secs(3600);
 /// After a failure, at first and at last: a 24th of what is left of the certificate's life.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
+/// The shortest pause after a failure, however often the authorities change.
+const AGAIN_MIN: Duration = Duration::from_secs(1);
 
 // Read leniently: a later controller may say more than this version knows.
 #[derive(Deserialize)]
@@ -113,9 +116,20 @@ async fn run(
                     plural(left.as_secs() as usize / 3600, "hour")
                 );
                 let again = (left / 24).clamp(AGAIN.0, AGAIN.1);
-                sleep(jittered(if untold.is_some() { AGAIN.0 } else { again })).await;
+                let pause = jittered(if untold.is_some() { AGAIN.0 } else { again });
+                wait_to_retry(pause, &mut authorities).await;
             }
         }
+    }
+}
+
+/// Waits for `pause` or for a change of the authorities, but at least for [`AGAIN_MIN`].
+async fn wait_to_retry(pause: Duration, authorities: &mut watch::Receiver<()>) {
+    let end = Instant::now() + pause;
+    sleep(AGAIN_MIN).await;
+    // A closed channel is no change.
+    if let Ok(Err(_)) = timeout_at(end, authorities.changed()).await {
+        sleep_until(end).await;
     }
 }
 
@@ -212,6 +226,26 @@ mod tests {
         for time in ["1970-01-01T00:16:40Z to 1970", "clock says 1970-01-01T00:00:00Z"] {
             assert!(said.contains(time), "{said}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_authority_shortens_the_pause_after_a_failure() {
+        let (changes, mut authorities) = watch::channel(());
+        let mut waited = async || {
+            let start = Instant::now();
+            wait_to_retry(AGAIN.0, &mut authorities).await;
+            start.elapsed()
+        };
+        let change = async {
+            sleep(5 * AGAIN_MIN).await;
+            changes.send_replace(());
+        };
+        assert_eq!(tokio::join!(waited(), change).0, 5 * AGAIN_MIN, "a change during the pause");
+        changes.send_replace(());
+        assert_eq!(waited().await, AGAIN_MIN, "a change during the attempt");
+        assert_eq!(waited().await, AGAIN.0, "no change");
+        drop(changes);
+        assert_eq!(waited().await, AGAIN.0, "a closed channel");
     }
 
     #[test]

@@ -2,10 +2,11 @@
 //! behind a proxy.
 
 use crate::common::{Answer, Controller, Machine, Session, options, send};
+use crate::rest::{assert_a_write_wakes, keep_alives};
 use cvlan_api::http::admin::routes::ROUTES;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::start::Options;
-use cvlan_testkit::PATIENCE;
+use cvlan_testkit::{PATIENCE, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -227,20 +228,29 @@ async fn methods_and_headers_are_those_of_rfc_9110() {
     );
 }
 
-/// Ids and data of the next events of a stream; it is left then.
-async fn events(request: reqwest::RequestBuilder, count: usize) -> Vec<(u64, Value)> {
-    let mut response = request.header("accept", "text/event-stream").send().await.unwrap();
-    assert_eq!(response.status(), 200);
-    let mut text = String::new();
-    while text.matches("event: event\n").count() < count || !text.ends_with("\n\n") {
-        let piece = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("an event");
-        text.push_str(std::str::from_utf8(&piece.unwrap().expect("still open")).unwrap());
-    }
+/// Opens a stream, and returns it with the ids and data of its first events.
+async fn events(
+    request: reqwest::RequestBuilder,
+    count: usize,
+) -> (reqwest::Response, Vec<(u64, Value)>) {
+    let request = request.header("accept", "text/event-stream");
+    let open = async || {
+        let mut response = request.try_clone().unwrap().send().await.unwrap();
+        assert_eq!(response.status(), 200);
+        let mut text = String::new();
+        while text.matches("event: event\n").count() < count || !text.ends_with("\n\n") {
+            let piece = tokio::time::timeout(PATIENCE, response.chunk()).await.expect("an event");
+            text.push_str(std::str::from_utf8(&piece.unwrap().expect("still open")).unwrap());
+        }
+        // Every stream starts with one keep-alive.
+        if keep_alives(&text) == 1 { Ok((response, text)) } else { Err(text) }
+    };
+    let (response, text) = until("past events arrive without the keep-alive timer", open).await;
     let event = |message: &str| {
         let field = |name: &str| message.lines().find_map(|line| line.strip_prefix(name));
         Some((field("id: ")?.parse().unwrap(), serde_json::from_str(field("data: ")?).unwrap()))
     };
-    text.split("\n\n").filter_map(event).collect()
+    (response, text.split("\n\n").filter_map(event).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +261,7 @@ async fn a_stream_of_events_goes_on_where_it_ended() {
     let from = controller.seq() - 1;
     let stream =
         |query: &str| admin.request(Method::GET, &format!("/log/events?follow=true{query}"));
-    let seen = events(stream(&format!("&from={from}")), 2).await;
+    let (_, seen) = events(stream(&format!("&from={from}")), 2).await;
     let last = seen.last().unwrap().0;
     // What happens while no stream is open.
     for slug in ["b", "c"] {
@@ -259,10 +269,13 @@ async fn a_stream_of_events_goes_on_where_it_ended() {
     }
     // A browser repeats the address that it began with.
     for query in ["", &format!("&from={from}")] {
-        let again = events(stream(query).header("last-event-id", last.to_string()), 2).await;
+        let (_, again) = events(stream(query).header("last-event-id", last.to_string()), 2).await;
         let ids: Vec<u64> = again.iter().map(|(id, _)| *id).collect();
         assert_eq!(ids, [last + 1, last + 2], "{query}");
     }
+    // A resumed stream continues with live events.
+    let (mut resumed, _) = events(stream("").header("last-event-id", last.to_string()), 2).await;
+    assert_a_write_wakes(&admin, &mut resumed).await;
     send(stream("").header("last-event-id", "x")).await.problem(400, "query_invalid");
 }
 

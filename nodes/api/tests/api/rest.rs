@@ -362,6 +362,32 @@ async fn messages(
     }
 }
 
+/// Counts the keep-alive comments in a part of a live stream.
+pub fn keep_alives(text: &str) -> usize {
+    text.split("\n\n").filter(|message| *message == ":").count()
+}
+
+/// Asserts that a write wakes a live stream that has been read to its end. The server also reads
+/// the log after each keep-alive, so an event that follows one proves nothing: the write is repeated.
+pub async fn assert_a_write_wakes(admin: &Session<'_>, response: &mut reqwest::Response) {
+    for attempt in 0..3 {
+        let slug = format!("wake-{attempt}");
+        admin.post("/tenants", json!({"slug": slug})).await.expect(201);
+        let mut text = String::new();
+        let read = async {
+            while !text.contains(&slug) || !text.ends_with("\n\n") {
+                let chunk = response.chunk().await.unwrap().expect("still open");
+                text.push_str(std::str::from_utf8(&chunk).unwrap());
+            }
+        };
+        tokio::time::timeout(PATIENCE, read).await.expect("the event");
+        if keep_alives(&text) == 0 {
+            return;
+        }
+    }
+    panic!("events arrive only after a keep-alive");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn events_live() {
     let controller = Controller::new().await;
@@ -381,6 +407,7 @@ async fn events_live() {
         [from, from + 1]
     );
     assert!(past.iter().all(|m| m.1 == "event" && m.0 == m.2["seq"].as_str().unwrap()));
+    assert_a_write_wakes(&admin, &mut response).await;
 
     let machine = Machine::new("m");
     let given = machine.register(&controller, &token).await;

@@ -1,6 +1,6 @@
 //! Routes: what the API answers, and what machines are told when a route comes, moves and goes.
 
-use crate::common::{Controller, Machine, Session, Sync, send};
+use crate::common::{Controller, IdleStream, Machine, Session, Sync, send};
 use cvlan_proto::v1::{self, sync_frame::Frame};
 use cvlan_testkit::{ask_as, until, until_true};
 use reqwest::Method;
@@ -153,6 +153,8 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     say(&mut nas, Vec::new()).await;
     assert_eq!(networks(&mut web).await, [is("nas", &[LAN]), is("nas-2", &[])]);
 
+    // Its heartbeat is due before the presence sweep, which would also report the fault.
+    let idle = IdleStream::open(&admin).await;
     // An agent that knows no routes can carry none, and the first answer says so.
     drop((nas, backup));
     let _old = open(1, &[]).await;
@@ -162,6 +164,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
         if code == "agent_old" { Ok(()) } else { Err(code.to_string()) }
     };
     until("the log has it", is_old).await;
+    idle.assert_no_heartbeat();
     let other = json!({"prefix": "192.168.2.0/24", "via": "nas-2"});
     let made = admin.post(ROUTES, other).await.expect(201).json();
     assert_eq!((&made["state"], &made["fault"]["code"]), (&json!("offline"), &json!("agent_old")));

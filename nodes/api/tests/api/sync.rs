@@ -229,6 +229,13 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
     let admin = controller.admin().await;
     admin.acme().await;
     let token = admin.token(1).await;
+    // Its heartbeat is due before the presence sweep, which would also find that a is offline.
+    let idle = IdleStream::open(&admin).await;
+    until("the idle machine is online", async || {
+        let online = admin.get("/cluster").await.expect(200).json()["nodesOnline"].clone();
+        if online == "1" { Ok(()) } else { Err(online.to_string()) }
+    })
+    .await;
     let a = Machine::new("a");
     let given = a.register(&controller, &token).await;
     let (changes, seq) = (controller.changes().await, controller.seq());
@@ -242,12 +249,16 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
     until_true("a is online", || controller.online(&given.node_id)).await;
     let listed = admin.get("/tenants/acme/nodes").await.expect(200).json();
     assert_eq!(listed["items"][0]["online"], true);
-    assert_eq!(admin.get("/cluster").await.expect(200).json()["nodesOnline"], "1");
+    assert_eq!(admin.get("/cluster").await.expect(200).json()["nodesOnline"], "2");
     // A newer stream takes over: the node stays, and nothing is written.
     let newer = a.sync(&controller, &given.certificate).await.unwrap();
     drop(stream);
+    // Real time: the report that the takeover started should end first, or it also covers the
+    // disconnect. The test passes with a pause of any length.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     drop(newer);
     until_true("a is offline", || !controller.online(&given.node_id)).await;
+    idle.assert_no_heartbeat();
     let gone = admin.get("/tenants/acme/nodes/a").await.expect(200);
     assert_eq!(gone.json()["online"], false);
     assert!(gone.json()["lastSeenAt"].as_str().is_some());

@@ -3,10 +3,14 @@
 use crate::common::{Cluster, Member, free_ports, metric, roles, send, voters};
 use crate::rebuild::refused as told;
 use crate::writer::{FAST, Writer};
-use cvlan_testkit::wg_key_of;
+use cvlan_testkit::{PATIENCE, until, until_true, wg_key_of};
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -313,27 +317,54 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
     cluster.get(1, "/tenants/acme/nodes/n6").await.expect(200);
 }
 
-/// Connections that say nothing hold a place for five seconds; a member that comes back does not
-/// wait for all of them.
+/// Returns true if the server still waits for this handshake: it then answers an invalid record
+/// with a TLS alert. A refused or expired connection gets no answer.
+async fn is_in_handshake(stream: &mut TcpStream) -> bool {
+    const ALERT: u8 = 21;
+    let answer = async {
+        stream.write_all(&[0xff; 5]).await?;
+        stream.read_u8().await
+    };
+    matches!(tokio::time::timeout(PATIENCE, answer).await.expect("an answer or the end"), Ok(ALERT))
+}
+
+/// The handshake timeout also closes silent connections, but the oldest first. An attempt counts
+/// only if the oldest one is still open at its end.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
-    let mut cluster = Cluster::three().await;
-    let leader = cluster.leader().await;
-    let follower = ALL.into_iter().find(|at| *at != leader).unwrap();
-    cluster.members[follower].kill();
-    let mut idle = Vec::new();
-    for at in ALL.into_iter().filter(|at| *at != follower) {
-        let door = std::net::SocketAddr::from(([127, 0, 0, 1], cluster.members[at].ports[3]));
-        for _ in 0..250 {
-            let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            socket.bind("127.0.0.9:0".parse().unwrap()).unwrap();
-            idle.push(socket.connect(door).await.unwrap());
+    const ENTERING_EACH: usize = 128;
+    const EXCESS: usize = 32;
+    let cluster = Cluster::founded(&[]).await;
+    let door = SocketAddr::from(([127, 0, 0, 1], cluster.members[0].ports[3]));
+    let connect = async |host: u8| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, host], 0))).unwrap();
+        socket.connect(door).await.unwrap()
+    };
+    let attempt = async || {
+        let mut oldest = connect(9).await;
+        let mut silent = Vec::new();
+        for _ in 1..ENTERING_EACH + EXCESS {
+            silent.push(connect(9).await);
         }
-    }
-    cluster.members[follower].again();
-    // What comes to it goes to the leader through that door.
-    cluster.post(follower, "/tenants", json!({"slug": "acme"})).await.expect(201);
-    drop(idle);
+        until_true("the excess connections are closed", || {
+            silent
+                .retain(|s| s.try_read(&mut [0]).is_err_and(|e| e.kind() == ErrorKind::WouldBlock));
+            silent.len() < ENTERING_EACH
+        })
+        .await;
+        let same_enters = is_in_handshake(&mut connect(9).await).await;
+        let other_enters = is_in_handshake(&mut connect(1).await).await;
+        let mut held = 0;
+        for stream in silent.iter_mut().chain([&mut oldest]) {
+            held += usize::from(is_in_handshake(stream).await);
+        }
+        match (held, same_enters, other_enters) {
+            (ENTERING_EACH, false, true) => Ok(()),
+            _ => Err(format!("{held} held, same address: {same_enters}, other: {other_enters}")),
+        }
+    };
+    until("only the address that is at its limit is refused", attempt).await;
 }
 
 /// One is started with a flag that is wrong; then all of them move at once.

@@ -295,3 +295,44 @@ impl TxToken for ToSend<'_> {
         written
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use smoltcp::phy::Loopback;
+
+    /// Returns true if a connection ends when it receives the start of a query of this length.
+    fn is_refused(length: usize) -> bool {
+        let mut link = Loopback::new(Medium::Ip);
+        let mut interface = Interface::new(Config::new(HardwareAddress::Ip), &mut link, Time::ZERO);
+        let ip = Ipv4Addr::LOCALHOST;
+        interface.update_ip_addrs(|own| own.extend([IpCidr::new(ip.into(), 8)]));
+        let mut sockets = SocketSet::new(Vec::new());
+        let buffer = || SocketBuffer::new(vec![0; QUERY_MAX]);
+        let [server, client] = [(); 2].map(|()| sockets.add(Socket::new(buffer(), buffer())));
+        sockets.get_mut::<Socket>(server).listen(PORT).unwrap();
+        sockets.get_mut::<Socket>(client).connect(interface.context(), (ip, PORT), 50_000).unwrap();
+        let mut deliver = |sockets: &mut SocketSet<'_>| {
+            for _ in 0..4 {
+                interface.poll(Time::ZERO, &mut link, sockets);
+            }
+        };
+        deliver(&mut sockets);
+        let prefix = u16::try_from(length).unwrap().to_be_bytes();
+        sockets.get_mut::<Socket>(client).send_slice(&prefix).unwrap();
+        deliver(&mut sockets);
+
+        // Activity in the future holds the idle timer.
+        let active = Instant::now() + Duration::from_secs(86_400);
+        let mut connection = Connection { active, ..Connection::new(server) };
+        let worked = connection.work(sockets.get_mut(server), &Dns::default(), &Arc::default());
+        assert_eq!(connection.received, prefix);
+        worked.is_err()
+    }
+
+    #[test]
+    fn an_oversized_query_ends_the_connection_without_the_idle_timer() {
+        // The limit includes the two bytes of the length.
+        assert_eq!([QUERY_MAX - 2, QUERY_MAX - 1, 9_000].map(is_refused), [false, true, true]);
+    }
+}
