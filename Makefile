@@ -44,8 +44,7 @@ cluster: build ## three controllers on loopback to play with; ONCE=1 exits at th
 	@deploy/cluster.sh
 
 # Before the build: nobody should wait for what cannot be.
-demo-ready:
-	@deploy/tools.sh cc
+demo-ready: cc
 	@deploy/demo.sh ready
 
 test: ui cc ## test every feature once; ONLY=rust,browser selects stages
@@ -61,6 +60,7 @@ stress: ui cc ## repeat tests beside busy loops and pauses: those of changed cra
 	@deploy/test/changed.sh "$(TIMES)" "$(P)" $(T)
 
 cc:
+	@command -v $(CARGO) >/dev/null || { echo 'cargo is not on PATH. Install Rust with rustup. Under sudo, run: sudo env PATH="$$PATH" HOME="$$HOME" make $(MAKECMDGOALS)' >&2; exit 1; }
 	@deploy/tools.sh cc
 
 torture: ui ## 100 power cuts of each log store; three real controllers under faults for 20 minutes, and a proof; TIME=seconds, SEED=42, FAILOVER=20

@@ -24,7 +24,7 @@ fi
 "$root/deploy/tools.sh" ip ping nft || exit 77
 id=cv$$
 if ! "${sudo[@]}" ip netns add "$id-probe" 2>/dev/null; then
-  echo "The demo makes network namespaces, which is not allowed here; run it where it is: sudo make demo" >&2
+  echo "The demo makes network namespaces, which is not allowed here; run it where it is: sudo env PATH=\"\$PATH\" HOME=\"\$HOME\" make demo" >&2
   exit 77
 fi
 "${sudo[@]}" ip netns delete "$id-probe"
@@ -54,13 +54,15 @@ signal() { "${sudo[@]}" kill "-$3" "$(cat "$work/$1/$2.pid")"; } # ns name signa
 gone() { ! "${sudo[@]}" kill -0 "$(cat "$work/$1/$2.pid")" 2>/dev/null; }
 # shellcheck source=deploy/members.sh
 . "$root/deploy/members.sh"
+proxies_unset
 field() { # JSON on stdin → the value of a top-level field
   sed -n 's/.*"'"$1"'": *"\{0,1\}\([^",}]*\)"\{0,1\}.*/\1/p' | head -n 1
 }
 
 cleanup() {
   local code=$?
-  trap - EXIT INT TERM
+  trap - EXIT
+  trap '' INT TERM
   for file in "$work"/*/*.pid; do [ -s "$file" ] && "${sudo[@]}" kill "$(cat "$file")" 2>/dev/null; done
   members_stop
   sleep 0.5
@@ -74,7 +76,7 @@ cleanup() {
   exit $code
 }
 trap cleanup EXIT
-trap 'exit 130' INT TERM
+trap 'trap "" INT TERM; exit 130' INT TERM
 
 # ---- a network of our own: 198.18.0.0/15 is set aside for such tests (RFC 2544) -----------------------------------
 # A bridge in a namespace of its own is the internet, so that no firewall rule of this computer takes part.

@@ -3,8 +3,8 @@
 # Elsewhere than on Debian, or without root, it says what is missing and exits with 77.
 set -euo pipefail
 
-# Debian keeps PostgreSQL's server out of PATH.
-PATH=$PATH${PG_BIN:+:$PG_BIN}$(printf ':%s' /usr/lib/postgresql/*/bin)
+# Debian keeps PostgreSQL's server out of PATH, and /usr/sbin out of an ordinary user's.
+PATH=$PATH:/usr/sbin:/sbin${PG_BIN:+:$PG_BIN}$(printf ':%s' /usr/lib/postgresql/*/bin)
 
 packages=()
 for tool in "$@"; do

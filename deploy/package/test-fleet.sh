@@ -12,7 +12,7 @@ work=$(mktemp -d)
 internet=203.0.113.9
 # shellcheck source=deploy/package/computers.sh
 . deploy/package/computers.sh
-trap 'computers_remove; rm -rf --one-file-system "$work"' EXIT
+trap 'trap "" INT TERM; computers_remove; rm -rf --one-file-system "$work"' EXIT
 
 skipped() { skip "the packages were not tried under systemd: $1"; exit 0; }
 failed() { # MACHINE WHAT

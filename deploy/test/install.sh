@@ -31,7 +31,7 @@ from_go() { # [FLAG…] PACKAGE
   local go
   go=$(go_with_toolchains)
   # Without optimisation and debug information it compiles sooner.
-  (cd "$TOOLS" && CGO_ENABLED=0 GOBIN=$TOOLS/bin "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
+  (cd "$TOOLS" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=$TOOLS/bin "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
 }
 
 install_python() {

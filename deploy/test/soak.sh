@@ -9,12 +9,12 @@ programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/soak-logs
 export CVLAN_SOAK=1
 
-everything='Cargo.toml Cargo.lock rust-toolchain.toml deploy/test proto/cvlan core'
+everything='Cargo.toml Cargo.lock rust-toolchain.toml proto/build.rs proto/cvlan proto/src core'
 controller='raft projections nodes/api/src'
-machine='nodes/client/src nodes/link nodes/system nodes/tunnel'
+machine='nodes/client/src nodes/link nodes/notify nodes/system nodes/tunnel'
 declare -A sources=(
   [simulation]="raft projections nodes/link simulation/src simulation/tests"
-  [rust]="raft projections nodes cli"
+  [rust]="raft projections nodes cli simulation/lab"
   [browser]="ui"
   [fleet]="$controller $machine nodes/vrouter/src cli/src deploy/package deploy/systemd deploy/release.sh"
   [kubernetes]="$controller $machine cli/src deploy/container"
@@ -35,6 +35,7 @@ digest() { git ls-tree -r HEAD -- $everything ${sources[$1]} | sha256sum; }
 
 stages_select simulation rust browser fleet kubernetes cuts torture
 if [ -n "${RECORD-}" ]; then
+  git rev-parse -q --verify HEAD >/dev/null || { echo "RECORD needs a Git checkout" >&2; exit 2; }
   mkdir -p "$RECORD"
   changed=()
   for name in $selected; do
@@ -55,7 +56,7 @@ lane fleet kubernetes torture cuts rust browser
 wait
 if [ -n "${RECORD-}" ]; then
   for name in $selected; do
-    ! grep -q "^$name passed" "$logs/results" || grep -q 'SKIPPED:' "$logs/$name.log" || digest "$name" >"$RECORD/$name"
+    if grep -q "^$name passed" "$logs/results" && [ -z "$(skipped_in "$logs/$name".{log,xml})" ]; then digest "$name" >"$RECORD/$name"; fi
   done
 fi
 stages_report

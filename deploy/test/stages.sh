@@ -3,13 +3,15 @@
 # The caller sets `logs`, and defines a function stage_NAME for each stage.
 
 stages_begin() {
+  # Some stages change their directory.
+  [ -z "${CARGO_TARGET_DIR-}" ] || CARGO_TARGET_DIR=$(realpath -m "$CARGO_TARGET_DIR")
   mkdir -p "${logs:?}"
   exec 8>"$logs.lock"
   flock -n 8 || { echo "Another run uses $logs. Wait until it has finished." >&2; exit 1; }
   rm -f "$logs"/*
   : >"$logs/results"
   # A script's background jobs ignore Ctrl-C, but not SIGTERM.
-  trap 'trap "" TERM; kill -TERM 0; wait; exit 130' INT
+  trap 'trap "" INT TERM HUP; kill -TERM 0; wait; exit 130' INT TERM HUP
 }
 
 progress() { printf '[%2d:%02d] %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1"; }
@@ -18,7 +20,7 @@ progress() { printf '[%2d:%02d] %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1"; 
 stage() { # NAME
   local log=$logs/$1.log status result TIMEFORMAT='%0R %0U %0S' elapsed user system
   progress "$1 started"
-  { time (set -e; "stage_$1") </dev/null >"$log" 2>&1 8>&-; } 2>"$logs/$1.time"
+  { time { (set -e; "stage_$1") </dev/null >"$log" 2>&1 8>&-; }; } 2>"$logs/$1.time"
   status=$?
   case $status in
     0) result=passed ;;
@@ -30,14 +32,18 @@ stage() { # NAME
   progress "$1 $result after $elapsed s$([ $result != FAILED ] || echo ": $log")"
 }
 
-stages_failed() { awk '$2 == "FAILED" { print $1 }' "$logs/results"; }
+# A stage without a result has failed too: it was killed, or the disk is full.
+stages_failed() { # STAGE…
+  local name
+  for name in "$@"; do grep -sqE "^$name (passed|skipped) " "$logs/results" || echo "$name"; done
+}
 
-# Runs cargo-nextest with a profile of .config/nextest.toml, and keeps its report.
+# Runs cargo-nextest with a profile of .config/nextest.toml, and keeps its report beside the stage's log.
 nextest() { # PROFILE ARGUMENT…
   local status=0 report=target/nextest/$1/junit.xml
   rm -f "$report"
   cargo nextest run --profile "$@" || status=$?
-  [ ! -e "$report" ] || cp "$report" "$logs/$1.xml"
+  [ ! -e "$report" ] || cp "$report" "${log%.log}.xml"
   return $status
 }
 
@@ -49,8 +55,10 @@ test_times() {
 
 # Prints the logs of failed stages and the summary. Returns 1 if a stage has failed.
 stages_report() {
-  local name skipped
-  for name in $(stages_failed); do
+  local name skipped failed
+  # shellcheck disable=SC2086 # a list of names
+  mapfile -t failed < <(stages_failed $selected)
+  for name in "${failed[@]}"; do
     printf '\n──── %s failed. The end of %s:\n' "$name" "$logs/$name.log"
     tail -n 150 "$logs/$name.log"
   done
@@ -61,8 +69,8 @@ stages_report() {
   skipped=$(skipped_in "$logs"/*.log "$logs"/*.xml)
   printf '\n%s\n\n' "${skipped:-Nothing was skipped.}"
   grep -shE '^ *(Summary \[|Tests  +[0-9])|^ℹ (pass|fail) ' "$logs"/*.log
-  awk '{ count[$2]++ } END { printf "stages: %d passed, %d failed, %d skipped\n", count["passed"], count["FAILED"], count["skipped"] }' "$logs/results"
-  [ -z "$(stages_failed)" ]
+  echo "stages: $(grep -c ' passed ' "$logs/results") passed, ${#failed[@]} failed, $(grep -c ' skipped ' "$logs/results") skipped"
+  [ ${#failed[@]} = 0 ]
 }
 
 stage_tools() {
@@ -84,7 +92,7 @@ stages_prepare() {
   wait
   # Without the tools, tests would report SKIPPED although they can run here.
   sed -i 's/^tools skipped/tools FAILED/' "$logs/results"
-  [ -z "$(stages_failed)" ] || { stages_report; exit 1; }
+  [ -z "$(stages_failed tools compile)" ] || { selected="tools compile"; stages_report; exit 1; }
 }
 
 # Runs the script's stages in lanes. The stages of one lane run in turn, and the lanes side by side.
@@ -98,6 +106,7 @@ stages_select() { # STAGE…
   local name
   selected=${ONLY:-$*}
   selected=${selected//,/ }
+  [[ $selected = *[a-z]* ]] || { echo "ONLY=$ONLY names no stage. Choose from: $*" >&2; exit 2; }
   for name in $selected; do
     [[ " tools compile $* " = *" $name "* ]] || { echo "ONLY=$ONLY: there is no stage $name. Choose from: $*" >&2; exit 2; }
   done

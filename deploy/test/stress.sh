@@ -3,6 +3,7 @@
 # Two busy loops run beside it. Every 4 to 12 s all its processes are frozen for a second, unless PAUSES=0.
 set -euo pipefail
 times=$1; shift
+[[ $times =~ ^[1-9][0-9]*$ ]] || { echo "TIMES=$times is not a positive number" >&2; exit 2; }
 background=() group=
 
 cleanup() {

@@ -35,7 +35,10 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
     ),
     ("vpp-api-client", &[]),
     ("cvlan-vpp-plan", &[]),
-    ("cvlan-sim", &["cvlan-core", "cvlan-raft", "cvlan-projections", "cvlan-link", "cvlan-features"]),
+    (
+        "cvlan-sim",
+        &["cvlan-core", "cvlan-raft", "cvlan-projections", "cvlan-link", "cvlan-features"],
+    ),
     ("cvlan-lab", &["*"]),
 ];
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 const REAL_TIME: [&str; 4] = ["sleep(", "sleep_until(", "elapsed() <", "waitForTimeout("];
 /// Begins a comment that says why a pause of any length cannot fail the test.
 const REASON: &str = "// Real time: ";
-/// A file with this word runs on tokio's simulated clock.
+/// A test with this word in its attribute runs on tokio's simulated clock. Other functions count as
+/// simulated if their file has the word.
 const SIMULATED: &str = "start_paused";
 /// The simulation has its own clock, and the testkit implements the waiting.
 const DIRECTORIES: [&str; 7] = ["cli", "core", "nodes", "projections", "proto", "raft", "ui/e2e"];
@@ -25,9 +26,12 @@ fn unexplained(path: &str, text: &str) -> Vec<usize> {
     let is_test_file = ["/tests/", "tests.rs", "/e2e/"].iter().any(|part| path.contains(part));
     let module = lines.iter().position(|line| line.starts_with("mod tests {"));
     let first = if is_test_file { 0 } else { module.unwrap_or(lines.len()) };
-    if text.contains(SIMULATED) {
-        return Vec::new();
-    }
+    let is_simulated = |at: usize| {
+        let is_function = |line: &&str| line.starts_with("fn ") || line.contains("async fn ");
+        let function = lines[..at].iter().rposition(is_function).unwrap_or_default();
+        let attribute = lines[..function].last().filter(|line| line.starts_with("#[tokio::test"));
+        attribute.copied().unwrap_or(text).contains(SIMULATED)
+    };
     let is_explained = |at: usize| {
         let above = || lines[..at].iter().rev();
         let mut comment = above().skip(1).take_while(|line| line.starts_with("//"));
@@ -39,7 +43,7 @@ fn unexplained(path: &str, text: &str) -> Vec<usize> {
     };
     (first..lines.len())
         .filter(uses_real_time)
-        .filter(|at| !is_explained(*at))
+        .filter(|at| !is_explained(*at) && !is_simulated(*at))
         .map(|at| at + 1)
         .collect()
 }
@@ -66,7 +70,8 @@ fn no_test_depends_on_real_time_without_a_reason() {
 
 #[test]
 fn a_sleep_and_a_time_limit_are_found() {
-    let cases: [(&str, &str, &[usize]); 7] = [
+    let cases: [(&str, &str, &[usize]); 8] = [
+        ("a/tests/b.rs", "// start_paused\n#[tokio::test]\nasync fn a() {\nsleep(SECOND);", &[4]),
         ("a/tests/b.rs", "start();\nsleep(SECOND);", &[2]),
         ("a/tests/b.rs", "assert!(at.elapsed() < SECOND);", &[1]),
         ("ui/e2e/a.mjs", "await page.waitForTimeout(50);", &[1]),

@@ -7,6 +7,7 @@ import { get } from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { PATIENCE, until } from "./wait.mjs";
 
 /** Below the kernel's ephemeral range, so that no outgoing connection takes a port while its program restarts. */
@@ -73,7 +74,7 @@ async function controllerSpawn(program, args, ready, env = {}) {
 /** A program of this repository, as `make build` makes it; with PROFILE=release as `make bench` does. */
 export function programPath(name) {
   const { PROFILE = "debug" } = process.env;
-  const target = process.env.CARGO_TARGET_DIR ?? new URL("../../target", import.meta.url).pathname;
+  const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL("../../target", import.meta.url));
   const program = join(target, PROFILE, name);
   if (!existsSync(program)) throw new Error(`${program} is not there: make build`);
   return program;

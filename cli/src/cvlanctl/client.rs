@@ -46,6 +46,9 @@ const CONNECT_TIME_OTHERS: Duration = Duration::from_secs(5);
 const STREAM_SILENCE: Duration = Duration::from_secs(300);
 /// Maximum number of retries after `Retry-After` or a failed connection.
 const REPEATS: u32 = 3;
+/// Refusals of a repeated write that do not tell whether its first attempt succeeded.
+const UNREPLAYABLE: [&str; 3] =
+    ["session_invalid", "idempotency_key_reused", "idempotency_answer_gone"];
 /// The longest it waits in between.
 const REPEAT_WAIT_S: u64 = 5;
 /// An access token that ends sooner is replaced.
@@ -229,11 +232,18 @@ impl Client {
         self.access_ensure().await?;
         let mut key = if method == Method::GET { String::new() } else { key_draw()? };
         let (mut repeats, mut renewed) = (0, false);
+        let mut unanswered = None;
         loop {
             let failure = match self.once(&method, path, body.as_ref(), &key).await {
                 Err(failure) => failure,
                 answer => return answer,
             };
+            // The lost attempt may have caused this refusal, for example by replacing the cluster key.
+            if let Some(first) =
+                unanswered.take_if(|_| UNREPLAYABLE.contains(&failure.code.as_str()))
+            {
+                return Err(first);
+            }
             match failure.code.as_str() {
                 // Logged out elsewhere, or the clock is off; nothing was done.
                 "session_invalid" if !renewed && self.api_key.is_empty() => self.refresh().await?,
@@ -248,6 +258,9 @@ impl Client {
                 _ if (method == Method::GET || !key.is_empty())
                     && wait_for_retry(&failure, &mut repeats).await =>
                 {
+                    if !key.is_empty() && failure.code == "unreachable" {
+                        unanswered = Some(failure);
+                    }
                     continue;
                 }
                 _ => return Err(self.explained(failure).await),

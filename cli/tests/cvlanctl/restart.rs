@@ -6,9 +6,10 @@ use cvlan_testkit::{Member, free_ports, start, until_blocking, until_true};
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs::File;
-use std::process::Child;
+use std::process::{Child, Output};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 struct Balancer {
     listener: TcpListener,
@@ -30,8 +31,36 @@ impl Balancer {
         (client, TcpStream::connect(("127.0.0.1", self.backend_port)).await.unwrap())
     }
 
+    /// Forwards the next request, and drops its response. Aborting the task closes the connection.
+    async fn forward_request_only(&self) -> JoinHandle<()> {
+        let (mut client, mut backend) = self.accept().await;
+        // The client's second flight ends the TLS handshake. No response is forwarded after it.
+        tokio::spawn(async move {
+            let (mut up, mut down) = ([0; 16_384], [0; 16_384]);
+            let (mut has_replied, mut is_lossy) = (false, false);
+            loop {
+                tokio::select! {
+                    Ok(length @ 1..) = client.read(&mut up) => {
+                        is_lossy = has_replied;
+                        backend.write_all(&up[..length]).await.unwrap();
+                    }
+                    Ok(length @ 1..) = backend.read(&mut down), if !is_lossy => {
+                        has_replied = true;
+                        client.write_all(&down[..length]).await.unwrap();
+                    }
+                    else => return,
+                }
+            }
+        })
+    }
+
     /// Forwards all further connections until `command` ends, which must succeed.
-    async fn forward_until_done(&self, mut command: Child) {
+    async fn forward_until_done(&self, command: Child) {
+        let output = self.output(command).await;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    async fn output(&self, mut command: Child) -> Output {
         let forward = async {
             loop {
                 let (mut client, mut backend) = self.accept().await;
@@ -42,8 +71,7 @@ impl Balancer {
             () = forward => {}
             () = until_true("cvlanctl ends", || command.try_wait().unwrap().is_some()) => {}
         }
-        let output = command.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        command.wait_with_output().unwrap()
     }
 }
 
@@ -71,25 +99,7 @@ async fn a_write_without_a_response_is_repeated_at_the_same_url_and_has_one_effe
     let (shell, observer) = (Shell::admin(&controller), Shell::admin(&controller));
     let balancer = Balancer::start(&controller, &shell).await;
     let command = shell.command(&["tenant", "create", "acme"]).spawn().unwrap();
-    let (mut client, mut backend) = balancer.accept().await;
-    // The client's second flight ends the TLS handshake. No response is forwarded after it.
-    let lossy = tokio::spawn(async move {
-        let (mut up, mut down) = ([0; 16_384], [0; 16_384]);
-        let (mut has_replied, mut is_lossy) = (false, false);
-        loop {
-            tokio::select! {
-                Ok(length @ 1..) = client.read(&mut up) => {
-                    is_lossy = has_replied;
-                    backend.write_all(&up[..length]).await.unwrap();
-                }
-                Ok(length @ 1..) = backend.read(&mut down), if !is_lossy => {
-                    has_replied = true;
-                    client.write_all(&down[..length]).await.unwrap();
-                }
-                else => return,
-            }
-        }
-    });
+    let lossy = balancer.forward_request_only().await;
     until_blocking("the write has arrived", || {
         match observer.run("tenant list -o name").ok().out {
             tenants if tenants == "acme\n" => Ok(()),
@@ -100,6 +110,22 @@ async fn a_write_without_a_response_is_repeated_at_the_same_url_and_has_one_effe
     balancer.forward_until_done(command).await;
     let events = observer.run("events --columns what --no-headers").ok().out;
     assert_eq!(events.matches("tenant acme created").count(), 1, "{events}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_response_to_a_key_rotation_is_not_reported_as_a_refusal() {
+    let controller = Controller::start();
+    let (shell, observer) = (Shell::admin(&controller), Shell::admin(&controller));
+    let balancer = Balancer::start(&controller, &shell).await;
+    let command = shell.command(&["cluster", "key", "replace", "--yes"]).spawn().unwrap();
+    let lossy = balancer.forward_request_only().await;
+    until_blocking("the rotation has ended all sessions", || {
+        let output = observer.command(&["tenant", "list"]).output().unwrap();
+        if output.status.success() { Err("the session works".to_owned()) } else { Ok(()) }
+    });
+    lossy.abort();
+    let error = String::from_utf8(balancer.output(command).await.stderr).unwrap();
+    assert!(error.contains("unreachable"), "{error}");
 }
 
 #[test]

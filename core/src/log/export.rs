@@ -1003,11 +1003,12 @@ mod tests {
     /// 1,000 changes at random, each of which an attacker makes fit as far as it can: with one
     /// voter's key of three.
     #[test]
-    fn no_tamper_of_a_thousand_is_missed() {
+    fn no_tamper_is_missed_at_scale() {
+        let tampers = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 150 };
         let log = Log::new(2_000);
         let export = log.export("", 1, &[]);
         let mut rng = Rng(11);
-        for n in 0..1_000 {
+        for n in 0..tampers {
             let mut records = export.clone();
             let last = records.len() - 2;
             let at = 1 + rng.below(last as u64) as usize;

@@ -169,10 +169,11 @@ fn table_of_classes(
 }
 
 #[test]
-fn a_thousand_random_policies_say_the_same_however_they_are_asked() {
+fn random_policies_say_the_same_however_they_are_asked_at_scale() {
+    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1000 } else { 250 };
     let (base, mut rng) = (empty_world().state, Rng(7));
     let (mut open, mut broken, mut gains) = (0, 0, 0);
-    for seed in 0..1000 {
+    for seed in 0..policies {
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
         let home = &state.tenants[&tenant(1)];
@@ -222,7 +223,10 @@ fn a_thousand_random_policies_say_the_same_however_they_are_asked() {
         assert_eq!((found.pairs_gaining, found.pairs_losing), pairs, "seed {seed}: {after:?}");
         gains += pairs.0;
     }
-    assert!(open > 2000 && broken > 100 && gains > 2000, "{open} {broken} {gains}: hardly tried");
+    assert!(
+        open > 2 * policies && broken > policies / 10 && gains > 2 * policies as u64,
+        "{open} {broken} {gains}: hardly tried"
+    );
 }
 
 /// Ports at the edges of those that rules name, and between them.

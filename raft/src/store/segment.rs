@@ -277,7 +277,8 @@ pub(crate) fn later_block(
     while at + (BLOCK_HEADER as u64) <= limit {
         let mut piece = vec![0; (PIECE + BLOCK_HEADER as u64).min(limit - at) as usize];
         file.read_at(at, &mut piece)?;
-        for start in (0..piece.len()).step_by(ALIGN) {
+        let searched = if is_zero(&piece) { 0 } else { piece.len() };
+        for start in (0..searched).step_by(ALIGN) {
             let Some(header) = piece.get(start..start + BLOCK_HEADER) else { break };
             if header.starts_with(BLOCK_MAGIC)
                 && let Some((number, ..)) = block_header(header, segment)
@@ -298,12 +299,21 @@ pub(crate) fn content_end(file: &dyn File, from: u64, limit: u64) -> io::Result<
     while at < limit {
         let mut piece = vec![0; PIECE.min(limit - at) as usize];
         file.read_at(at, &mut piece)?;
-        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+        if !is_zero(&piece)
+            && let Some(last) = piece.iter().rposition(|byte| *byte != 0)
+        {
             end = at + last as u64 + 1;
         }
         at += piece.len() as u64;
     }
     Ok(end)
+}
+
+/// Most of a preallocated segment is zero at every start. Comparing slices is much faster than
+/// looking at each byte.
+fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
 
 /// Number, bytes, records.

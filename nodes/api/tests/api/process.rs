@@ -452,12 +452,12 @@ impl Api {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_acknowledged_write_survives_kill_9() {
+async fn every_acknowledged_write_survives_kill_9_at_scale() {
     killed_under_load("wal").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_acknowledged_write_survives_kill_9_on_sled() {
+async fn every_acknowledged_write_survives_kill_9_on_sled_at_scale() {
     killed_under_load("sled").await;
 }
 

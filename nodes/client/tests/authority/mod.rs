@@ -69,7 +69,7 @@ async fn until_renewed(folder: &Path) {
 }
 
 #[test]
-fn a_machine_follows_another_certificate_authority_and_comes_back_after_it_missed_one() {
+fn a_machine_follows_another_certificate_authority_and_recovers_from_missing_one_at_scale() {
     run(async {
         let folder = tempfile::tempdir().unwrap();
         let mut member =
@@ -97,10 +97,13 @@ fn a_machine_follows_another_certificate_authority_and_comes_back_after_it_misse
         // The next one comes right after the machine's renewal.
         people.done("/cluster/ca", Value::Null).await;
         let token = people.token;
-        // The machine learns of it when it reconnects. The next heartbeat takes up to 50 s for that.
+        // The machine learns of it when it reconnects. Otherwise the next heartbeat announces it.
         if std::env::var_os("CVLAN_SOAK").is_none() {
             member.kill();
             member.again();
+        } else {
+            // Real time: this is the longest heartbeat interval, and the wait below follows it.
+            tokio::time::sleep(std::time::Duration::from_secs(50)).await;
         }
         let people = People { member: &member, token };
         people.until_needed_by(0).await;

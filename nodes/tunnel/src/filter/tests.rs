@@ -389,7 +389,7 @@ fn random_rule(rng: &mut Rng, n: u32) -> v1::PolicyRule {
 }
 
 #[test]
-fn filters_at_both_ends_agree_with_the_explanations() {
+fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
     let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 100 };
     let (mut tenant_state, mut rng) = (Tenant::new(), Rng(17));
     let (mut passed, mut dropped) = (0, 0);

@@ -8,7 +8,7 @@ use cvlan_vrouter::data_plane::VRouterPlane;
 use cvlan_vrouter::gateway_plane::GatewayPlane;
 use cvlan_vrouter::icmp::pong;
 use cvlan_vrouter::software::{Software, SoftwareGateway};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const KEY: [u8; 32] = [1; 32];
 /// ICMP type and code.
@@ -147,7 +147,16 @@ async fn a_device_that_went_to_another_hub_is_called_back() {
         gateway(KEY, there, vec![Peer { endpoints: vec![endpoint], ..known.clone() }]).await;
     // The first hub still has a session then.
     for hub in [&mut two, &mut one] {
+        let called = Instant::now();
         hub.call_again(&[known.public_key]).await;
+        // No ping before that: a reply from the other hub would make the device roam back.
+        until("the hub has a new session", async || {
+            // The age is rounded. The earlier handshake is older by a poll interval at least.
+            let age_max = called.elapsed() + Duration::from_millis(5);
+            let age = hub.stats().await[0].last_handshake;
+            age.filter(|age| *age <= age_max).ok_or_else(|| format!("its age is {age:?}"))
+        })
+        .await;
         until("the device sends to this hub", async || {
             let before = hub.stats().await[0].rx_bytes;
             device.answered(GATEWAY).await;
@@ -155,6 +164,9 @@ async fn a_device_that_went_to_another_hub_is_called_back() {
             if after > before { Ok(()) } else { Err("it sends elsewhere".to_owned()) }
         })
         .await;
+        // Replies come in order, so none is on its way after this one.
+        device.send(device.ping(GATEWAY, 1)).await;
+        device.next().await;
     }
 }
 

@@ -392,7 +392,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_figure_can_be_measured_and_its_line_is_what_scripts_read() {
+    fn figures_can_be_measured_and_print_the_line_that_scripts_read_at_scale() {
+        let is_soak = std::env::var_os("CVLAN_SOAK").is_some();
+        let is_chosen =
+            |name| is_soak || ["floor_disk", "seq_write_m1", "store_sled_b1"].contains(&name);
         let options = Options {
             only: Vec::new(),
             rounds: 1,
@@ -403,7 +406,7 @@ mod tests {
         };
         let bench = Bench::new(&options);
         // The others need programs; `make bench` builds ours.
-        for figure in FIGURES.iter().filter(|f| !f.programs) {
+        for figure in FIGURES.iter().filter(|f| !f.programs && is_chosen(f.name)) {
             let sample = (figure.round)(&bench).unwrap();
             assert!(sample.value > 0.0, "{}", figure.name);
             let floor = Sample::new(2.0, Vec::new());
