@@ -36,7 +36,7 @@ dist: ui ## packages for Debian, Fedora and their relatives, archives, lists of 
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
 	@VERSION=$(VERSION) ARCH=$(ARCH) RELEASE_KEY=$(RELEASE_KEY) NEXT_KEY=$(NEXT_KEY) deploy/dist.sh dist
 
-demo: demo-ready ui ## a controller and three machines that ping through the tunnel; ONCE=1 exits at the end, CLUSTER=1 has three
+demo: demo-ready ui ## a controller and three machines that ping through the tunnel; ONCE=1 exits at the end, CLUSTER=1 has three controllers
 	@$(BUILD_DEMO)
 	@CLUSTER=$(CLUSTER) deploy/demo.sh
 

@@ -9,7 +9,7 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 bin=${CARGO_TARGET_DIR:-$root/target}/debug
 api_port=${DEMO_API_PORT:-8443} node_port=${DEMO_NODE_PORT:-8444}
 cluster_port=${DEMO_CLUSTER_PORT:-8445} metrics_port=${DEMO_METRICS_PORT:-9443}
-node_listen=0.0.0.0 node_host=198.18.1.1
+node_listen=198.18.1.1 node_host=198.18.1.1
 cluster=${CLUSTER:-}
 
 # ---- the right to make namespaces -------------------------------------------------------------------------------
@@ -35,7 +35,8 @@ work=$(mktemp -d "${TMPDIR:-/tmp}/cvlan-demo.XXXXXX")
 export CVLAN_CONTEXT_DIR=$work/context
 
 # ---- talk -------------------------------------------------------------------------------------------------------
-bold=$(tput bold 2>/dev/null || true) dim=$(tput dim 2>/dev/null || true) plain=$(tput sgr0 2>/dev/null || true)
+bold='' dim='' plain=''
+[ ! -t 1 ] || bold=$(tput bold 2>/dev/null || true) dim=$(tput dim 2>/dev/null || true) plain=$(tput sgr0 2>/dev/null || true)
 now_ms() { date +%s%3N; }
 begin_ms=$(now_ms)
 step() { printf '%s▸ %s%s\n' "$bold" "$1" "$plain"; }
@@ -255,6 +256,7 @@ ok "a ↔ b: $sent pings from beginning to end, 0 lost"
 # ---- what remains -------------------------------------------------------------------------------------------------
 step "What happened, read from the log"
 ctl events --columns seq,time,actor,what 2>/dev/null | sed 's/^/  /'
+if [ -n "${ONCE:-}" ]; then printf '\n  Done in %s s.\n' "$((($(now_ms) - begin_ms) / 1000))"; exit 0; fi
 cat <<TXT
 
   ${bold}Web UI${plain}     $url   (user admin, password $password)
@@ -266,8 +268,10 @@ cat <<TXT
     cvlanctl status
     cvlanctl -t acme node list -o wide
     cvlanctl -t acme history node c
+  And on machine a, as root:
+    ip netns exec $id-a ping b.office.internal
+    ip netns exec $id-a $bin/cvlancli --state-dir $work/a/ctrl status
 TXT
-if [ -n "${ONCE:-}" ]; then printf '\n  Done in %s s.\n' "$((($(now_ms) - begin_ms) / 1000))"; exit 0; fi
 printf '\n  Everything stays up until Ctrl-C.\n'
 while kill -0 "${member_pid[1]}" 2>/dev/null; do sleep 1; done
 fail "the controller ended"
