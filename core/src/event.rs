@@ -24,6 +24,8 @@ pub const GATEWAYS_LEVEL: u32 = 6;
 /// network reach the CVLAN, exits of devices, repairs of the log's time, API keys, access rules, and other certificate
 /// authorities.
 pub const HEALTH_LEVEL: u32 = 7;
+/// Level of the events and fields that version 0.2 adds after its third release.
+pub const LEVEL_8: u32 = 8;
 
 /// A fact before it has its envelope.
 #[derive(Clone, Debug, PartialEq)]

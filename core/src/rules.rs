@@ -13,8 +13,8 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
 pub use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, SESSIONS_LEVEL, tenant_of, timestamp,
-    timestamp_ms,
+    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, LEVEL_8, SESSIONS_LEVEL, tenant_of,
+    timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
 pub use crate::id::Key;
@@ -31,7 +31,7 @@ impl Machine for Rules {
     type Rejection = Rejection;
     type Key = Key;
 
-    const LEVEL: u32 = HEALTH_LEVEL;
+    const LEVEL: u32 = LEVEL_8;
 
     fn decide(
         state: &State,
