@@ -3,9 +3,10 @@
 use crate::MTU_MIN;
 use crate::datagram::DatagramSource;
 use crate::message::{Message, OwnKey};
-use crate::noise::{Event, Handshakes, Session, session_of};
-use crate::packet::{Frame, Merges, Run, addresses, content, quoted, refusal, too_long};
-use std::sync::OnceLock;
+use crate::noise::{Channel, Demand, Event, Handshakes, Incoming, Now, Session, Tai64nClock};
+use crate::packet::{Frame, Merges, Run, addresses, clamp_mss, content, quoted, refusal, too_long};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 const KEY: [u8; 32] = [1; 32];
 const PEER: [u8; 32] = [2; 32];
@@ -24,7 +25,11 @@ pub const TARGETS: [(&str, Target); 4] = [
 /// A frame of the TUN device is cut into packets.
 pub fn device_frame(bytes: &[u8]) {
     let mut frame = bytes.to_vec();
-    let Some(frame) = Frame::new(&mut frame) else { return };
+    let Some(mut frame) = Frame::new(&mut frame) else { return };
+    // A small MTU, so that short inputs are split too.
+    if bytes.len().is_multiple_of(2) {
+        frame.fit(100);
+    }
     for n in 0..frame.count() {
         let mut packet = vec![0; frame.length(n)];
         let _ = frame.write(n, &mut packet);
@@ -42,6 +47,7 @@ pub fn peer_packets(bytes: &[u8]) {
         let place = start..(start + each).min(packets.len());
         let _ = packets.get(place.clone()).and_then(addresses);
         let _ = packets.get(place.clone()).map(|packet| (content(packet), quoted(packet)));
+        let _ = buffer.get_mut(place.clone()).map(|packet| clamp_mss(packet, MTU_MIN));
         if !run.add(&buffer, place.clone(), merges) {
             let _ = run.finish(&mut buffer);
             let _ = run.parts(&buffer).count();
@@ -58,16 +64,30 @@ pub fn peer_packets(bytes: &[u8]) {
     );
 }
 
-/// A message of a stranger, as it came and with the MAC that the machine asks for; and a datagram of a session.
+/// A stranger's datagram: as it is, with a valid `mac1`, under load, and addressed to a pending handshake.
+/// None of them may authenticate. The same bytes also go to a session.
 pub fn handshake(bytes: &[u8]) {
-    static SESSION: OnceLock<Option<Session>> = OnceLock::new();
-    let Some(mut handshakes) = Handshakes::new(KEY) else { return };
-    handshakes.add(1, PEER);
-    let (from, mut events) =
-        (DatagramSource::Address(([192, 0, 2, 1], 1).into()), Vec::<Event>::new());
-    handshakes.receive(bytes, from, 1, &mut events);
-    handshakes.receive(&handshakes.with_mac(bytes), from, 2, &mut events);
-    if let Some(session) = SESSION.get_or_init(session_of) {
+    let (mut handshakes, channel) = (Handshakes::new(KEY), Arc::new(Channel::default()));
+    handshakes.add(1, PEER, channel.clone());
+    let now = Now { ms: 1, timestamp: Tai64nClock::default().read(Duration::ZERO, 1) };
+    handshakes.tick(1, Demand { has_staged_packets: true, ..Demand::default() }, now);
+    let mut addressed = bytes.to_vec();
+    // The receiver index follows the sender's in a response, and the type in a cookie reply.
+    let at = if bytes.first() == Some(&2) { 8 } else { 4 };
+    if let (Some(Event::IndexAdded(index, _)), Some(field)) =
+        (handshakes.take_events().first(), addressed.get_mut(at..at + 4))
+    {
+        field.copy_from_slice(&index.to_le_bytes());
+    }
+    let source = DatagramSource::Address(([192, 0, 2, 1], 1).into());
+    let with_mac1 = handshakes.with_mac1(&addressed);
+    for (datagram, queue_length) in
+        [(bytes, 0), (&addressed, 0), (&with_mac1, 0), (&with_mac1, usize::MAX)]
+    {
+        let result = handshakes.receive(Incoming { datagram, source, queue_length }, 2);
+        assert!(result.is_err() && channel.current(2).is_none(), "a stranger was accepted");
+    }
+    if let Ok(session) = Session::looped() {
         let _ = session.open(&mut bytes.to_vec());
     }
 }
@@ -102,6 +122,9 @@ mod tests {
                 let mut bytes: Vec<u8> = (0..length).map(|_| random(256) as u8).collect();
                 if let Some(first) = bytes.first_mut() {
                     *first = [1, 2, 3, 4, 0x45, 0x60, *first][random(7)];
+                }
+                if let Some(reserved) = bytes.get_mut(1..4).filter(|_| random(2) == 0) {
+                    reserved.fill(0);
                 }
                 target(&bytes);
             }

@@ -14,7 +14,7 @@ use crate::called_address::{CalledAddresses, HubPlace};
 use crate::clock::clock;
 use crate::datagram::Destination;
 use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
-use crate::{Config, MTU, Offloads, Patch, Peer, PeerStats, PublicKey, TunnelError};
+use crate::{Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PublicKey, TunnelError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -101,13 +101,13 @@ impl<S: Switch> Hub<S> {
             .map(|view| view.key)
             .collect();
         let others = peers.iter().filter(|key| connected.binary_search(key).is_err());
-        plane.plane.call(others.copied());
+        plane.plane.initiate(others.copied());
     }
 
     /// The same for peers that have a session here: they may have a newer one with another hub.
     pub async fn call_again(&self, peers: &[PublicKey]) {
         if let Some(Running { plane, .. }) = &self.running {
-            plane.plane.call(peers.iter().copied());
+            plane.plane.initiate(peers.iter().copied());
         }
     }
 
@@ -116,6 +116,11 @@ impl<S: Switch> Hub<S> {
         let now = clock();
         let views = self.running.as_ref().map(|running| running.plane.plane.views());
         views.unwrap_or_default().iter().map(|view| view.stats(now)).collect()
+    }
+
+    /// The packets discarded since the hub came up, by reason.
+    pub fn drops(&self) -> Vec<(DropReason, u64)> {
+        self.running.as_ref().map(|running| running.plane.plane.drops.read()).unwrap_or_default()
     }
 
     /// Returns once WireGuard has failed for good, after an error of its socket for example.

@@ -49,6 +49,7 @@ mod called_address;
 mod clock;
 mod datagram;
 mod direct_path;
+mod drops;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -80,6 +81,7 @@ use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
 pub use called_address::HubPlace;
+pub use drops::DropReason;
 pub use filter::{Dropped, Filter, FilterMember, FilterMemory, FilterReport, Port, RuleCount};
 pub use hub::{Hub, Outlet, Switch};
 pub use peer_transport::{RelayInbox, RelayPort};
@@ -376,6 +378,11 @@ pub trait Tunnel: Send {
     /// What the filter has done so far.
     fn filter_report(&self) -> FilterReport {
         FilterReport::default()
+    }
+
+    /// The packets discarded since the tunnel came up, by reason.
+    fn drops(&self) -> Vec<(DropReason, u64)> {
+        Vec::new()
     }
 
     /// Something about the machine's network has changed, perhaps what the tunnel has there: the

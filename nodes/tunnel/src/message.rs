@@ -110,6 +110,8 @@ pub(crate) struct PeerKeys {
     own: Sender,
     seal: ChaCha20Poly1305,
     open: ChaCha20Poly1305,
+    /// False for a low-order public key: anyone can compute these keys.
+    is_secret: bool,
 }
 
 pub(crate) fn sender_of(key: &PublicKey) -> Sender {
@@ -144,6 +146,7 @@ impl OwnKey {
             own: sender_of(&self.public),
             seal: derive(&self.public, peer),
             open: derive(peer, &self.public),
+            is_secret: shared.was_contributory(),
         }
     }
 }
@@ -176,7 +179,7 @@ impl PeerKeys {
 
     /// A message of the peer's; None where it is not, or of a kind that a later version has.
     pub fn open(&self, packet: &[u8]) -> Option<Message> {
-        if packet.len() > MESSAGE_MAX {
+        if packet.len() > MESSAGE_MAX || !self.is_secret {
             return None;
         }
         let (head, sealed) = packet.split_at_checked(HEAD_BYTES)?;
@@ -209,6 +212,17 @@ mod tests {
 
     fn hole_punch(seen: &[&str]) -> HolePunch {
         HolePunch { id: 9, relay_ms: 60, seen: seen.iter().map(|at| at.parse().unwrap()).collect() }
+    }
+
+    #[test]
+    fn a_peer_with_a_low_order_key_authenticates_nothing() {
+        let (own, low_order) = (OwnKey::new([1; 32]), [0; 32]);
+        // Anyone who claims that key computes the same shared secret, zero.
+        let forger = OwnKey { public: low_order, ..OwnKey::new([2; 32]) }.peer_keys(&low_order);
+        let receiver = OwnKey { public: low_order, ..own }.peer_keys(&low_order);
+        let packet = forger.seal(&Message::Ping(7)).unwrap();
+        assert_eq!(receiver.open(&packet), None);
+        assert_eq!(PeerKeys { is_secret: true, ..receiver }.open(&packet), Some(Message::Ping(7)));
     }
 
     #[test]

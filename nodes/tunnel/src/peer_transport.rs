@@ -6,13 +6,13 @@
 //!  Plane ◄─ PeerTransport ◄─ UDP, or RelayInbox ◄─ relay
 //! ```
 
-use crate::PublicKey;
 use crate::called_address::CalledAddresses;
 use crate::clock::clock;
 use crate::datagram::{DatagramKind, Destination, OutgoingMessage, SendVia};
 use crate::peer_paths::PeerPaths;
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::Plane;
+use crate::{DropReason, PublicKey};
 use bytes::Bytes;
 use ipnet::IpNet;
 use std::net::SocketAddr;
@@ -119,8 +119,11 @@ impl PeerTransport {
 
     /// Sends a datagram to a peer through the relay.
     pub fn send_to_relay(&self, to: PublicKey, datagram: &[u8]) {
-        // A full queue drops, as a full link does.
-        let _ = self.outgoing.try_send((to, Bytes::copy_from_slice(datagram)));
+        if self.outgoing.try_send((to, Bytes::copy_from_slice(datagram))).is_err()
+            && let Some(plane) = self.plane()
+        {
+            plane.drops.add(DropReason::QueueFull, 1);
+        }
     }
 
     /// Takes a message that came by UDP, and returns the answers. `None` where it is WireGuard's.

@@ -11,8 +11,8 @@ use crate::plane::{
 };
 use crate::reachability::Reachability;
 use crate::{
-    Config, Conflict, Device, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads, Patch,
-    Peer, PeerStats, PublicKey, Tunnel, TunnelError,
+    Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
+    Patch, Peer, PeerStats, PublicKey, Tunnel, TunnelError,
 };
 use cvlan_system::routing::{DeviceRouting, MARK, Routing, RoutingPlan, internet_release};
 use cvlan_system::tun_device::{Tun, TunDevice};
@@ -234,7 +234,7 @@ impl Tunnel for WireGuard {
 
     async fn restart(&mut self) {
         let Some(running) = &self.running else { return };
-        running.plane.plane.call(running.peers.keys().copied());
+        running.plane.plane.initiate(running.peers.keys().copied());
     }
 
     fn slept(&mut self) {
@@ -276,6 +276,10 @@ impl Tunnel for WireGuard {
     fn filter_report(&self) -> FilterReport {
         let running = self.running.as_ref();
         running.map(|running| running.plane.plane.filter_report()).unwrap_or_default()
+    }
+
+    fn drops(&self) -> Vec<(DropReason, u64)> {
+        self.running.as_ref().map(|running| running.plane.plane.drops.read()).unwrap_or_default()
     }
 
     fn host_network_set(&mut self, host_network: HostNetwork) {
@@ -392,7 +396,7 @@ impl Running {
                 move_peer(&state, moved);
             }
         }
-        self.plane.plane.call(new.iter().map(|peer| peer.key));
+        self.plane.plane.initiate(new.iter().map(|peer| peer.key));
     }
 
     /// Tells the system which addresses the tunnel has, or tells it again.
@@ -492,7 +496,7 @@ impl Running {
             let due = samples.iter().filter(is_due).chain(samples.iter().filter(is_other));
             lost.extend(due.map(|sample| sample.key).take(CHECKED_MAX));
         }
-        plane.call(lost.into_iter());
+        plane.initiate(lost.into_iter());
         if moved {
             // `peer_path` tells the others.
             let connected =

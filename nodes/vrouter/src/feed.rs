@@ -4,7 +4,7 @@ use crate::exits::Exits;
 use crate::gateway::Gateway;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::status::GatewayStatus;
-use cvlan_client::cvland::{AccessTable, dropped};
+use cvlan_client::cvland::{AccessTable, drop_counters, dropped};
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::networks;
 use cvlan_link::store::{Position, StoreError};
@@ -321,6 +321,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
                 error => error.to_owned(),
             },
             dropped: self.plane.filter_report().dropped.iter().map(dropped).collect(),
+            drop_counters: drop_counters(&self.plane.drops()),
             ..GatewayStatus::default()
         });
         Ok(())

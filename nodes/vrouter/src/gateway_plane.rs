@@ -4,7 +4,7 @@ use crate::dns::Names;
 use crate::exits::Exits;
 use cvlan_proto::v1::VRouterSite;
 use cvlan_tunnel::{
-    Config, Filter, FilterReport, HubPlace, Patch, PeerStats, PublicKey, TunnelError,
+    Config, DropReason, Filter, FilterReport, HubPlace, Patch, PeerStats, PublicKey, TunnelError,
 };
 use ipnet::IpNet;
 use std::cell::RefCell;
@@ -51,6 +51,11 @@ pub trait GatewayPlane {
     /// What the filter has done so far.
     fn filter_report(&self) -> FilterReport {
         FilterReport::default()
+    }
+
+    /// The packets discarded since the gateway came up, by reason. VPP keeps its own counters.
+    fn drops(&self) -> Vec<(DropReason, u64)> {
+        Vec::new()
     }
 
     /// What the gateway is to reach beyond its peers, from the next [`GatewayPlane::configure`] on.
@@ -111,6 +116,10 @@ impl<G: GatewayPlane> GatewayPlane for Watched<G> {
 
     fn filter_report(&self) -> FilterReport {
         self.plane.filter_report()
+    }
+
+    fn drops(&self) -> Vec<(DropReason, u64)> {
+        self.plane.drops()
     }
 
     fn external_networks_set(&mut self, networks: ExternalNetworks) {

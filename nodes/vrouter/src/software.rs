@@ -5,7 +5,8 @@ use crate::exits::Exits;
 use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
 use cvlan_tunnel::{
-    Config, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PublicKey, TunnelError,
+    Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PublicKey,
+    TunnelError,
 };
 use std::sync::Arc;
 
@@ -56,6 +57,10 @@ impl GatewayPlane for SoftwareGateway {
 
     fn filter_report(&self) -> FilterReport {
         self.switch.filter_report()
+    }
+
+    fn drops(&self) -> Vec<(DropReason, u64)> {
+        self.hub.drops()
     }
 
     fn place_set(&mut self, place: HubPlace) {

@@ -4,7 +4,7 @@ use crate::show::List;
 use anyhow::Result;
 use comfy_table::{Table, presets};
 use cvlan_link::controller::ControllerUrl;
-use cvlan_link::local::{Client, Dropped};
+use cvlan_link::local::{Client, DropCounter, Dropped};
 use cvlan_proto::v1::VRouterGateway;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -101,6 +101,8 @@ pub struct GatewayStatus {
     pub on_active_error: String,
     /// Packets between its peers that access rules held back, the latest first.
     pub dropped: Vec<Dropped>,
+    /// Packets that the software data plane has discarded since it came up, by reason.
+    pub drop_counters: Vec<DropCounter>,
 }
 
 impl fmt::Display for Status {
@@ -142,6 +144,10 @@ impl fmt::Display for Status {
         for gateway in &self.gateways {
             for dropped in Dropped::lately(&gateway.dropped) {
                 writeln!(f, "dropped     in {}: {dropped}", gateway.cvlan)?;
+            }
+            if !gateway.drop_counters.is_empty() {
+                let summary = DropCounter::summary(&gateway.drop_counters);
+                writeln!(f, "discarded   in {}: {summary}", gateway.cvlan)?;
             }
         }
         Ok(())

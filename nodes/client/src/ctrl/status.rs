@@ -3,7 +3,8 @@
 use super::{ANSWER_MAX, Question, exit};
 use anyhow::{anyhow, bail};
 use cvlan_link::local::{
-    self, CLOCK_LATE, Client, DIRECT, Dropped, LocalError, PeerState, RELAYED, RuleCount, Warning,
+    self, CLOCK_LATE, Client, DIRECT, DropCounter, Dropped, LocalError, PeerState, RELAYED,
+    RuleCount, Warning,
 };
 use cvlan_link::networks::internet_behind;
 use cvlan_link::store::{Store, StoreError};
@@ -95,6 +96,9 @@ pub struct Status {
     /// The access rules about this machine, and how often each decided.
     #[serde(default)]
     pub rules: Vec<RuleCount>,
+    /// Packets that the tunnel has discarded since it came up, by reason.
+    #[serde(default)]
+    pub drop_counters: Vec<DropCounter>,
 }
 
 /// Another machine.
@@ -267,6 +271,7 @@ impl Status {
         let Some(plane) = plane else { return };
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
+        self.drop_counters = plane.drop_counters;
         let mut by_id: BTreeMap<String, PeerState> =
             plane.peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
         for peer in &mut self.peers {

@@ -38,6 +38,7 @@ pub use files::{FileError, key_load};
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use relay::Connector;
 pub use run_mark::RunMark;
+pub use status::drop_counters;
 
 use config::{Config, Patch, Peer, Routes};
 use devices::Devices;

@@ -3,10 +3,10 @@
 use super::config::Peer;
 use super::{Daemon, access};
 use cvlan_link::local::{
-    AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
+    AWAY, DIRECT, DropCounter, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
-use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
+use cvlan_tunnel::{self as tunnel, Conflict, DropReason, Tunnel};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -39,6 +39,10 @@ impl<T: Tunnel> Daemon<T> {
             dropped: filter.dropped.iter().map(access::dropped).collect(),
             rules: filter.rules.iter().map(access::rule_count).collect(),
             keeps_rules: true,
+            drop_counters: match question.without_peers {
+                true => Vec::new(),
+                false => drop_counters(&self.tunnel.drops()),
+            },
             gateway: self.devices.gateway().map(|id| id.to_string()).unwrap_or_default(),
             proxy: self.proxy.as_ref().map(|(at, _)| at.to_string()).unwrap_or_default(),
         }
@@ -77,6 +81,16 @@ impl<T: Tunnel> Daemon<T> {
         let peers = peers.filter_map(|peer| Some(peer_state(peer, by_key.get(&peer.public_key)?)));
         Some((config.checkpoint.clone(), peers.collect()))
     }
+}
+
+/// A tunnel's drop counters, as the local socket carries them.
+pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
+    let counter = |&(reason, packets): &(DropReason, u64)| DropCounter {
+        reason: reason.code().to_owned(),
+        packets,
+        meaning: reason.meaning().to_owned(),
+    };
+    drops.iter().map(counter).collect()
 }
 
 fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {

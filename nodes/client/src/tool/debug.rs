@@ -5,6 +5,7 @@ use super::print;
 use crate::ctrl::Question;
 use crate::ctrl::status::DaemonLocation;
 use anyhow::Context;
+use cvlan_link::local::DropCounter;
 use cvlan_link::support_bundle::{CONTENT, SupportBundle, without_secrets};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -51,6 +52,10 @@ pub async fn pack(daemon: &DaemonLocation, to: Option<&Path>) -> anyhow::Result<
     Ok(())
 }
 
+fn counter_line(DropCounter { reason, packets, meaning }: &DropCounter) -> String {
+    format!("{packets:>10}  {reason:<18}  {meaning}\n")
+}
+
 /// Names and texts.
 async fn sections(daemon: &DaemonLocation) -> anyhow::Result<Vec<(&'static str, String)>> {
     let status = daemon.status().await?;
@@ -58,6 +63,7 @@ async fn sections(daemon: &DaemonLocation) -> anyhow::Result<Vec<(&'static str, 
         ("version", cvlan_core::version::get().to_owned()),
         ("status", serde_json::to_string_pretty(&status)?),
         ("paths", status.to_string()),
+        ("drop-counters", status.drop_counters.iter().map(counter_line).collect()),
     ];
     if let Ok(Some(settings)) = daemon.ask::<Vec<(String, String)>>(Question::Settings).await {
         let lines = settings.iter().map(|(name, value)| format!("{name} = {value}\n"));

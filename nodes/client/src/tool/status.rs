@@ -2,7 +2,7 @@
 
 use super::{Format, print, print_json};
 use crate::ctrl::status::{AWAY, Status, UNREACHED};
-use cvlan_link::local::Dropped;
+use cvlan_link::local::{DropCounter, Dropped};
 use std::fmt::Write;
 
 /// Prints it.
@@ -66,6 +66,10 @@ fn text(status: &Status) -> String {
         let [from, to] = [&dropped.from, &dropped.to].map(|ip| status.name_of(ip).to_owned());
         line("dropped", &Dropped { from, to, ..dropped.clone() }.to_string());
     }
+    if !status.drop_counters.is_empty() {
+        let summary = DropCounter::summary(&status.drop_counters);
+        line("discarded", &format!("{summary}; `cvlancli debug` explains them"));
+    }
     text
 }
 
@@ -73,6 +77,8 @@ fn text(status: &Status) -> String {
 mod tests {
     use super::*;
     use crate::ctrl::status::PeerStatus;
+    use crate::cvland::drop_counters;
+    use cvlan_tunnel::DropReason;
 
     #[test]
     fn trouble_is_in_the_summary() {
@@ -95,6 +101,10 @@ mod tests {
         let status = Status {
             addresses: vec!["10.0.0.2/24".into()],
             dropped: vec![first, dropped("9.9.9.9", None, 1), old],
+            drop_counters: drop_counters(&[
+                (DropReason::InvalidMac1, 3),
+                (DropReason::Replayed, 1),
+            ]),
             name: "web".into(),
             cvlan: "office".into(),
             tenant: "acme".into(),
@@ -117,6 +127,7 @@ mod tests {
             "not reached  db: it does not answer",
             "dropped      12 packets from a to web, tcp/22, 3 s ago: rule no-ssh denies that",
             "dropped      1 packet from 9.9.9.9 to web, tcp/22, 3 s ago: no rule allows that",
+            "discarded    3 invalid_mac1, 1 replayed; `cvlancli debug` explains them",
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line:?} is missing in\n{text}");
         }

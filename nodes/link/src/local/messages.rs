@@ -236,6 +236,31 @@ pub struct Status {
     /// nowhere.
     #[prost(string, tag = "12")]
     pub proxy: String,
+    /// Packets that the tunnel has discarded since it came up. Left out with the peers.
+    #[prost(message, repeated, tag = "20")]
+    pub drop_counters: Vec<DropCounter>,
+}
+
+/// The packets that a tunnel has discarded for one reason. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct DropCounter {
+    /// A stable code, such as `invalid_mac1`.
+    #[prost(string, tag = "1")]
+    pub reason: String,
+    /// The count since the tunnel came up.
+    #[prost(uint64, tag = "2")]
+    pub packets: u64,
+    /// A sentence for the operator.
+    #[prost(string, tag = "3")]
+    pub meaning: String,
+}
+
+impl DropCounter {
+    /// All counters on one line: `3 invalid_mac1, 1 replayed`.
+    pub fn summary(all: &[Self]) -> String {
+        let parts = all.iter().map(|counter| format!("{} {}", counter.packets, counter.reason));
+        parts.collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// How a peer is doing.

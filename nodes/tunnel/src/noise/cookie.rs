@@ -1,176 +1,186 @@
-//! Cookies (whitepaper, 5.3 and 5.4.7): a machine under load answers only senders that have shown that
-//! they receive at their address, and each of them seldom.
+//! MACs and cookies (whitepaper, 5.3, 5.4.4 and 5.4.7). Under load, only a sender that proves its address gets a response.
 
-use crate::PublicKey;
-use crate::datagram::DatagramSource;
+use super::HANDSHAKE_QUEUE_MAX;
+use super::crypto::{SecretKey, random};
+use super::wire::{COOKIE_REPLY, CookieReply, Mac, Macs};
+use crate::{DropReason, PublicKey};
 use blake2::digest::consts::U16;
-use blake2::digest::{FixedOutput, KeyInit, Update};
+use blake2::digest::{KeyInit, Mac as _};
 use blake2::{Blake2s256, Blake2sMac, Digest};
+use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::AeadInPlace;
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, SocketAddr};
 
-/// Handshakes a second that are answered without a cookie. One costs about a third of a millisecond.
-const LOAD_MAX: u32 = 1_000;
-/// Handshakes a second of one sender that are answered under load: many machines may share an address.
-const SENDER_MAX: u32 = 100;
-/// A cookie is good for so long.
-pub(crate) const COOKIE_MS: u64 = 120_000;
+const LABEL_MAC1: &[u8] = b"mac1----";
+const LABEL_COOKIE: &[u8] = b"cookie--";
 
-pub(crate) type Mac = [u8; 16];
+/// The secret behind cookies changes this often.
+const COOKIE_LIFETIME_MS: u64 = 120_000;
+/// This side is under load while so many messages wait, and for [`LOAD_HOLD_MS`] afterwards.
+/// The queue measures what this computer can process, which a fixed rate cannot.
+pub(super) const LOAD_QUEUE_LENGTH: usize = HANDSHAKE_QUEUE_MAX / 8;
+const LOAD_HOLD_MS: u64 = 1_000;
+/// Handshake messages per second and sender that are processed under load. Many machines may share one NAT address.
+pub(super) const SENDER_RATE_MAX: u32 = 100;
 
-/// Length of both MACs at the end of a handshake message.
-pub(crate) const MACS_BYTES: usize = 32;
-
-/// The key of what messages for `public_key` carry: `label` says for what.
-pub(crate) fn mac_key(label: &[u8; 8], public_key: &PublicKey) -> [u8; 32] {
+fn hash(label: &[u8], public_key: &PublicKey) -> [u8; 32] {
     Blake2s256::new().chain_update(label).chain_update(public_key).finalize().into()
 }
 
-pub(crate) fn mac(key: &[u8], text: &[u8]) -> Mac {
-    // Keys have 16 or 32 bytes, and are never too long.
-    let Ok(mut mac) = <Blake2sMac<U16> as KeyInit>::new_from_slice(key) else { return [0; 16] };
-    Update::update(&mut mac, text);
-    mac.finalize_fixed().into()
+fn keyed(key: &[u8], input: &[u8]) -> Result<Blake2sMac<U16>, DropReason> {
+    let state = <Blake2sMac<U16> as KeyInit>::new_from_slice(key);
+    Ok(state.map_err(|_| DropReason::Internal)?.chain_update(input))
 }
 
-/// Random bytes; `None` where the system has none.
-pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).ok().map(|()| bytes)
+fn mac(key: &[u8], input: &[u8]) -> Result<Mac, DropReason> {
+    Ok(keyed(key, input)?.finalize().into_bytes().into())
 }
 
-/// What becomes of a handshake message.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Admission {
-    Answer,
-    Drop,
-    /// This cookie goes to its sender.
-    Cookie(Vec<u8>),
+/// Compares in constant time.
+fn is_mac(key: &[u8], input: &[u8], expected: &Mac) -> bool {
+    keyed(key, input).is_ok_and(|state| state.verify_slice(expected).is_ok())
 }
 
-/// Counts handshakes.
-pub(crate) struct Guard {
+/// Adds the MACs to messages for one peer, and keeps that peer's cookie.
+pub(super) struct CookieGenerator {
+    mac1_key: [u8; 32],
     cookie_key: [u8; 32],
-    load_max: u32,
-    second: u64,
-    load: u32,
-    senders: BTreeMap<Vec<u8>, u32>,
-    /// Cookies are made from it; renewed as often as they are.
-    secret: [u8; 32],
-    renewed_ms: Option<u64>,
+    /// With the time at which it arrived.
+    cookie: Option<(Mac, u64)>,
 }
 
-impl Guard {
-    pub fn new(public_key: &PublicKey) -> Self {
-        let (senders, secret) = Default::default();
+impl CookieGenerator {
+    pub fn new(peer: &PublicKey) -> Self {
         Self {
-            cookie_key: mac_key(b"cookie--", public_key),
-            load_max: LOAD_MAX,
-            second: 0,
-            load: 0,
-            senders,
-            secret,
-            renewed_ms: None,
+            mac1_key: hash(LABEL_MAC1, peer),
+            cookie_key: hash(LABEL_COOKIE, peer),
+            cookie: None,
         }
     }
 
-    /// `message`: a handshake message whose first MAC is right.
-    pub fn admit(&mut self, message: &[u8], from: DatagramSource, now_ms: u64) -> Admission {
-        if self.second != now_ms / 1_000 {
-            (self.second, self.load) = (now_ms / 1_000, 0);
-            self.senders.clear();
-        }
-        self.load = self.load.saturating_add(1);
-        if self.load <= self.load_max {
-            return Admission::Answer;
-        }
-        // The relay knows who a machine is. Others show it by a cookie.
-        let DatagramSource::Address(at) = from else { return self.admit_seldom(from) };
-        self.cookie(message, at.ip(), at.port(), now_ms)
-            .map_or_else(|| self.admit_seldom(from), Admission::Cookie)
-    }
-
-    fn admit_seldom(&mut self, from: DatagramSource) -> Admission {
-        let sender = match from {
-            DatagramSource::Relay(key) => key.to_vec(),
-            DatagramSource::Address(at) => match at.ip() {
-                IpAddr::V4(ip) => ip.octets().to_vec(),
-                // One machine has a whole /64.
-                IpAddr::V6(ip) => ip.octets().into_iter().take(8).collect(),
-            },
+    /// Appends `mac1` and `mac2`. Returns `mac1`, to which a cookie reply is bound.
+    pub fn add_macs(&self, message: &mut Vec<u8>, now_ms: u64) -> Result<Mac, DropReason> {
+        let mac1 = mac(&self.mac1_key, message)?;
+        message.extend(mac1);
+        let mac2 = match self.cookie {
+            Some((cookie, at_ms)) if now_ms < at_ms + COOKIE_LIFETIME_MS => mac(&cookie, message)?,
+            _ => Mac::default(),
         };
-        let count = self.senders.entry(sender).or_default();
-        *count += 1;
-        if *count <= SENDER_MAX { Admission::Answer } else { Admission::Drop }
+        message.extend(mac2);
+        Ok(mac1)
     }
 
-    /// The cookie that the sender needs; `None` where the message proves that it has it.
-    fn cookie(&mut self, message: &[u8], ip: IpAddr, port: u16, now_ms: u64) -> Option<Vec<u8>> {
-        if self.renewed_ms.is_none_or(|at| now_ms - at >= COOKIE_MS) {
-            (self.secret, self.renewed_ms) = (random()?, Some(now_ms));
+    /// `mac1` is that of the initiation or response that caused the reply.
+    pub fn consume_reply(
+        &mut self,
+        reply: CookieReply,
+        mac1: &Mac,
+        now_ms: u64,
+    ) -> Result<(), DropReason> {
+        let mut cookie = *reply.encrypted_cookie;
+        XChaCha20Poly1305::new(&self.cookie_key.into())
+            .decrypt_in_place_detached(reply.nonce.into(), mac1, &mut cookie, reply.tag.into())
+            .map_err(|_| DropReason::InvalidHandshake)?;
+        self.cookie = Some((cookie, now_ms));
+        Ok(())
+    }
+}
+
+/// Checks the MACs of messages for this side, and issues cookies.
+pub(super) struct CookieChecker {
+    mac1_key: [u8; 32],
+    cookie_key: [u8; 32],
+    /// With the time at which it was generated.
+    secret: Option<(SecretKey, u64)>,
+}
+
+impl CookieChecker {
+    pub fn new(own: &PublicKey) -> Self {
+        Self { mac1_key: hash(LABEL_MAC1, own), cookie_key: hash(LABEL_COOKIE, own), secret: None }
+    }
+
+    pub fn check_mac1(&self, macs: Macs) -> Result<(), DropReason> {
+        let is_valid = is_mac(&self.mac1_key, macs.before_mac1, macs.mac1);
+        is_valid.then_some(()).ok_or(DropReason::InvalidMac1)
+    }
+
+    /// Returns the cookie reply for the message with the index `sender`, or `None` if its `mac2` is valid.
+    pub fn check_mac2(
+        &mut self,
+        macs: Macs,
+        sender: u32,
+        source: SocketAddr,
+        now_ms: u64,
+    ) -> Result<Option<Vec<u8>>, DropReason> {
+        let mut cookie = self.cookie_of(source, now_ms)?;
+        if is_mac(&cookie, macs.before_mac2, macs.mac2) {
+            return Ok(None);
         }
-        let ip = match ip {
+        let nonce: [u8; 24] = random()?;
+        let tag = XChaCha20Poly1305::new(&self.cookie_key.into())
+            .encrypt_in_place_detached(&nonce.into(), macs.mac1, &mut cookie)
+            .map_err(|_| DropReason::Internal)?;
+        Ok(Some([&COOKIE_REPLY[..], &sender.to_le_bytes(), &nonce, &cookie, &tag].concat()))
+    }
+
+    fn cookie_of(&mut self, source: SocketAddr, now_ms: u64) -> Result<Mac, DropReason> {
+        let (secret, _) = match &mut self.secret {
+            Some(secret) if now_ms < secret.1 + COOKIE_LIFETIME_MS => secret,
+            expired => expired.insert((random()?.into(), now_ms)),
+        };
+        let ip = match source.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
         };
-        let mut cookie = mac(&self.secret, &address_bytes(ip, port));
-        let (text, second_mac) = message.split_last_chunk::<16>()?;
-        if mac(&cookie, text) == *second_mac {
-            return None;
-        }
-        let (_, first_mac) = text.split_last_chunk::<16>()?;
-        let nonce: [u8; 24] = random()?;
-        let aead = XChaCha20Poly1305::new(&self.cookie_key.into());
-        let sealed =
-            aead.encrypt_in_place_detached(XNonce::from_slice(&nonce), first_mac, &mut cookie);
-        let (index, tag) = (message.get(4..8)?, sealed.ok()?);
-        Some([&[3, 0, 0, 0], index, &nonce, &cookie, &tag].concat())
+        mac(secret.as_ref(), &[&ip.octets()[..], &source.port().to_be_bytes()].concat())
     }
 }
 
-fn address_bytes(ip: Ipv6Addr, port: u16) -> [u8; 18] {
-    let mut bytes = [0; 18];
-    let (address, rest) = bytes.split_at_mut(16);
-    address.copy_from_slice(&ip.octets());
-    rest.copy_from_slice(&port.to_be_bytes());
-    bytes
+/// An identity that a flood cannot forge.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sender {
+    /// Proven by a cookie: an IPv4 address, or an IPv6 /64.
+    Network(IpAddr),
+    /// Authenticated by the relay.
+    Relayed(PublicKey),
+    /// Knows the index of a pending initiation.
+    Responder(u32),
 }
 
-/// Opens a cookie of the peer with this `cookie_key`, which answers the message with `first_mac`.
-pub(crate) fn cookie_open(message: &[u8], cookie_key: &[u8; 32], first_mac: &Mac) -> Option<Mac> {
-    let nonce: &[u8; 24] = message.get(8..)?.first_chunk()?;
-    let mut cookie: Mac = *message.get(32..)?.first_chunk()?;
-    let tag: &[u8; 16] = message.get(48..)?.first_chunk()?;
-    let aead = XChaCha20Poly1305::new(cookie_key.into());
-    let nonce = XNonce::from_slice(nonce);
-    aead.decrypt_in_place_detached(nonce, first_mac, &mut cookie, tag.into()).ok()?;
-    Some(cookie)
+impl Sender {
+    pub fn at(ip: IpAddr) -> Self {
+        Self::Network(match ip {
+            IpAddr::V4(_) => ip,
+            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
+        })
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Detects load, and limits each sender while it lasts.
+#[derive(Default)]
+pub(super) struct RateLimiter {
+    under_load_until_ms: u64,
+    second: u64,
+    /// Messages in that second. The rate at which this thread processes them bounds its size.
+    counts: BTreeMap<Sender, u32>,
+}
 
-    #[test]
-    fn under_load_a_sender_needs_a_cookie_and_is_answered_seldom() {
-        let key = [7; 32];
-        let mut guard = Guard { load_max: 1, ..Guard::new(&key) };
-        let at = |port| DatagramSource::Address(([192, 0, 2, 1], port).into());
-        let first = [vec![1; 116], vec![9; 16], vec![0; 16]].concat();
-        assert_eq!(guard.admit(&first, at(1), 5), Admission::Answer);
-        let Admission::Cookie(cookie) = guard.admit(&first, at(1), 5) else { panic!() };
-        let cookie = cookie_open(&cookie, &mac_key(b"cookie--", &key), &[9; 16]).unwrap();
-        let text = &first[..132];
-        let with_cookie = [text, &mac(&cookie, text)].concat();
-        assert!(matches!(guard.admit(&with_cookie, at(2), 5), Admission::Cookie(_)), "elsewhere");
-        let answered = (0..SENDER_MAX + 5)
-            .filter(|_| guard.admit(&with_cookie, at(1), 5) == Admission::Answer)
-            .count();
-        assert_eq!(answered, SENDER_MAX as usize);
-        let relayed = DatagramSource::Relay([1; 32]);
-        assert_eq!(guard.admit(&first, relayed, 5), Admission::Answer, "each sender for itself");
-        assert_eq!(guard.admit(&first, at(1), 1_001), Admission::Answer, "another second");
+impl RateLimiter {
+    pub fn is_under_load(&mut self, queue_length: usize, now_ms: u64) -> bool {
+        if queue_length >= LOAD_QUEUE_LENGTH {
+            self.under_load_until_ms = now_ms + LOAD_HOLD_MS;
+        }
+        now_ms < self.under_load_until_ms
+    }
+
+    pub fn admit(&mut self, sender: Sender, now_ms: u64) -> Result<(), DropReason> {
+        if self.second != now_ms / 1_000 {
+            self.second = now_ms / 1_000;
+            self.counts.clear();
+        }
+        let count = self.counts.entry(sender).or_default();
+        *count = count.saturating_add(1);
+        (*count <= SENDER_RATE_MAX).then_some(()).ok_or(DropReason::RateLimited)
     }
 }

@@ -1,48 +1,41 @@
-//! WireGuard's protocol (<https://www.wireguard.com/papers/wireguard.pdf>). No I/O, no clock: times are
-//! milliseconds since the data plane began, and never 0.
+//! The WireGuard protocol, under the names of its whitepaper (<https://www.wireguard.com/papers/wireguard.pdf>).
+//!
+//! ```text
+//!  control thread                          data path, any thread
+//!  Handshakes::receive, tick, initiate ──► Channel: previous, current, next ──► Session::seal, open
+//!          ▲                                  │
+//!          └───────────── Activity ◄──────────┘
+//! ```
+//! It does no I/O and reads no clock. Times are milliseconds since the data plane started, and 0 means never.
+//! Every message that it discards returns a [`DropReason`](crate::DropReason).
+//! A comment that begins with "Deviation" marks each difference from the whitepaper, and explains why it is safe.
 
+mod channel;
 mod cookie;
+mod crypto;
+mod handshake;
 mod handshakes;
+#[cfg(test)]
+mod interop;
+#[cfg(test)]
+pub(crate) mod kit;
+mod replay;
 mod session;
+mod tai64n;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod wire;
 
-pub(crate) use handshakes::{Event, Handshakes, Stamp, Traffic};
-pub(crate) use session::{DATA, HEADER_BYTES, Session, TAG_BYTES};
+pub(crate) use channel::Channel;
+pub(crate) use handshakes::{Event, Handshakes, Incoming, Now, PeerEvent};
+pub(crate) use session::{HEADER_BYTES, Session, TAG_BYTES};
+pub(crate) use tai64n::Tai64nClock;
+pub(crate) use timers::{Demand, REKEY_ATTEMPT_TIME};
+pub(crate) use wire::transport_receiver;
 
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) use session::session_of;
-
-/// Number of a peer within this process.
+/// Identifies a peer within this process.
 pub(crate) type PeerId = u32;
 
-/// Neither side uses a session for longer.
-pub(crate) const SESSION_MS: u64 = 180_000;
-
-/// Sessions and handshakes for the tests of this crate.
-#[cfg(test)]
-pub(crate) mod kit {
-    use super::*;
-    use std::sync::Arc;
-
-    /// A message among events.
-    pub fn message(events: &[Event]) -> Option<Vec<u8>> {
-        events.iter().find_map(|event| match event {
-            Event::Send(_, message) | Event::Reply(message) => Some(message.clone()),
-            _ => None,
-        })
-    }
-
-    /// A session among events.
-    pub fn session(events: &[Event]) -> Option<Arc<Session>> {
-        events.iter().find_map(|event| match event {
-            Event::Up(session) => Some(session.clone()),
-            _ => None,
-        })
-    }
-
-    /// A datagram with this text, sealed.
-    pub fn sealed(session: &Session, text: &[u8]) -> Vec<u8> {
-        let mut datagram = [&[0; HEADER_BYTES], text, &[0; TAG_BYTES]].concat();
-        assert!(session.seal(session.numbers(1).unwrap(), &mut datagram));
-        datagram
-    }
-}
+/// Capacity of the queue of handshake messages. An eighth of it counts as load.
+pub(crate) const HANDSHAKE_QUEUE_MAX: usize = 1_024;

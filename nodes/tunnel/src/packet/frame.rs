@@ -4,7 +4,7 @@ use super::*;
 
 /// A packet from the TUN device, or many of one connection.
 pub(crate) struct Frame<'a> {
-    packet: &'a [u8],
+    packet: &'a mut [u8],
     /// `None` for a single packet.
     many: Option<Many>,
 }
@@ -54,6 +54,45 @@ impl<'a> Frame<'a> {
         Some(Self { packet, many: Some(Many { transport, payload, each, is_tcp }) })
     }
 
+    /// Adapts the packets to a path with a low MTU: it clamps the MSS, and splits long TCP segments.
+    /// Their sender may be a remote server that ignores ICMP. Returns false if the packets are still too long.
+    pub fn fit(&mut self, mtu: u16) -> bool {
+        if self.many.is_none() {
+            clamp_mss(self.packet, mtu);
+        }
+        if self.length(0) <= mtu.into() {
+            return true;
+        }
+        self.many = self.many.take().or_else(|| self.as_tcp_segments());
+        if let Some(many) = self.many.as_mut().filter(|many| many.is_tcp) {
+            many.each = usize::from(mtu).saturating_sub(many.payload).max(1);
+        }
+        self.length(0) <= mtu.into()
+    }
+
+    /// Describes a single packet as segments, if it is an intact TCP segment with plain headers.
+    fn as_tcp_segments(&self) -> Option<Many> {
+        let packet = &*self.packet;
+        let (transport, is_plain) = match packet.first()? {
+            0x45 => {
+                (IPV4_BYTES, *packet.get(9)? == PROTOCOL_TCP && u16_at(packet, 6)? & 0x3fff == 0)
+            }
+            0x60..=0x6f => (IPV6_BYTES, *packet.get(6)? == PROTOCOL_TCP),
+            _ => return None,
+        };
+        let (ip, tcp) = packet.split_at_checked(transport)?;
+        let header_bytes = usize::from(tcp.get(12)? >> 4) * 4;
+        let sum = folded(checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len())?));
+        let is_data = tcp.get(13)? & (SYN | RESET | URGENT) == 0 && header_bytes >= TCP_BYTES;
+        let (payload, each) = (transport + header_bytes, tcp.len().checked_sub(header_bytes)?);
+        (is_plain && is_data && sum == u16::MAX).then_some(Many {
+            transport,
+            payload,
+            each,
+            is_tcp: true,
+        })
+    }
+
     /// How many packets there are.
     pub fn count(&self) -> usize {
         let count = |many: &Many| (self.packet.len() - many.payload).div_ceil(many.each);
@@ -70,7 +109,7 @@ impl<'a> Frame<'a> {
     /// Writes the `n`th packet into `to`, which has its length.
     pub fn write(&self, n: usize, to: &mut [u8]) -> Option<()> {
         let Some(many) = &self.many else {
-            to.get_mut(..self.packet.len())?.copy_from_slice(self.packet);
+            to.get_mut(..self.packet.len())?.copy_from_slice(&*self.packet);
             return Some(());
         };
         let length = to.len();

@@ -8,11 +8,13 @@
 
 mod content;
 mod frame;
+mod mss;
 mod refusal;
 mod run;
 
 pub(crate) use content::{Content, content, flow, quoted};
 pub(crate) use frame::{Frame, header_write};
+pub(crate) use mss::clamp_mss;
 pub(crate) use refusal::{refusal, too_long};
 pub(crate) use run::{Merges, PACKETS_MAX, Run};
 
@@ -49,6 +51,7 @@ const SYN: u8 = 0x02;
 const RESET: u8 = 0x04;
 const PUSH: u8 = 0x08;
 const ACK: u8 = 0x10;
+const URGENT: u8 = 0x20;
 const CWR: u8 = 0x80;
 
 /// Source and destination of an IP packet, and its length by its own header; `None` where it is none.

@@ -1,32 +1,29 @@
-//! All that is seldom: handshakes, timers, and messages about paths.
+//! The control thread: handshakes, timers and path messages.
 
 use super::batch::Batch;
 use super::peers::PeerState;
 use super::*;
 use crate::datagram::{MessageTarget, OutgoingMessage};
-use crate::noise::{Event, HEADER_BYTES, Stamp, TAG_BYTES};
+use crate::noise::{Event, HEADER_BYTES, Incoming, Now, PeerEvent, TAG_BYTES, Tai64nClock};
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::SystemTime;
 
-/// How often timers are looked at.
+/// How often the timers run.
 const TICK: Duration = Duration::from_millis(250);
-/// Peers that are called in a tick, beside those for which packets wait: a handshake costs 0.2 ms.
-const CALLS_MAX: usize = 64;
-/// TAI64N counts from 1970 on, with an offset and 37 seconds more. Machines of earlier versions add as many, and peers take no
-/// handshake that seems older: with fewer, peers would refuse a machine for half a minute after its upgrade.
-const TAI_EPOCH: u64 = (1 << 62) + 37;
+/// Maximum number of requested handshakes that start in one tick. Each costs 0.2 ms.
+const INITIATIONS_MAX: usize = 64;
 
-/// What the other threads, and the daemon, want of this one.
+/// A request of another thread, or of the daemon.
 pub(crate) enum Command {
-    Added(PeerId, PublicKey),
+    Added(Arc<PeerState>),
     Removed(PeerId),
-    /// See [`Plane::call`].
-    Call(Vec<PeerId>),
+    /// See [`Plane::initiate`].
+    Initiate(Vec<PeerId>),
     /// See [`Plane::greet`].
     Greet(Vec<PeerId>),
-    /// Packets wait for a session with this peer, or wait although there is one.
-    Wanted(PeerId),
+    /// This peer has staged packets: they need a handshake, or its session is ready for them.
+    Staged(PeerId),
     Message(Vec<u8>, DatagramSource),
     Wake,
     Stop,
@@ -35,9 +32,9 @@ pub(crate) enum Command {
 struct Control<'a> {
     plane: &'a Plane,
     handshakes: Handshakes,
-    stamps: Stamps,
-    /// Peers that are to be called, in turn.
-    calls: VecDeque<PeerId>,
+    timestamps: Tai64nClock,
+    /// Peers whose requested handshake has not started.
+    requested: VecDeque<PeerId>,
     batch: Batch,
 }
 
@@ -46,8 +43,8 @@ impl Plane {
         let mut control = Control {
             plane: self,
             handshakes,
-            stamps: Stamps::default(),
-            calls: VecDeque::new(),
+            timestamps: Tai64nClock::default(),
+            requested: VecDeque::new(),
             batch: Batch::default(),
         };
         let (mut tick, mut paths_due) = (clock() + TICK, None::<Instant>);
@@ -94,21 +91,26 @@ impl Plane {
 impl Control<'_> {
     fn run(&mut self, command: Command) {
         match command {
-            Command::Added(id, key) => self.handshakes.add(id, key),
+            Command::Added(peer) => self.handshakes.add(peer.id, peer.key, peer.channel.clone()),
             Command::Removed(id) => self.handshakes.remove(id),
-            Command::Call(ids) => {
-                self.calls.extend(ids);
-                self.calls_make();
+            Command::Initiate(ids) => {
+                self.requested.extend(ids);
+                self.initiate_requested();
             }
-            Command::Greet(ids) => ids.into_iter().for_each(|id| self.keepalive(id)),
-            Command::Wanted(id) => {
+            Command::Greet(ids) => {
+                ids.into_iter()
+                    .filter_map(|id| self.peer(id))
+                    .for_each(|peer| self.send_keepalive(&peer));
+            }
+            Command::Staged(id) => {
                 if let Some(peer) = self.peer(id) {
-                    self.timers(&peer, self.plane.now_ms());
+                    let now = self.now();
+                    self.run_timers(&peer, now);
                 }
             }
             Command::Message(message, from) => {
-                self.plane.messages.fetch_sub(1, Relaxed);
-                self.message(&message, from);
+                let queue_length = self.plane.messages.fetch_sub(1, Relaxed).saturating_sub(1);
+                self.receive(Incoming { datagram: &message, source: from, queue_length });
             }
             Command::Wake | Command::Stop => {}
         }
@@ -118,173 +120,138 @@ impl Control<'_> {
         self.plane.peers().get(id).cloned()
     }
 
+    #[allow(clippy::disallowed_methods)] // This thread has no caller that could pass the time in.
+    fn now(&mut self) -> Now {
+        let ms = self.plane.now_ms();
+        let unix_time =
+            SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        Now { ms, timestamp: self.timestamps.read(unix_time, ms) }
+    }
+
     fn tick(&mut self) {
-        self.calls_make();
+        self.initiate_requested();
         let peers: Vec<Arc<PeerState>> = self.plane.peers().peers().cloned().collect();
-        let now_ms = self.plane.now_ms();
-        peers.iter().for_each(|peer| self.timers(peer, now_ms));
+        let now = self.now();
+        peers.iter().for_each(|peer| self.run_timers(peer, now));
     }
 
-    /// Calls peers that are to be called, as many as a tick has time for.
-    fn calls_make(&mut self) {
-        for _ in 0..CALLS_MAX {
-            let Some(id) = self.calls.pop_front() else { return };
-            let is_somewhere = |peer: Arc<PeerState>| peer.destination() != Destination::Nowhere;
-            if !self.peer(id).is_some_and(is_somewhere) {
-                continue;
+    fn initiate_requested(&mut self) {
+        for _ in 0..INITIATIONS_MAX {
+            let Some(id) = self.requested.pop_front() else { return };
+            if self.peer(id).is_some_and(|peer| peer.destination() != Destination::Nowhere) {
+                let now = self.now();
+                self.handshakes.initiate(id, now);
+                self.handle_events(None);
             }
-            let mut events = Vec::new();
-            self.handshakes.call(id, self.plane.now_ms(), self.stamps.next(), &mut events);
-            self.act(events, None);
         }
     }
 
-    fn timers(&mut self, peer: &PeerState, now_ms: u64) {
-        let seen = peer.traffic(now_ms);
-        if peer.destination() == Destination::Nowhere {
-            return;
+    fn run_timers(&mut self, peer: &Arc<PeerState>, now: Now) {
+        let is_reachable = peer.destination() != Destination::Nowhere;
+        if peer.has_staged() {
+            self.plane.drops.add(DropReason::NoSession, peer.expire_staged(now.ms));
+            if is_reachable && peer.channel.current(now.ms).is_some() {
+                self.send_staged(peer);
+            }
         }
-        if seen.session.is_some() && seen.has_waiting {
-            self.waiting_send(peer, now_ms);
+        match is_reachable {
+            true => self.handshakes.tick(peer.id, peer.demand(), now),
+            false => self.handshakes.tick_unreachable(peer.id, now.ms),
         }
-        let (mut events, stamps) = (Vec::new(), &mut self.stamps);
-        self.handshakes.tick(peer.id, seen, now_ms, || stamps.next(), &mut events);
-        self.act(events, None);
+        self.handle_events(None);
     }
 
-    /// Takes what came and carries no data.
-    fn message(&mut self, message: &[u8], from: DatagramSource) {
-        if let (DatagramSource::Address(at), Some(transport)) = (from, &self.plane.transport)
-            && let Some(answers) = transport.receive_message(message, at)
+    fn receive(&mut self, incoming: Incoming) {
+        if let (DatagramSource::Address(at), Some(transport)) =
+            (incoming.source, &self.plane.transport)
+            && let Some(replies) = transport.receive_message(incoming.datagram, at)
         {
-            self.plane.send_messages(answers);
-            return;
+            return self.plane.send_messages(replies);
         }
-        let mut events = Vec::new();
-        self.handshakes.receive(message, from, self.plane.now_ms(), &mut events);
-        self.act(events, Some(from));
+        if let Err(reason) = self.handshakes.receive(incoming, self.plane.now_ms()) {
+            tracing::trace!(source = ?incoming.source, reason = reason.code(), "handshake message dropped");
+            self.plane.drops.add(reason, 1);
+        }
+        self.handle_events(Some(incoming.source));
     }
 
-    /// `from`: the sender of the message that these events are about.
-    fn act(&mut self, events: Vec<Event>, from: Option<DatagramSource>) {
-        for event in events {
+    /// `source` is that of the message that caused the events, if one did.
+    fn handle_events(&mut self, source: Option<DatagramSource>) {
+        for event in self.handshakes.take_events() {
             match event {
-                Event::Heard(id) => {
-                    if let (Some(peer), Some(from)) = (self.peer(id), from) {
-                        peer.note_answer();
-                        self.plane.follow_peer(&peer, from, 1);
+                Event::IndexAdded(index, id) => self.plane.peers_write().add_index(index, id),
+                Event::IndexRemoved(index) => self.plane.peers_write().remove_index(index),
+                Event::CookieReply(reply) => {
+                    if let Some(DatagramSource::Address(at)) = source {
+                        self.plane.send_messages(vec![(MessageTarget::Address(at), reply)]);
                     }
                 }
-                Event::Send(id, message) => self.send(id, &message),
-                Event::Reply(message) => match (from, &self.plane.transport) {
-                    (Some(DatagramSource::Address(at)), _) => {
-                        _ = self.plane.socket.send(at, &message, message.len());
-                    }
-                    (Some(DatagramSource::Relay(key)), Some(transport)) => {
-                        transport.send_to_relay(key, &message)
-                    }
-                    _ => {}
-                },
-                Event::Up(session) => {
-                    let peer = self.plane.peers_write().session_add(session.clone());
-                    // The peer may send as soon as it has an answer. This machine may, too, where it began.
-                    if let Some(peer) = peer.filter(|_| session.is_initiator) {
-                        peer.session_set(session);
-                        self.greet(&peer);
+                Event::Dropped(reason) => self.plane.drops.add(reason, 1),
+                Event::Peer(id, event) => {
+                    if let Some(peer) = self.peer(id) {
+                        self.handle_peer_event(&peer, event, source);
                     }
                 }
-                Event::Down(index) => self.plane.peers_write().session_remove(index),
-                Event::Keepalive(id) => self.keepalive(id),
-                Event::GaveUp(id) => _ = self.peer(id).map(|peer| peer.give_up()),
             }
         }
     }
 
-    /// The first datagram of a session: the other side may use it from then on.
-    fn greet(&mut self, peer: &PeerState) {
-        if peer.has_waiting() {
-            self.waiting_send(peer, self.plane.now_ms());
-        } else {
-            self.keepalive(peer.id);
+    fn handle_peer_event(
+        &mut self,
+        peer: &Arc<PeerState>,
+        event: PeerEvent,
+        source: Option<DatagramSource>,
+    ) {
+        match event {
+            PeerEvent::Authenticated => {
+                peer.clear_initiation();
+                if let Some(source) = source {
+                    self.plane.follow_peer(peer, source, 1);
+                }
+            }
+            PeerEvent::Initiation(message) => {
+                if self.send(peer, &message) {
+                    peer.record_initiation(self.plane.now_ms());
+                }
+            }
+            PeerEvent::Response(message) => _ = self.send(peer, &message),
+            PeerEvent::Established if peer.has_staged() => self.send_staged(peer),
+            PeerEvent::Established | PeerEvent::Keepalive => self.send_keepalive(peer),
+            PeerEvent::TimedOut => {
+                peer.clear_initiation();
+                self.plane.drops.add(DropReason::HandshakeTimeout, 1);
+                self.plane.drops.add(DropReason::NoSession, peer.take_staged().len());
+            }
         }
     }
 
-    fn waiting_send(&mut self, peer: &PeerState, now_ms: u64) {
-        let Some(peer) = self.peer(peer.id) else { return };
-        for mut frame in peer.waiting_take(now_ms) {
-            self.plane.seal_for(&peer, &mut frame, &mut self.batch);
+    fn send_staged(&mut self, peer: &Arc<PeerState>) {
+        for mut frame in peer.take_staged() {
+            self.plane.seal_for(peer, &mut frame, &mut self.batch);
         }
         self.plane.flush(&mut self.batch);
     }
 
-    fn keepalive(&mut self, id: PeerId) {
-        let Some(peer) = self.peer(id) else { return };
-        let session = peer.session(self.plane.now_ms());
-        let Some((number, session)) = session.and_then(|it| Some((it.numbers(1)?, it))) else {
-            return;
-        };
-        let mut empty = [0; HEADER_BYTES + TAG_BYTES];
-        if session.seal(number, &mut empty) {
-            self.send(id, &empty);
+    fn send_keepalive(&self, peer: &PeerState) {
+        let now_ms = self.plane.now_ms();
+        let mut message = [0; HEADER_BYTES + TAG_BYTES];
+        if let Some(session) = peer.channel.current(now_ms)
+            && let Some(counter) = session.reserve_counters(1)
+            && session.seal(counter, &mut message).is_ok()
+            && self.send(peer, &message)
+        {
+            peer.record_sent(message.len(), false, now_ms);
         }
     }
 
-    /// Sends a message of WireGuard's own.
-    fn send(&self, id: PeerId, message: &[u8]) {
-        let Some(peer) = self.peer(id) else { return };
-        let (is_empty, now_ms) =
-            (DatagramKind::of(message) == DatagramKind::Keepalive, self.plane.now_ms());
+    /// Returns false if the message is held back: the peer may have moved to another vrouter of this gateway.
+    fn send(&self, peer: &PeerState, message: &[u8]) -> bool {
         if let Destination::Address(at) = peer.destination()
             && self.plane.socket.called.calls().holds_back(message, at)
         {
-            return;
+            return false;
         }
-        if DatagramKind::of(message) == DatagramKind::Handshake && message.first() == Some(&1) {
-            peer.note_call(now_ms);
-        }
-        self.plane.send(&peer, message, message.len(), DatagramKind::of(message));
-        if is_empty {
-            peer.note_sent(message.len(), false, now_ms);
-        }
-    }
-}
-
-/// Times for handshakes, each later than the one before: peers take no older one.
-#[derive(Default)]
-struct Stamps {
-    last: (u64, u32),
-}
-
-impl Stamps {
-    #[allow(clippy::disallowed_methods)] // The thread has nobody who could say what time it is.
-    fn next(&mut self) -> Stamp {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.after((TAI_EPOCH + now.as_secs(), now.subsec_nanos()))
-    }
-
-    fn after(&mut self, now: (u64, u32)) -> Stamp {
-        let (seconds, nanoseconds) = self.last;
-        let next = match nanoseconds {
-            999_999_999.. => (seconds + 1, 0),
-            _ => (seconds, nanoseconds + 1),
-        };
-        self.last = now.max(next);
-        let [a, b, c, d, e, f, g, h] = self.last.0.to_be_bytes();
-        let [i, j, k, l] = self.last.1.to_be_bytes();
-        [a, b, c, d, e, f, g, h, i, j, k, l]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_of_handshakes_grow_also_while_the_clock_goes_back() {
-        let mut stamps = Stamps::default();
-        let times = [(9, 5), (9, 5), (3, 0), (9, 999_999_999), (4, 0), (11, 0)];
-        let made = times.map(|now| stamps.after(now));
-        assert!(made.is_sorted_by(|a, b| a < b), "{made:?}");
-        assert_eq!(made[5][7..], [11, 0, 0, 0, 0]);
+        self.plane.send(peer, message, message.len(), DatagramKind::of(message));
+        true
     }
 }

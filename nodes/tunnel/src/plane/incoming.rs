@@ -4,8 +4,9 @@ use super::batch::BYTES_MAX;
 use super::peers::PeerState;
 use super::socket::Inbox;
 use super::*;
-use crate::noise::{DATA, HEADER_BYTES, Session, TAG_BYTES};
-use crate::packet::{Content, PACKETS_MAX, Run, VNET_BYTES, addresses, content};
+use crate::MTU_MIN;
+use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
+use crate::packet::{Content, PACKETS_MAX, Run, VNET_BYTES, addresses, clamp_mss, content};
 use std::io::IoSlice;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -111,9 +112,13 @@ impl Plane {
     }
 
     fn lets_in(&self, filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
-        let Some((source, ..)) = addresses(packet) else { return false };
         let table = self.peers();
-        filter.lets_in(packet, table.by_address(source).map(|peer| &peer.key), now_ms)
+        let key = addresses(packet).and_then(|(source, ..)| Some(&table.by_address(source)?.key));
+        let is_allowed = filter.lets_in(packet, key, now_ms);
+        if !is_allowed {
+            self.drops.add(DropReason::Filtered, 1);
+        }
+        is_allowed
     }
 
     fn open(&self, inbox: &mut Inbox) -> Vec<Opened> {
@@ -124,28 +129,25 @@ impl Plane {
                 let start = next;
                 next = (next + each).min(place.end);
                 let Some(datagram) = inbox.bytes.get_mut(start..next) else { break };
-                if !datagram.starts_with(&DATA) || datagram.len() < HEADER_BYTES + TAG_BYTES {
+                let Some(index) = transport_receiver(datagram) else {
                     self.message_add(datagram, *from);
                     continue;
-                }
-                let index = datagram.get(4..).and_then(|rest| rest.first_chunk());
-                let index = u32::from_le_bytes(index.copied().unwrap_or_default());
-                let is_same = |of: &Series| of.session.index == index && of.from == *from;
-                if !series.as_ref().is_some_and(is_same) {
-                    self.series_end(series.take(), now_ms);
-                    series = self.series_begin(index, *from, now_ms);
-                }
-                let Some(series) = &mut series else { continue };
-                let Some(length) = series.session.open(datagram) else { continue };
-                series.bytes += datagram.len();
-                series.datagrams = series.datagrams.saturating_add(1);
-                let text = start + HEADER_BYTES..start + HEADER_BYTES + length;
-                if length > 0 {
-                    let packet = inbox.bytes.get(text.clone()).unwrap_or_default();
-                    series.has_data = true;
-                    if let Some(length) = self.packet_length(packet, series) {
+                };
+                let is_same = |of: &Series| of.session.local_index == index && of.from == *from;
+                let current = match &mut series {
+                    Some(series) if is_same(series) => Ok(series),
+                    other => {
+                        self.series_end(other.take(), now_ms);
+                        self.series_begin(index, *from, now_ms).map(|new| other.insert(new))
+                    }
+                };
+                match current.and_then(|series| self.open_one(datagram, series)) {
+                    Ok(0) => {}
+                    Ok(length) => {
+                        let text = start + HEADER_BYTES..next - TAG_BYTES;
                         opened.push(Opened { packet: text.start..text.start + length, text });
                     }
+                    Err(reason) => self.drops.add(reason, 1),
                 }
             }
         }
@@ -153,30 +155,55 @@ impl Plane {
         opened
     }
 
-    /// The length of a packet by its own header; `None` where its source is not the peer's.
-    fn packet_length(&self, packet: &[u8], series: &mut Series) -> Option<usize> {
-        let (source, _, length) = addresses(packet)?;
+    /// Decrypts a transport message. Returns the inner packet's length without padding, which is 0 for a keepalive.
+    fn open_one(&self, datagram: &mut [u8], series: &mut Series) -> Result<usize, DropReason> {
+        let padded = series.session.open(datagram)?;
+        series.bytes += datagram.len();
+        series.datagrams = series.datagrams.saturating_add(1);
+        if padded == 0 {
+            return Ok(0);
+        }
+        series.has_data = true;
+        let plaintext = datagram.get_mut(HEADER_BYTES..HEADER_BYTES + padded);
+        let plaintext = plaintext.ok_or(DropReason::Internal)?;
+        let (source, _, length) = addresses(plaintext).ok_or(DropReason::InvalidPacket)?;
+        // The length has to cover the header that the addresses came from.
+        let packet = plaintext.get_mut(..length).filter(|packet| addresses(packet).is_some());
+        let packet = packet.ok_or(DropReason::InvalidPacket)?;
         if series.source.is_none_or(|(known, _)| known != source) {
             series.source = Some((source, self.peers().is_source_of(source, &series.peer)));
         }
-        let is_own = series.source.is_some_and(|(_, is_own)| is_own);
-        (is_own && length <= packet.len()).then_some(length)
+        if series.source != Some((source, true)) {
+            return Err(DropReason::SourceNotAllowed);
+        }
+        if series.peer.is_narrow.load(Relaxed) {
+            clamp_mss(packet, MTU_MIN);
+        }
+        Ok(length)
     }
 
-    fn series_begin(&self, index: u32, from: DatagramSource, now_ms: u64) -> Option<Series> {
-        let (session, peer) = self.peers().session(index)?.clone();
-        let is_young = now_ms < session.born_ms + crate::noise::SESSION_MS;
+    fn series_begin(
+        &self,
+        index: u32,
+        from: DatagramSource,
+        now_ms: u64,
+    ) -> Result<Series, DropReason> {
+        let peer = self.peers().by_index(index).cloned().ok_or(DropReason::UnknownSession)?;
+        let session = peer.channel.find(index, now_ms)?;
         let (bytes, datagrams, has_data, source) = Default::default();
-        is_young.then_some(Series { session, peer, from, bytes, datagrams, has_data, source })
+        Ok(Series { session, peer, from, bytes, datagrams, has_data, source })
     }
 
     fn series_end(&self, series: Option<Series>, now_ms: u64) {
         let Some(series) = series.filter(|series| series.datagrams > 0) else { return };
         let Series { session, peer, from, bytes, datagrams, has_data, .. } = series;
-        peer.note_heard(bytes, has_data, now_ms);
+        peer.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.follow_peer(&peer, from, datagrams);
-        if peer.confirm(&session) && peer.has_waiting() {
-            let _ = self.commands.send(Command::Wanted(peer.id));
+        if peer.channel.record_received(&session, has_data, now_ms) {
+            peer.clear_initiation();
+            if peer.has_staged() {
+                let _ = self.commands.send(Command::Staged(peer.id));
+            }
         }
     }
 
@@ -225,8 +252,9 @@ impl Plane {
                     let _ = device.send_vectored(&parts);
                 }
             }
-            // A device that is down, or a full queue: the packets are lost, as on a full link.
-            _ => {}
+            // The device is down, or its queue is full.
+            Err(_) => self.drops.add(DropReason::SendFailed, run.split(buffer).len()),
+            Ok(_) => {}
         }
         run.clear();
     }
@@ -247,15 +275,17 @@ impl Plane {
                 known = self.peer_of(pass, bytes, to).map(|peer| (series, peer));
             }
             let Some((_, peer)) = &known else { continue };
-            let session = peer.session(now_ms);
-            let numbered = session.and_then(|session| Some((session.numbers(1)?, session)));
-            let Some((number, session)) = numbered else {
+            let session = peer.channel.current(now_ms);
+            let reserved =
+                session.and_then(|session| Some((session.reserve_counters(1)?, session)));
+            let Some((counter, session)) = reserved else {
                 self.inject(bytes, Some(peer));
                 continue;
             };
             let place = text.start - HEADER_BYTES..text.end + TAG_BYTES;
             let Some(datagram) = buffer.get_mut(place.clone()) else { continue };
-            if !session.seal(number, datagram) {
+            if let Err(reason) = session.seal(counter, datagram) {
+                self.drops.add(reason, 1);
                 continue;
             }
             let length = place.len();
@@ -281,15 +311,16 @@ impl Plane {
         packet: &[u8],
         to: IpAddr,
     ) -> Option<Arc<PeerState>> {
-        match pass(packet) {
-            Verdict::Forward => self.peers().by_address(to).cloned(),
-            Verdict::ForwardTo(key) => self.peer(&key),
+        let peer = match pass(packet) {
+            Verdict::Forward => self.peers().by_address(to).cloned().ok_or(DropReason::NoRoute),
+            Verdict::ForwardTo(key) => self.peer(&key).ok_or(DropReason::NoRoute),
             Verdict::Answer(answer) => {
                 self.inject(&answer, None);
-                None
+                return None;
             }
-            Verdict::Drop => None,
-        }
+            Verdict::Drop => Err(DropReason::Filtered),
+        };
+        peer.inspect_err(|reason| self.drops.add(*reason, 1)).ok()
     }
 
     fn ready_send(
@@ -301,6 +332,6 @@ impl Plane {
         let Some((peer, datagrams, each)) = ready else { return };
         let datagrams = buffer.get(datagrams).unwrap_or_default();
         self.send(&peer, datagrams, each, DatagramKind::Data);
-        peer.note_sent(datagrams.len(), true, now_ms);
+        peer.record_sent(datagrams.len(), true, now_ms);
     }
 }

@@ -17,6 +17,8 @@ mod incoming;
 mod outgoing;
 mod peers;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod uapi;
 mod user_stack;
 mod wait;
@@ -27,10 +29,11 @@ pub use user_stack::{PacketPort, UserStack};
 
 use crate::clock::clock;
 use crate::datagram::{DatagramKind, DatagramSource, Destination, SendVia};
-use crate::noise::{Handshakes, PeerId};
+use crate::drops::DropCounters;
+use crate::noise::{HANDSHAKE_QUEUE_MAX, Handshakes, PeerId};
 use crate::packet::Merges;
 use crate::peer_transport::PeerTransport;
-use crate::{Filter, FilterReport, Offloads, PeerStats, PublicKey, Reach, TunnelError};
+use crate::{DropReason, Filter, FilterReport, Offloads, PeerStats, PublicKey, Reach, TunnelError};
 use bytes::Bytes;
 use control::Command;
 use ipnet::IpNet;
@@ -50,8 +53,6 @@ use wait::Stop;
 
 /// Packets from the relay that wait to be opened; more are dropped.
 const RELAYED_MAX: usize = 512;
-/// Messages that wait for the control thread; more are dropped.
-const MESSAGES_MAX: usize = 1_024;
 
 /// What becomes of a packet in a hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +86,7 @@ pub(crate) struct Plane {
     mtu: usize,
     peers: RwLock<PeerTable>,
     pub socket: Socket,
+    pub drops: DropCounters,
     output: Output,
     /// `None` for a hub: its peers are where they call from.
     transport: Option<Arc<PeerTransport>>,
@@ -156,8 +158,7 @@ impl Plane {
     pub fn start(start: Start) -> Result<RunningPlane, TunnelError> {
         let Start { private_key, mtu, socket, output, transport, offloads, name } = start;
         let failed = |error: io::Error| TunnelError::WireGuard(error.to_string());
-        let handshakes = Handshakes::new(private_key)
-            .ok_or_else(|| TunnelError::WireGuard("its algorithms are not there".to_owned()))?;
+        let handshakes = Handshakes::new(private_key);
         let (commands, received) = channel();
         let (relayed, from_relay) = sync_channel(RELAYED_MAX);
         let plane = Arc::new(Plane {
@@ -165,6 +166,7 @@ impl Plane {
             mtu: usize::from(mtu),
             peers: RwLock::default(),
             socket,
+            drops: DropCounters::default(),
             output,
             transport: transport.clone(),
             commands,
@@ -268,7 +270,7 @@ impl Plane {
         for (key, allowed) in upserts {
             let (peer, is_new) = table.upsert(key, allowed);
             if is_new {
-                let _ = self.commands.send(Command::Added(peer.id, key));
+                let _ = self.commands.send(Command::Added(peer.clone()));
                 new.push(peer);
             }
         }
@@ -280,10 +282,10 @@ impl Plane {
     }
 
     /// Sends each of these peers a handshake, also where there is a session.
-    pub fn call(&self, keys: impl Iterator<Item = PublicKey>) {
+    pub fn initiate(&self, keys: impl Iterator<Item = PublicKey>) {
         let table = self.peers();
         let ids = keys.filter_map(|key| Some(table.by_key(&key)?.id)).collect();
-        let _ = self.commands.send(Command::Call(ids));
+        let _ = self.commands.send(Command::Initiate(ids));
     }
 
     /// Sends each of these peers an empty packet, from which it learns where this machine is.
@@ -301,9 +303,8 @@ impl Plane {
     /// A packet came from the relay.
     pub fn relayed_add(&self, from: PublicKey, packet: Bytes) {
         let relayed = self.relayed.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(queue) = &*relayed {
-            // A full queue drops, as a full link does.
-            let _ = queue.try_send((from, packet));
+        if relayed.as_ref().is_some_and(|queue| queue.try_send((from, packet)).is_err()) {
+            self.drops.add(DropReason::QueueFull, 1);
         }
     }
 
@@ -327,12 +328,14 @@ impl Plane {
 
     fn view_of(&self, peer: &PeerState, now_ms: u64) -> PeerView {
         let at = |ms| self.began + Duration::from_millis(ms);
+        // The session of a peer that stays silent is kept, but proves no path.
+        let session = peer.channel.current(now_ms).filter(|_| !peer.channel.has_timed_out());
         PeerView {
             key: peer.key,
             destination: peer.destination(),
-            session_at: peer.session(now_ms).map(|session| at(session.born_ms)),
-            unanswered_at: peer.unanswered_ms().map(at),
-            called_at: peer.called_ms().map(at),
+            session_at: session.map(|session| at(session.created_ms)),
+            unanswered_at: peer.channel.unanswered_ms().map(at),
+            called_at: peer.initiated_ms().map(at),
             initiations: peer.initiations.load(Relaxed),
             is_kept_open: peer.keepalive_ms.load(Relaxed) != 0,
             received_bytes: peer.received_bytes.load(Relaxed),
@@ -342,9 +345,9 @@ impl Plane {
 
     /// A message for the control thread.
     fn message_add(&self, message: &[u8], from: DatagramSource) {
-        if self.messages.fetch_add(1, Relaxed) >= MESSAGES_MAX {
+        if self.messages.fetch_add(1, Relaxed) >= HANDSHAKE_QUEUE_MAX {
             self.messages.fetch_sub(1, Relaxed);
-            return;
+            return self.drops.add(DropReason::QueueFull, 1);
         }
         let _ = self.commands.send(Command::Message(message.to_vec(), from));
     }
@@ -362,6 +365,9 @@ impl Plane {
                 via
             }
         };
+        if via == SendVia::Nowhere {
+            self.drops.add(DropReason::NoEndpoint, datagrams.len().div_ceil(each.max(1)));
+        }
         if let (SendVia::Relay | SendVia::Both(_), Some(transport)) = (via, &self.transport) {
             for datagram in datagrams.chunks(each.max(1)) {
                 transport.send_to_relay(peer.key, datagram);
@@ -380,12 +386,18 @@ impl Plane {
                     tracing::debug!(%at, "single datagrams from now on, as segments fail: {error}");
                     peer.is_single.store(true, Relaxed);
                 }
-                // What does not leave is lost, as on a full link.
-                _ => return,
+                Err(_) => {
+                    return self
+                        .drops
+                        .add(DropReason::SendFailed, datagrams.len().div_ceil(each.max(1)));
+                }
+                Ok(()) => return,
             }
         }
         for datagram in datagrams.chunks(each.max(1)) {
-            let _ = self.socket.send(at, datagram, each);
+            if self.socket.send(at, datagram, each).is_err() {
+                self.drops.add(DropReason::SendFailed, 1);
+            }
         }
     }
 }

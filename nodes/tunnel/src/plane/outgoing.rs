@@ -42,7 +42,9 @@ impl Plane {
     /// judged together.
     pub(super) fn seal(&self, frame: &mut [u8], batch: &mut Batch) {
         let packet = frame.get(VNET_BYTES..).unwrap_or_default();
-        let Some((_, to, _)) = addresses(packet) else { return };
+        let Some((_, to, _)) = addresses(packet) else {
+            return self.drops.add(DropReason::InvalidPacket, 1);
+        };
         let table = self.peers();
         let Some(peer) = table.by_address(to).cloned() else {
             let (is_gone, filter) = (table.is_gone(to), table.filter.clone());
@@ -50,9 +52,10 @@ impl Plane {
             // The filter does not know the peer either, and remembers the drop.
             let lets = |filter: Arc<Filter>| filter.lets_out(packet, &[0; 32], self.now_ms());
             if is_gone && !filter.is_some_and(lets) {
-                self.refuse(packet);
+                self.answer(refusal(packet));
             }
-            return;
+            // The kernel sends router solicitations and multicast reports to every device.
+            return self.drops.add(DropReason::NoRoute, usize::from(!to.is_multicast()));
         };
         let lets = |filter: &Arc<Filter>| filter.lets_out(packet, &peer.key, self.now_ms());
         let may_leave = table.filter.as_ref().is_none_or(lets);
@@ -65,6 +68,7 @@ impl Plane {
 
     /// Tells the program that sent the packet that rules hold it back.
     fn refuse(&self, packet: &[u8]) {
+        self.drops.add(DropReason::Filtered, 1);
         self.answer(refusal(packet));
     }
 
@@ -90,28 +94,37 @@ impl Plane {
 
     pub(super) fn seal_for(&self, peer: &Arc<PeerState>, frame: &mut [u8], batch: &mut Batch) {
         let now_ms = self.now_ms();
-        let Some(session) = peer.session(now_ms) else {
-            if peer.wait(frame, now_ms) {
-                let _ = self.commands.send(Command::Wanted(peer.id));
+        let Some(session) = peer.channel.current(now_ms) else {
+            match peer.stage(frame, now_ms) {
+                Some(1) => _ = self.commands.send(Command::Staged(peer.id)),
+                Some(_) => {}
+                None => self.drops.add(DropReason::NoSession, 1),
             }
             return;
         };
-        let Some(frame) = Frame::new(frame) else { return };
-        if peer.is_narrow.load(Relaxed) && frame.length(0) > MTU_MIN.into() {
+        let Some(mut frame) = Frame::new(frame) else {
+            return self.drops.add(DropReason::InvalidPacket, 1);
+        };
+        if peer.is_narrow.load(Relaxed) && !frame.fit(MTU_MIN) {
             self.shorten(&frame);
-            return;
+            return self.drops.add(DropReason::TooBig, frame.count());
         }
         let count = frame.count();
-        let Some(first) = session.numbers(count) else { return };
+        let Some(first) = session.reserve_counters(count) else {
+            return self.drops.add(DropReason::NoSession, count);
+        };
         for n in 0..count {
             let length = frame.length(n);
             let room = HEADER_BYTES + self.padded(length) + TAG_BYTES;
             if !batch.fits(peer, room) {
                 self.flush(batch);
             }
-            let Some(datagram) = batch.add(peer, room) else { return };
+            let Some(datagram) = batch.add(peer, room) else {
+                return self.drops.add(DropReason::InvalidPacket, count - n);
+            };
             if self.seal_one(&session, first + n as u64, &frame, n, datagram).is_none() {
                 batch.take_back(room);
+                self.drops.add(DropReason::InvalidPacket, 1);
             }
         }
     }
@@ -119,16 +132,16 @@ impl Plane {
     fn seal_one(
         &self,
         session: &Session,
-        number: u64,
+        counter: u64,
         frame: &Frame,
         n: usize,
         datagram: &mut [u8],
     ) -> Option<()> {
-        let (text, padding) =
+        let (plaintext, padding) =
             datagram.get_mut(HEADER_BYTES..)?.split_at_mut_checked(frame.length(n))?;
-        frame.write(n, text)?;
+        frame.write(n, plaintext)?;
         padding.fill(0);
-        session.seal(number, datagram).then_some(())
+        session.seal(counter, datagram).ok()
     }
 
     /// Packets are filled up to 16 bytes (whitepaper, 5.4.6), but not beyond what the path takes.
@@ -140,7 +153,7 @@ impl Plane {
     pub(super) fn flush(&self, batch: &mut Batch) {
         if let Some((peer, datagrams, each)) = batch.take_datagrams() {
             self.send(&peer, datagrams, each, DatagramKind::Data);
-            peer.note_sent(datagrams.len(), true, self.now_ms());
+            peer.record_sent(datagrams.len(), true, self.now_ms());
         }
     }
 

@@ -2,7 +2,7 @@
 //! outlive it.
 
 use crate::datagram::Destination;
-use crate::noise::{PeerId, SESSION_MS, Session, Traffic};
+use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
 use crate::packet::network;
 use crate::{Filter, PublicKey};
 use foldhash::fast::RandomState;
@@ -12,36 +12,29 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-/// Packets, and their bytes, that wait for a session with a peer; more are dropped.
-const WAITING_MAX: usize = 128;
-const WAITING_BYTES: usize = 256 << 10;
-/// How long they wait: as long as a handshake is tried.
-const WAITING_MS: u64 = 90_000;
+/// Maximum number of frames, and of their bytes, that wait for a session with a peer.
+const STAGED_MAX: usize = 128;
+const STAGED_BYTES_MAX: usize = 256 << 10;
 
 /// Addresses and networks of earlier peers that the table keeps.
 const GONE_MAX: usize = 4_096;
 const GONE_NETWORKS_MAX: usize = 256;
 
 /// One peer.
+#[derive(Default)]
 pub(crate) struct PeerState {
     pub id: PeerId,
     pub key: PublicKey,
-    /// With which packets leave.
-    session: RwLock<Option<Arc<Session>>>,
+    pub channel: Arc<Channel>,
     destination: RwLock<Destination>,
-    /// Frames of the TUN device, and when each came.
-    waiting: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// Frames of the TUN device that wait for a session, and when each arrived.
+    staged: Mutex<Vec<(u64, Vec<u8>)>>,
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
-    /// Handshake initiations that were sent.
+    /// Handshake initiations sent, including retransmissions.
     pub initiations: AtomicU64,
-    // As in `Traffic`.
-    sent_ms: AtomicU64,
-    heard_ms: AtomicU64,
-    unanswered_ms: AtomicU64,
-    owed_ms: AtomicU64,
-    /// When a handshake was begun that has had no answer yet; 0 = there is none.
-    called_ms: AtomicU64,
+    /// When the oldest initiation without a reply was sent; 0 if there is none.
+    initiated_ms: AtomicU64,
     pub keepalive_ms: AtomicU64,
     pub is_searched: AtomicBool,
     /// Its path takes no segments: datagrams are longer than the first link, for example.
@@ -51,60 +44,6 @@ pub(crate) struct PeerState {
 }
 
 impl PeerState {
-    fn new(id: PeerId, key: PublicKey) -> Self {
-        let (session, destination, waiting) = Default::default();
-        let (received_bytes, sent_bytes, initiations) = Default::default();
-        let (sent_ms, heard_ms, unanswered_ms, owed_ms, called_ms) = Default::default();
-        let (keepalive_ms, is_searched, is_single, is_narrow) = Default::default();
-        Self {
-            id,
-            key,
-            session,
-            destination,
-            waiting,
-            received_bytes,
-            sent_bytes,
-            initiations,
-            sent_ms,
-            heard_ms,
-            unanswered_ms,
-            owed_ms,
-            called_ms,
-            keepalive_ms,
-            is_searched,
-            is_single,
-            is_narrow,
-        }
-    }
-
-    /// The session that packets leave with, unless it is too old.
-    pub fn session(&self, now_ms: u64) -> Option<Arc<Session>> {
-        let session = self.session.read().unwrap_or_else(PoisonError::into_inner);
-        session.as_ref().filter(|session| now_ms < session.born_ms + SESSION_MS).cloned()
-    }
-
-    /// Packets leave with this session from now on.
-    pub fn session_set(&self, session: Arc<Session>) {
-        *self.session.write().unwrap_or_else(PoisonError::into_inner) = Some(session);
-    }
-
-    /// A datagram came with a session that the peer began. The first one proves that the peer has it. True
-    /// where packets leave with it only from now on.
-    pub fn confirm(&self, session: &Arc<Session>) -> bool {
-        let is_older = |known: &Option<Arc<Session>>| {
-            let newer = |known: &Arc<Session>| {
-                known.index != session.index && known.born_ms <= session.born_ms
-            };
-            known.as_ref().is_none_or(newer)
-        };
-        let changes = !session.is_initiator
-            && is_older(&self.session.read().unwrap_or_else(PoisonError::into_inner));
-        if changes {
-            self.session_set(session.clone());
-        }
-        changes
-    }
-
     pub fn destination(&self) -> Destination {
         *self.destination.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -117,93 +56,58 @@ impl PeerState {
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<(u64, Vec<u8>)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn staged(&self) -> MutexGuard<'_, Vec<(u64, Vec<u8>)>> {
+        self.staged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a frame until there is a session. True for the first one.
-    pub fn wait(&self, frame: &[u8], now_ms: u64) -> bool {
-        let mut waiting = self.waiting();
-        waiting.retain(|(came_ms, _)| now_ms < came_ms + WAITING_MS);
-        let bytes: usize = waiting.iter().map(|(_, frame)| frame.len()).sum();
-        if waiting.len() < WAITING_MAX && bytes + frame.len() <= WAITING_BYTES {
-            waiting.push((now_ms, frame.to_vec()));
-        }
-        waiting.len() == 1
+    /// Keeps a frame until there is a session. Returns the number of staged frames, or `None` if the queue is full.
+    pub fn stage(&self, frame: &[u8], now_ms: u64) -> Option<usize> {
+        let mut staged = self.staged();
+        let bytes: usize = staged.iter().map(|(_, frame)| frame.len()).sum();
+        (staged.len() < STAGED_MAX && bytes + frame.len() <= STAGED_BYTES_MAX).then(|| {
+            staged.push((now_ms, frame.to_vec()));
+            staged.len()
+        })
     }
 
-    pub fn has_waiting(&self) -> bool {
-        !self.waiting().is_empty()
+    pub fn has_staged(&self) -> bool {
+        !self.staged().is_empty()
     }
 
-    /// The frames that waited.
-    pub fn waiting_take(&self, now_ms: u64) -> Vec<Vec<u8>> {
-        let waiting = std::mem::take(&mut *self.waiting());
-        let young = waiting.into_iter().filter(|(came_ms, _)| now_ms < came_ms + WAITING_MS);
-        young.map(|(_, frame)| frame).collect()
+    pub fn take_staged(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut *self.staged()).into_iter().map(|(_, frame)| frame).collect()
     }
 
-    /// The peer has not answered for long: what waits for it is lost, and the next packet begins anew.
-    pub fn give_up(&self) {
-        self.waiting().clear();
-        self.note_answer();
-        *self.session.write().unwrap_or_else(PoisonError::into_inner) = None;
+    /// Discards the frames that have waited as long as a handshake attempt lasts, and returns their number.
+    pub fn expire_staged(&self, now_ms: u64) -> usize {
+        self.staged().extract_if(.., |(at_ms, _)| now_ms >= *at_ms + REKEY_ATTEMPT_TIME).count()
     }
 
-    pub fn note_sent(&self, bytes: usize, is_data: bool, now_ms: u64) {
+    /// Records transport messages.
+    pub fn record_sent(&self, bytes: usize, is_data: bool, now_ms: u64) {
         self.sent_bytes.fetch_add(bytes as u64, Relaxed);
-        self.sent_ms.store(now_ms, Relaxed);
-        if self.owed_ms.load(Relaxed) != 0 {
-            self.owed_ms.store(0, Relaxed);
-        }
-        if is_data && self.unanswered_ms.load(Relaxed) == 0 {
-            self.unanswered_ms.store(now_ms, Relaxed);
-        }
+        self.channel.record_sent(is_data, now_ms);
     }
 
-    pub fn note_heard(&self, bytes: usize, is_data: bool, now_ms: u64) {
-        self.received_bytes.fetch_add(bytes as u64, Relaxed);
-        self.heard_ms.store(now_ms, Relaxed);
-        if self.unanswered_ms.load(Relaxed) != 0 {
-            self.unanswered_ms.store(0, Relaxed);
-        }
-        if is_data && self.owed_ms.load(Relaxed) == 0 {
-            self.owed_ms.store(now_ms, Relaxed);
-        }
-    }
-
-    /// An initiation was sent.
-    pub fn note_call(&self, now_ms: u64) {
+    pub fn record_initiation(&self, now_ms: u64) {
         self.initiations.fetch_add(1, Relaxed);
-        let _ = self.called_ms.compare_exchange(0, now_ms.max(1), Relaxed, Relaxed);
+        let _ = self.initiated_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
     }
 
-    /// A message of a handshake came: the peer is there.
-    pub fn note_answer(&self) {
-        self.called_ms.store(0, Relaxed);
-        self.unanswered_ms.store(0, Relaxed);
+    /// No initiation awaits a reply any more: the peer took part in a handshake, or the attempt timed out.
+    pub fn clear_initiation(&self) {
+        self.initiated_ms.store(0, Relaxed);
     }
 
-    /// Since when handshakes have had no answer.
-    pub fn called_ms(&self) -> Option<u64> {
-        Some(self.called_ms.load(Relaxed)).filter(|at| *at != 0)
+    pub fn initiated_ms(&self) -> Option<u64> {
+        Some(self.initiated_ms.load(Relaxed)).filter(|at| *at != 0)
     }
 
-    /// When data went to the peer, if nothing has come since.
-    pub fn unanswered_ms(&self) -> Option<u64> {
-        Some(self.unanswered_ms.load(Relaxed)).filter(|at| *at != 0)
-    }
-
-    pub fn traffic(&self, now_ms: u64) -> Traffic {
-        Traffic {
-            sent_ms: self.sent_ms.load(Relaxed),
-            heard_ms: self.heard_ms.load(Relaxed),
-            unanswered_ms: self.unanswered_ms.load(Relaxed),
-            owed_ms: self.owed_ms.load(Relaxed),
-            has_waiting: self.has_waiting(),
-            keepalive_ms: self.keepalive_ms.load(Relaxed),
-            is_searched: self.is_searched.load(Relaxed),
-            session: self.session(now_ms).map(|session| (session.born_ms, session.is_initiator)),
+    pub fn demand(&self) -> Demand {
+        Demand {
+            has_staged_packets: self.has_staged(),
+            persistent_keepalive_ms: self.keepalive_ms.load(Relaxed),
+            is_searching: self.is_searched.load(Relaxed),
         }
     }
 }
@@ -220,7 +124,8 @@ pub(crate) struct PeerTable {
     peers: BTreeMap<PeerId, Arc<PeerState>>,
     ids: BTreeMap<PublicKey, PeerId>,
     allowed: BTreeMap<PeerId, Vec<IpNet>>,
-    sessions: FastMap<u32, (Arc<Session>, Arc<PeerState>)>,
+    /// By the receiver index of transport messages.
+    indices: FastMap<u32, Arc<PeerState>>,
     hosts: ByAddress,
     /// By prefix length, the longest first.
     networks: Vec<(u8, ByAddress)>,
@@ -277,18 +182,16 @@ impl PeerTable {
         having.next().is_some_and(|net| net.prefix_len() == 0) && having.next().is_none()
     }
 
-    pub fn session(&self, index: u32) -> Option<&(Arc<Session>, Arc<PeerState>)> {
-        self.sessions.get(&index)
+    pub fn by_index(&self, index: u32) -> Option<&Arc<PeerState>> {
+        self.indices.get(&index)
     }
 
-    pub fn session_add(&mut self, session: Arc<Session>) -> Option<Arc<PeerState>> {
-        let peer = self.peers.get(&session.peer)?.clone();
-        self.sessions.insert(session.index, (session, peer.clone()));
-        Some(peer)
+    pub fn add_index(&mut self, index: u32, id: PeerId) {
+        self.indices.extend(self.peers.get(&id).map(|peer| (index, peer.clone())));
     }
 
-    pub fn session_remove(&mut self, index: u32) {
-        self.sessions.remove(&index);
+    pub fn remove_index(&mut self, index: u32) {
+        self.indices.remove(&index);
     }
 
     /// Adds a peer, or gives a known one other addresses. Returns it, and whether it is new.
@@ -296,7 +199,7 @@ impl PeerTable {
         let known = self.by_key(&key).cloned();
         let peer = known.clone().unwrap_or_else(|| {
             self.last_id += 1;
-            Arc::new(PeerState::new(self.last_id, key))
+            Arc::new(PeerState { id: self.last_id, key, ..PeerState::default() })
         });
         self.addresses_remove(peer.id);
         for net in &allowed {
@@ -332,7 +235,7 @@ impl PeerTable {
         let id = self.ids.remove(key)?;
         self.addresses_remove(id);
         self.peers.remove(&id);
-        self.sessions.retain(|_, (session, _)| session.peer != id);
+        self.indices.retain(|_, peer| peer.id != id);
         Some(id)
     }
 

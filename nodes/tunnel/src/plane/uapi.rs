@@ -156,7 +156,7 @@ mod tests {
             return skip(&format!("wg show: this process may not write to {FOLDER}"));
         }
         let keys: Vec<PublicKey> = a.plane.views().iter().map(|view| view.key).collect();
-        a.plane.call(keys.into_iter());
+        a.plane.initiate(keys.into_iter());
         let ask = |question: &str| {
             let mut socket = UnixStream::connect(&path).unwrap();
             socket.write_all(question.as_bytes()).unwrap();

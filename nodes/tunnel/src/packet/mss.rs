@@ -1,0 +1,107 @@
+//! TCP MSS clamping (RFC 9293, 3.7.1), for paths with a low MTU.
+
+use super::content::carried;
+use super::*;
+
+const OPTION_END: u8 = 0;
+const OPTION_NOP: u8 = 1;
+const OPTION_MSS: u8 = 2;
+
+/// Lowers the MSS option of a SYN or SYN-ACK so that the segments fit `mtu`. It leaves all other packets alone.
+/// The packet needs a finished checksum, which is updated incrementally (RFC 1624): a wrong one stays wrong.
+pub(crate) fn clamp_mss(packet: &mut [u8], mtu: u16) -> Option<()> {
+    let (PROTOCOL_TCP, transport, 0) = carried(packet)? else { return None };
+    let ip_bytes = if packet.first()? >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES };
+    let limit = mtu.checked_sub((ip_bytes + TCP_BYTES) as u16)?;
+    let tcp = packet.get_mut(transport..)?;
+    if tcp.get(13)? & SYN == 0 {
+        return None;
+    }
+    let header_bytes = usize::from(tcp.get(12)? >> 4) * 4;
+    let options = tcp.get_mut(TCP_BYTES..header_bytes)?;
+    let at = find_mss(options)?;
+    let mss = u16_at(options, at).filter(|mss| *mss > limit).map(|_| limit)?;
+    // Summing all options avoids a special case for a value at an odd offset.
+    let before = folded(checksum_no_fold(options, 0));
+    u16_set(options, at, mss)?;
+    let after = folded(checksum_no_fold(options, 0));
+    let sum = [!u16_at(tcp, CHECKSUM_TCP)?, !before, after].map(u64::from).iter().sum();
+    u16_set(tcp, CHECKSUM_TCP, !folded(sum))
+}
+
+/// The offset of the MSS option's value.
+fn find_mss(options: &[u8]) -> Option<usize> {
+    let mut at = 0;
+    loop {
+        at += match (*options.get(at)?, options.get(at + 1)) {
+            (OPTION_END, _) => return None,
+            (OPTION_NOP, _) => 1,
+            (OPTION_MSS, Some(4)) => return Some(at + 2),
+            (_, Some(length @ 2..)) => usize::from(*length),
+            _ => return None,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A TCP packet with valid checksums.
+    fn packet(is_ipv4: bool, flags: u8, options: &[u8], payload: &[u8]) -> Vec<u8> {
+        let transport = if is_ipv4 { IPV4_BYTES } else { IPV6_BYTES };
+        let mut packet = [&vec![0; transport + TCP_BYTES], options, payload].concat();
+        packet[0] = if is_ipv4 { 0x45 } else { 0x60 };
+        packet[if is_ipv4 { 9 } else { 6 }] = PROTOCOL_TCP;
+        packet[transport + 12] = ((TCP_BYTES + options.len()) as u8 / 4) << 4;
+        packet[transport + 13] = flags;
+        let length = packet.len();
+        let (ip, tcp) = packet.split_at_mut(transport);
+        ip_length_set(ip, length, None).unwrap();
+        let sum = checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len()).unwrap());
+        u16_set(tcp, CHECKSUM_TCP, !folded(sum)).unwrap();
+        packet
+    }
+
+    #[test]
+    fn only_a_greater_mss_of_a_syn_is_lowered() {
+        for (is_ipv4, flags, options, expected) in [
+            (true, SYN, &[2, 4, 5, 100][..], &[2, 4, 4, 216][..]),
+            (false, SYN | ACK, &[2, 4, 5, 80], &[2, 4, 4, 196]),
+            (true, SYN, &[1, 4, 2, 2, 4, 5, 180, 0], &[1, 4, 2, 2, 4, 4, 216, 0]),
+            (true, SYN, &[2, 4, 2, 24], &[2, 4, 2, 24]),
+            (true, ACK, &[2, 4, 5, 100], &[2, 4, 5, 100]),
+            (true, SYN, &[9, 0, 2, 4, 5, 100, 0, 0], &[9, 0, 2, 4, 5, 100, 0, 0]),
+            (true, SYN, &[1, 1, 2, 4], &[1, 1, 2, 4]),
+        ] {
+            let mut clamped = packet(is_ipv4, flags, options, b"");
+            let _ = clamp_mss(&mut clamped, 1_280);
+            assert_eq!(clamped, packet(is_ipv4, flags, expected, b""), "{options:?}");
+        }
+    }
+
+    #[test]
+    fn a_long_segment_is_split_unless_it_is_damaged() {
+        let payload: Vec<u8> = (0..1_360).map(|n| n as u8).collect();
+        for (is_ipv4, transport) in [(true, IPV4_BYTES), (false, IPV6_BYTES)] {
+            let whole = packet(is_ipv4, ACK | PUSH, &[], &payload);
+            let mut bytes = [&[0; VNET_BYTES][..], &whole].concat();
+            let mut frame = Frame::new(&mut bytes).unwrap();
+            assert!(frame.fit(1_280));
+            let mut joined = Vec::new();
+            for n in 0..frame.count() {
+                let mut part = vec![0; frame.length(n)];
+                frame.write(n, &mut part).unwrap();
+                let (ip, tcp) = part.split_at(transport);
+                let sum = checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len()).unwrap());
+                assert!(part.len() <= 1_280 && folded(sum) == u16::MAX, "{is_ipv4} {n}");
+                assert_eq!(u32_at(tcp, 4), Some(joined.len() as u32));
+                joined.extend_from_slice(&tcp[TCP_BYTES..]);
+            }
+            assert_eq!(joined, payload);
+            // Splitting computes new checksums, which would hide the damage.
+            bytes[VNET_BYTES + 100] ^= 1;
+            assert!(!Frame::new(&mut bytes).unwrap().fit(1_280));
+        }
+    }
+}
