@@ -47,7 +47,7 @@ drop_reasons! {
     Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window.",
     InvalidPacket = "invalid_packet": "The inner packet is no valid IP packet.",
     SourceNotAllowed = "source_not_allowed": "The inner source address is not in the peer's allowed IPs.",
-    Filtered = "filtered": "The access rules or the gateway's forwarding rules refused the packet.",
+    Filtered = "filtered": "The access rules refused the packet.",
     NoRoute = "no_route": "No peer has the destination address.",
     NoSession = "no_session": "The packet waited too long for a session, or too many packets waited.",
     HandshakeTimeout = "handshake_timeout": "A peer did not respond for 90 seconds. This counts attempts.",
@@ -58,10 +58,11 @@ drop_reasons! {
 }
 
 /// The counters of one data plane.
-#[derive(Default)]
-pub(crate) struct DropCounters([AtomicU64; DropReason::ALL.len()]);
+#[derive(Debug, Default)]
+pub struct DropCounters([AtomicU64; DropReason::ALL.len()]);
 
 impl DropCounters {
+    /// Counts discarded packets.
     pub fn add(&self, reason: DropReason, packets: usize) {
         if let Some(counter) = self.0.get(reason as usize) {
             counter.fetch_add(packets as u64, Relaxed);

@@ -81,7 +81,7 @@ use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
 pub use called_address::HubPlace;
-pub use drops::DropReason;
+pub use drops::{DropCounters, DropReason};
 pub use filter::{Dropped, Filter, FilterMember, FilterMemory, FilterReport, Port, RuleCount};
 pub use hub::{Hub, Outlet, Switch};
 pub use peer_transport::{RelayInbox, RelayPort};

@@ -8,6 +8,7 @@ use cvlan_tunnel::{
     Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PublicKey,
     TunnelError,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Needs no privilege, and no device of the system.
@@ -60,7 +61,11 @@ impl GatewayPlane for SoftwareGateway {
     }
 
     fn drops(&self) -> Vec<(DropReason, u64)> {
-        self.hub.drops()
+        let mut sums = BTreeMap::new();
+        for (reason, packets) in self.hub.drops().into_iter().chain(self.switch.drops()) {
+            *sums.entry(reason).or_default() += packets;
+        }
+        sums.into_iter().collect()
     }
 
     fn place_set(&mut self, place: HubPlace) {

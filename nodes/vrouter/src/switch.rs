@@ -11,7 +11,10 @@ use crate::exits::Exits;
 use crate::icmp::{Unreachable, pong, unreachable};
 use cvlan_core::address::names_ipv4;
 use cvlan_link::networks::is_internet;
-use cvlan_tunnel::{Config, Filter, FilterReport, Outlet, Patch, Peer, PublicKey, Switch, Verdict};
+use cvlan_tunnel::{
+    Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PublicKey, Switch,
+    Verdict,
+};
 use ipnet::IpNet;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -57,6 +60,7 @@ struct Table {
 struct Errors {
     since: Option<Instant>,
     sent: u32,
+    drops: Arc<DropCounters>,
 }
 
 impl CvlanSwitch {
@@ -95,6 +99,11 @@ impl CvlanSwitch {
         filter.map(|filter| filter.report(now_ms())).unwrap_or_default()
     }
 
+    /// The packets that it has refused, by reason.
+    pub fn drops(&self) -> Vec<(DropReason, u64)> {
+        self.drops.read()
+    }
+
     /// Changes what it has.
     pub fn patch(&self, patch: &Patch) {
         let mut table = self.write();
@@ -128,6 +137,8 @@ impl CvlanSwitch {
 
     /// Tells the sender that a packet goes nowhere.
     fn refuse(&self, table: &Table, packet: &[u8], why: Unreachable) -> Verdict {
+        let is_denied = matches!(why, Unreachable::Prohibited);
+        self.drops.add(if is_denied { DropReason::Filtered } else { DropReason::NoRoute }, 1);
         let is_ipv4 = destination(packet).is_some_and(|to| to.is_ipv4());
         let own = table.own.iter().find(|own| own.addr().is_ipv4() == is_ipv4);
         match own.and_then(|own| unreachable(packet, own.addr(), why)) {

@@ -1,7 +1,7 @@
 //! The state of one peer that the data path shares with the control thread: its sessions (whitepaper, 6.3) and its activity.
 
 use super::session::{Role, Session};
-use super::timers::Activity;
+use super::timers::{Activity, REKEY_TIMEOUT};
 use crate::DropReason;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -13,7 +13,7 @@ struct Sessions {
     current: Option<Arc<Session>>,
     /// A session of which this side is the responder, until the initiator confirms it with a transport message.
     next: Option<Arc<Session>>,
-    /// Deviation: the peer's session, if both sides initiated at once. Each side then sends with its own.
+    /// Deviation: the other session, if both sides initiated at once. The peer may send with either.
     /// The kernel discards one session here, and the packets in flight with it. This one expires like any other.
     crossed: Option<Arc<Session>>,
     /// Number of sessions that have moved from `next` to `current`.
@@ -23,6 +23,15 @@ struct Sessions {
 impl Sessions {
     fn all(&self) -> impl Iterator<Item = &Arc<Session>> {
         [&self.current, &self.previous, &self.next, &self.crossed].into_iter().flatten()
+    }
+
+    fn keep_crossed(&mut self, session: Arc<Session>) {
+        // If the last handshakes crossed too, the peer may have sent with that session instead of the previous one.
+        let last_crossed = self.crossed.replace(session);
+        let last_used = |slot: &Option<Arc<Session>>| read(&slot.as_ref()?.received_ms);
+        if last_used(&last_crossed) > last_used(&self.previous) {
+            self.previous = last_crossed;
+        }
     }
 
     fn is_next(&self, session: &Arc<Session>) -> bool {
@@ -86,12 +95,18 @@ impl Channel {
 
     fn confirm(&self, session: &Arc<Session>) -> bool {
         let sessions = &mut *self.sessions_mut();
-        let is_next = sessions.is_next(session);
-        if is_next {
-            sessions.previous = std::mem::replace(&mut sessions.current, sessions.next.take());
-            sessions.confirmations += 1;
+        if !sessions.is_next(session) {
+            return false;
         }
-        is_next
+        sessions.confirmations += 1;
+        let has_crossed = |own: &Session| {
+            own.role == Role::Initiator && session.created_ms < own.created_ms + REKEY_TIMEOUT
+        };
+        match std::mem::replace(&mut sessions.current, sessions.next.take()) {
+            Some(own) if has_crossed(&own) => sessions.keep_crossed(own),
+            replaced => sessions.previous = replaced,
+        }
+        true
     }
 
     /// Any authenticated message proves that the peer is alive.
@@ -137,12 +152,8 @@ impl Channel {
             return;
         }
         sessions.previous = sessions.current.replace(session);
-        let Some(next) = sessions.next.take() else { return };
-        // If the last handshakes crossed too, the peer still sends with its session from those.
-        let last_crossed = sessions.crossed.replace(next);
-        let last_used = |slot: &Option<Arc<Session>>| read(&slot.as_ref()?.received_ms);
-        if last_used(&last_crossed) > last_used(&sessions.previous) {
-            sessions.previous = last_crossed;
+        if let Some(next) = sessions.next.take() {
+            sessions.keep_crossed(next);
         }
     }
 
@@ -158,6 +169,11 @@ impl Channel {
 
     pub(super) fn has_index(&self, index: u32) -> bool {
         self.sessions().all().any(|session| session.local_index == index)
+    }
+
+    /// Returns true if the peer's handshake only lacks its confirmation, which may still arrive.
+    pub(super) fn awaits_confirmation(&self, now_ms: u64) -> bool {
+        self.sessions().next.as_ref().is_some_and(|next| now_ms < next.created_ms + REKEY_TIMEOUT)
     }
 
     pub(super) fn confirmations(&self) -> u64 {

@@ -56,6 +56,8 @@ pub(crate) enum PeerEvent {
     /// This side has a new current session. It confirms that with the staged packets, or with a keepalive.
     Established,
     Keepalive,
+    /// The attempt ended because the peer's own handshake completed.
+    Superseded,
     /// The attempt ended after `REKEY_ATTEMPT_TIME`. The staged packets are lost.
     TimedOut,
 }
@@ -88,7 +90,7 @@ struct Peer {
     indices: Vec<u32>,
     attempt: Option<Attempt>,
     initiation_sent_ms: Option<u64>,
-    /// Of the last handshake that this side initiated. Retransmissions make it an upper bound.
+    /// Of the last handshake that this side initiated.
     round_trip_ms: Option<u64>,
     greatest_timestamp: Tai64n,
     initiation_received_ms: Option<u64>,
@@ -150,33 +152,39 @@ impl Handshakes {
         peer.indices.iter().for_each(|index| _ = self.local.indices.remove(index));
     }
 
-    /// Starts a handshake, or hurries the running one. The current session stays in use meanwhile.
+    /// Starts a handshake, or renews the initiation of the running one. The current session stays in use meanwhile.
     pub fn initiate(&mut self, id: PeerId, now: Now) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        peer.end_confirmed_attempt();
-        peer.start_attempt(now.ms).timer.is_urgent = true;
+        peer.end_confirmed_attempt(&mut self.local);
+        peer.start_attempt(now.ms).timer.is_requested = true;
         peer.continue_attempt(&mut self.local, Demand::default(), now);
     }
 
     /// Runs a peer's timers.
     pub fn tick(&mut self, id: PeerId, demand: Demand, now: Now) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        peer.end_confirmed_attempt();
+        peer.end_confirmed_attempt(&mut self.local);
         let (current, activity) = (peer.channel.current(now.ms), peer.channel.activity());
         if current.is_some() && activity.needs_keepalive(demand, now.ms) {
             self.local.events.push(Event::Peer(id, PeerEvent::Keepalive));
         }
-        if activity.needs_handshake(current.as_deref(), demand, now.ms) {
-            peer.start_attempt(now.ms);
+        // An initiation would make the kernel and wireguard-go discard the session that this side still sends with.
+        let is_peer_rekeying = current.is_some() && peer.channel.awaits_confirmation(now.ms);
+        if !is_peer_rekeying {
+            if activity.needs_handshake(current.as_deref(), demand, now.ms) {
+                peer.start_attempt(now.ms);
+            }
+            peer.continue_attempt(&mut self.local, demand, now);
         }
-        peer.continue_attempt(&mut self.local, demand, now);
         peer.expire(&mut self.local, now.ms);
     }
 
-    /// Replaces [`Self::tick`] for a peer without an endpoint: it only erases keys.
+    /// Replaces [`Self::tick`] for a peer without an endpoint: it sends nothing. An attempt resumes with the next endpoint.
     pub fn tick_unreachable(&mut self, id: PeerId, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.attempt = None;
+            if let Some(attempt) = peer.attempt.take_if(|attempt| attempt.timer.is_over(now_ms)) {
+                peer.give_up(&mut self.local, &attempt);
+            }
             peer.expire(&mut self.local, now_ms);
         }
     }
@@ -283,12 +291,12 @@ impl Peer {
         body: &ResponseBody,
         now_ms: u64,
     ) -> Result<(), DropReason> {
-        self.end_confirmed_attempt();
+        self.end_confirmed_attempt(local);
         let Attempt { timer, pending, .. } =
             self.attempt.as_mut().ok_or(DropReason::UnexpectedReply)?;
         let pending = pending.as_mut().filter(|pending| pending.index == index);
         let keys = pending.ok_or(DropReason::UnexpectedReply)?.handshake.consume_response(body)?;
-        self.round_trip_ms = timer.initiated_ms.map(|at| now_ms.saturating_sub(at));
+        self.round_trip_ms = timer.round_trip_ms(now_ms);
         self.attempt = None;
         self.channel.install(Session::new(Role::Initiator, index, remote_index, &keys, now_ms)?);
         self.channel.record_authenticated();
@@ -321,15 +329,31 @@ impl Peer {
 
     fn start_attempt(&mut self, now_ms: u64) -> &mut Attempt {
         self.attempt.get_or_insert_with(|| Attempt {
-            timer: RetryTimer::start(self.initiation_sent_ms, self.round_trip_ms, now_ms),
+            timer: RetryTimer::start(
+                self.initiation_sent_ms,
+                self.round_trip_ms,
+                self.channel.current(now_ms).is_some(),
+                now_ms,
+            ),
             pending: None,
             confirmations: self.channel.confirmations(),
         })
     }
 
     /// A session that the peer has initiated and confirmed meanwhile serves as well as this side's own.
-    fn end_confirmed_attempt(&mut self) {
-        self.attempt.take_if(|attempt| attempt.confirmations != self.channel.confirmations());
+    fn end_confirmed_attempt(&mut self, local: &mut Local) {
+        if self
+            .attempt
+            .take_if(|attempt| attempt.confirmations != self.channel.confirmations())
+            .is_some()
+        {
+            local.events.push(Event::Peer(self.id, PeerEvent::Superseded));
+        }
+    }
+
+    fn give_up(&self, local: &mut Local, attempt: &Attempt) {
+        self.channel.record_timeout(attempt.timer.started_ms);
+        local.events.push(Event::Peer(self.id, PeerEvent::TimedOut));
     }
 
     fn continue_attempt(&mut self, local: &mut Local, demand: Demand, now: Now) {
@@ -338,7 +362,7 @@ impl Peer {
         let sent = match attempt.timer.poll(has_session, demand, now.ms) {
             Retry::Wait => Ok(()),
             Retry::Retransmit => {
-                attempt.timer.record_transmission(now.ms);
+                attempt.timer.record_retransmission(now.ms);
                 self.send_initiation(local, &mut attempt, now.ms)
             }
             Retry::Initiate => {
@@ -350,11 +374,7 @@ impl Peer {
                     self.send_initiation(local, &mut attempt, now.ms)
                 })
             }
-            Retry::GiveUp => {
-                self.channel.record_timeout(attempt.timer.started_ms);
-                local.events.push(Event::Peer(self.id, PeerEvent::TimedOut));
-                return;
-            }
+            Retry::GiveUp => return self.give_up(local, &attempt),
         };
         local.events.extend(sent.err().map(Event::Dropped));
         self.attempt = Some(attempt);

@@ -109,7 +109,7 @@ impl Side {
                 | Event::Peer(_, PeerEvent::Initiation(message) | PeerEvent::Response(message)) => {
                     self.outbox.push(message);
                 }
-                Event::Peer(_, PeerEvent::Authenticated) => {}
+                Event::Peer(_, PeerEvent::Authenticated | PeerEvent::Superseded) => {}
                 Event::Peer(_, PeerEvent::Established) if !self.staged.is_empty() => {
                     self.send_staged(now_ms);
                 }

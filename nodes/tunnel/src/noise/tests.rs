@@ -200,10 +200,49 @@ fn a_second_request_leaves_the_response_its_time() {
     assert!(run(&mut a, 6..700).is_empty());
     pass(&mut b, &mut a, 700).unwrap();
     a.outbox.clear();
-    // This one is lost. The second request brings the retry forward.
+    // This response goes to an address that has not failed over yet. A copy of the initiation would get no other.
     a.initiate(2_000);
+    pass(&mut a, &mut b, 2_000).unwrap();
+    b.outbox.clear();
     a.initiate(2_001);
-    assert_eq!(run(&mut a, 2_001..6_900).len(), 2);
+    let (now_ms, second) = run(&mut a, 2_001..3_100).remove(0);
+    deliver(&mut b, &second, now_ms).unwrap();
+    pass(&mut b, &mut a, now_ms).unwrap();
+}
+
+#[test]
+fn a_path_check_recovers_from_a_lost_response_within_a_second() {
+    for is_initiator in [true, false] {
+        let [a, b] = &mut connected();
+        let (own, peer) = if is_initiator { (a, b) } else { (b, a) };
+        own.demand.persistent_keepalive_ms = 25_000;
+        own.send(b"data", 40_000);
+        own.outbox.clear();
+        let all = run(own, 42_000..43_100);
+        assert_eq!(all.len(), 2);
+        assert!(all.iter().all(|(now_ms, initiation)| deliver(peer, initiation, *now_ms).is_ok()));
+    }
+}
+
+#[test]
+fn no_rekey_starts_while_the_peers_awaits_its_confirmation() {
+    let [mut a, mut b] = connected();
+    b.initiate(120_001);
+    pass(&mut b, &mut a, 120_001).unwrap();
+    a.send(b"data", 120_001);
+    a.outbox.clear();
+    assert_eq!(run(&mut a, 120_001..126_000).remove(0).0, 125_001);
+}
+
+#[test]
+fn an_attempt_outlasts_a_spell_without_an_endpoint() {
+    let [mut a, _] = pair();
+    a.initiate(1);
+    a.outbox.clear();
+    a.handshakes.tick_unreachable(kit::PEER, 10_000);
+    assert_eq!(run(&mut a, 20_000..20_100).len(), 1);
+    a.handshakes.tick_unreachable(kit::PEER, 90_001);
+    assert_eq!(a.handshakes.take_events()[0], Event::Peer(kit::PEER, PeerEvent::TimedOut));
 }
 
 #[test]
@@ -216,6 +255,11 @@ fn each_timer_fires_at_its_time() {
         peer.send(b"data", now_ms);
         pass(peer, own, now_ms).unwrap();
     };
+    let exchange: Traffic = |own, peer, now_ms| {
+        peer.send(b"data", now_ms);
+        pass(peer, own, now_ms).unwrap();
+        own.send(b"data", now_ms);
+    };
     let idle: Traffic = |_, _, _| {};
     // Whether the side is the initiator, its persistent keepalive, the traffic and its time; then the first datagram.
     for (why, is_initiator, keepalive_ms, traffic, at_ms, expected) in [
@@ -223,7 +267,15 @@ fn each_timer_fires_at_its_time() {
         ("rekey on send", true, 0, send, 120_001, Some((120_001, INITIATION))),
         ("no rekey before its time", true, 0, send, 120_000, Some((135_000, INITIATION))),
         ("the responder does not rekey", false, 0, send, 120_001, Some((135_001, INITIATION))),
-        ("the responder steps in", false, 0, send, 165_001, Some((165_001, INITIATION))),
+        (
+            "the responder leaves an idle initiator its turn",
+            false,
+            0,
+            send,
+            165_001,
+            Some((180_001, INITIATION)),
+        ),
+        ("the responder steps in", false, 0, exchange, 150_001, Some((150_001, INITIATION))),
         ("rekey on receive", true, 0, receive, 165_001, Some((165_001, INITIATION))),
         ("passive keepalive", true, 0, receive, 100_000, Some((110_000, KEEPALIVE))),
         ("persistent keepalive", true, 25_000, idle, 1, Some((25_001, KEEPALIVE))),

@@ -12,6 +12,8 @@ pub(super) const REKEY_TIMEOUT: u64 = 5_000;
 pub(super) const KEEPALIVE_TIMEOUT: u64 = 10_000;
 pub(super) const JITTER_MAX: u64 = 333;
 
+/// Leaves the initiator 30 seconds for its rekey, and the responder as many before the session expires.
+const RESPONDER_REKEY_AFTER_TIME: u64 = 150_000;
 /// The shortest time between two initiations to one peer.
 pub(super) const FAST_RETRY_INTERVAL: u64 = 700;
 /// A handshake checks the path to a peer with persistent keepalives if data has had no reply for this long.
@@ -75,9 +77,10 @@ impl Activity {
             return true;
         }
 
-        // Deviation: the responder rekeys a session in use that the initiator should have replaced 45 seconds ago.
+        // Deviation: the responder rekeys if the initiator has sent past REKEY_AFTER_TIME without doing so.
         // After crossing handshakes, some implementations do not count themselves as the initiator.
-        if self.sent_ms >= session.created_ms + last_chance {
+        let is_overdue = self.received_ms >= session.created_ms + REKEY_AFTER_TIME;
+        if is_overdue && self.sent_ms >= session.created_ms + RESPONDER_REKEY_AFTER_TIME {
             return true;
         }
 
@@ -107,52 +110,79 @@ pub(super) enum Retry {
 /// - It retransmits the same initiation. A responder that already has it drops the copy, so the response stays valid.
 /// - A new initiation voids the response to the last one, but only it recovers from a lost response. Its timeout starts
 ///   at twice the last round trip, and doubles up to `REKEY_TIMEOUT`. So it soon exceeds any round trip that WireGuard allows.
-///   Until a round trip is known, it is `REKEY_TIMEOUT`.
+///
+/// A request of the layers above also gets a new initiation. It follows a rare event, such as a failover or a clock step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryTimer {
     pub started_ms: u64,
     /// When the pending initiation was created.
-    pub initiated_ms: Option<u64>,
+    initiated_ms: Option<u64>,
     /// When an initiation last left for this peer, also before this attempt.
     sent_ms: Option<u64>,
     response_timeout_ms: u64,
     jitter_ms: u64,
-    /// Makes the next retry a fast one.
-    pub is_urgent: bool,
+    /// The last round trip was shorter than the time between two retransmissions.
+    is_short_path: bool,
+    is_retransmitted: bool,
     has_cookie: bool,
+    /// The layers above want a new initiation.
+    pub is_requested: bool,
 }
 
 impl RetryTimer {
-    pub fn start(sent_ms: Option<u64>, round_trip_ms: Option<u64>, now_ms: u64) -> Self {
-        let timeout_ms = round_trip_ms.map_or(REKEY_TIMEOUT, |ms| ms * 2);
+    pub fn start(
+        sent_ms: Option<u64>,
+        round_trip_ms: Option<u64>,
+        has_session: bool,
+        now_ms: u64,
+    ) -> Self {
+        // A voided response delays a first connection, but costs nothing while a session carries the traffic.
+        let unmeasured_ms = if has_session { FAST_RETRY_INTERVAL } else { REKEY_TIMEOUT };
+        let timeout_ms = round_trip_ms.map_or(unmeasured_ms, |ms| ms * 2);
         Self {
             started_ms: now_ms,
             initiated_ms: None,
             sent_ms,
             response_timeout_ms: timeout_ms.clamp(FAST_RETRY_INTERVAL, REKEY_TIMEOUT),
             jitter_ms: 0,
-            is_urgent: false,
+            is_short_path: round_trip_ms.is_some_and(|ms| ms < FAST_RETRY_INTERVAL),
+            is_retransmitted: false,
             has_cookie: false,
+            is_requested: false,
         }
     }
 
+    pub fn is_over(&self, now_ms: u64) -> bool {
+        now_ms >= self.started_ms + REKEY_ATTEMPT_TIME
+    }
+
+    /// The round trip of a response that arrives now. After a retransmission it is ambiguous (Karn's algorithm).
+    pub fn round_trip_ms(&self, now_ms: u64) -> Option<u64> {
+        self.initiated_ms.filter(|_| !self.is_retransmitted).map(|at| now_ms.saturating_sub(at))
+    }
+
     pub fn poll(&self, has_session: bool, demand: Demand, now_ms: u64) -> Retry {
-        if now_ms >= self.started_ms + REKEY_ATTEMPT_TIME {
+        if self.is_over(now_ms) {
             return Retry::GiveUp;
         }
         if self.sent_ms.is_some_and(|at| now_ms < at + FAST_RETRY_INTERVAL + self.jitter_ms) {
             return Retry::Wait;
         }
-        let Some(initiated_ms) = self.initiated_ms else { return Retry::Initiate };
+        let Some(initiated_ms) = self.initiated_ms.filter(|_| !self.is_requested) else {
+            return Retry::Initiate;
+        };
         // One lost datagram must not look like a lost path.
         let is_path_check = has_session
             && demand.persistent_keepalive_ms != 0
             && now_ms < self.started_ms + REKEY_TIMEOUT;
-        let is_fast = demand.is_searching || self.is_urgent || is_path_check;
+        let is_fast = demand.is_searching || is_path_check;
         let timeout_ms = if is_fast { self.response_timeout_ms } else { REKEY_TIMEOUT };
         match now_ms >= initiated_ms + timeout_ms + self.jitter_ms {
             true => Retry::Initiate,
-            false if is_fast => Retry::Retransmit,
+            // The path search counts unanswered initiations, so a slow path that works gets no needless copies.
+            false if demand.is_searching || is_path_check && self.is_short_path => {
+                Retry::Retransmit
+            }
             false => Retry::Wait,
         }
     }
@@ -161,8 +191,8 @@ impl RetryTimer {
         if self.initiated_ms.replace(now_ms).is_some() {
             self.response_timeout_ms = (self.response_timeout_ms * 2).min(REKEY_TIMEOUT);
         }
-        self.jitter_ms = jitter_ms;
-        self.record_transmission(now_ms);
+        (self.sent_ms, self.jitter_ms) = (Some(now_ms), jitter_ms);
+        (self.is_retransmitted, self.is_requested) = (false, false);
     }
 
     /// Deviation: the first cookie of an attempt brings the next initiation forward, where 6.6 waits for `REKEY_TIMEOUT`.
@@ -176,7 +206,7 @@ impl RetryTimer {
         }
     }
 
-    pub fn record_transmission(&mut self, now_ms: u64) {
-        (self.sent_ms, self.is_urgent) = (Some(now_ms), false);
+    pub fn record_retransmission(&mut self, now_ms: u64) {
+        (self.sent_ms, self.is_retransmitted) = (Some(now_ms), true);
     }
 }

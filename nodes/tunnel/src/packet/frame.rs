@@ -1,5 +1,6 @@
 //! What the kernel gives in one piece, and the packets that it stands for.
 
+use super::mss::is_signed;
 use super::*;
 
 /// A packet from the TUN device, or many of one connection.
@@ -83,7 +84,8 @@ impl<'a> Frame<'a> {
         let (ip, tcp) = packet.split_at_checked(transport)?;
         let header_bytes = usize::from(tcp.get(12)? >> 4) * 4;
         let sum = folded(checksum_no_fold(tcp, pseudo_sum(ip, PROTOCOL_TCP, tcp.len())?));
-        let is_data = tcp.get(13)? & (SYN | RESET | URGENT) == 0 && header_bytes >= TCP_BYTES;
+        let is_data = tcp.get(13)? & (SYN | RESET | URGENT) == 0
+            && !is_signed(tcp.get(TCP_BYTES..header_bytes)?);
         let (payload, each) = (transport + header_bytes, tcp.len().checked_sub(header_bytes)?);
         (is_plain && is_data && sum == u16::MAX).then_some(Many {
             transport,

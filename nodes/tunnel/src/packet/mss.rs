@@ -6,6 +6,8 @@ use super::*;
 const OPTION_END: u8 = 0;
 const OPTION_NOP: u8 = 1;
 const OPTION_MSS: u8 = 2;
+/// TCP-MD5 (RFC 2385) and TCP-AO (RFC 5925), which BGP uses.
+const OPTIONS_SIGNATURE: [u8; 2] = [19, 29];
 
 /// Lowers the MSS option of a SYN or SYN-ACK so that the segments fit `mtu`. It leaves all other packets alone.
 /// The packet needs a finished checksum, which is updated incrementally (RFC 1624): a wrong one stays wrong.
@@ -19,7 +21,12 @@ pub(crate) fn clamp_mss(packet: &mut [u8], mtu: u16) -> Option<()> {
     }
     let header_bytes = usize::from(tcp.get(12)? >> 4) * 4;
     let options = tcp.get_mut(TCP_BYTES..header_bytes)?;
-    let at = find_mss(options)?;
+    let (at, _) =
+        walk(options).find(|(at, kind)| *kind == OPTION_MSS && options.get(at + 1) == Some(&4))?;
+    if is_signed(options) {
+        return None;
+    }
+    let at = at + 2;
     let mss = u16_at(options, at).filter(|mss| *mss > limit).map(|_| limit)?;
     // Summing all options avoids a special case for a value at an odd offset.
     let before = folded(checksum_no_fold(options, 0));
@@ -29,18 +36,24 @@ pub(crate) fn clamp_mss(packet: &mut [u8], mtu: u16) -> Option<()> {
     u16_set(tcp, CHECKSUM_TCP, !folded(sum))
 }
 
-/// The offset of the MSS option's value.
-fn find_mss(options: &[u8]) -> Option<usize> {
-    let mut at = 0;
-    loop {
-        at += match (*options.get(at)?, options.get(at + 1)) {
+/// Returns true if these TCP options sign the segment, which any change would then invalidate.
+pub(super) fn is_signed(options: &[u8]) -> bool {
+    walk(options).any(|(_, kind)| OPTIONS_SIGNATURE.contains(&kind))
+}
+
+/// The offset and kind of each option, up to the first malformed one.
+fn walk(options: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        let (at, kind) = (next, *options.get(next)?);
+        next += match (kind, options.get(at + 1)) {
             (OPTION_END, _) => return None,
             (OPTION_NOP, _) => 1,
-            (OPTION_MSS, Some(4)) => return Some(at + 2),
             (_, Some(length @ 2..)) => usize::from(*length),
             _ => return None,
         };
-    }
+        Some((at, kind))
+    })
 }
 
 #[cfg(test)]
@@ -72,6 +85,7 @@ mod tests {
             (true, SYN, &[2, 4, 2, 24], &[2, 4, 2, 24]),
             (true, ACK, &[2, 4, 5, 100], &[2, 4, 5, 100]),
             (true, SYN, &[9, 0, 2, 4, 5, 100, 0, 0], &[9, 0, 2, 4, 5, 100, 0, 0]),
+            (true, SYN, &[2, 4, 5, 100, 29, 4, 1, 1], &[2, 4, 5, 100, 29, 4, 1, 1]),
             (true, SYN, &[1, 1, 2, 4], &[1, 1, 2, 4]),
         ] {
             let mut clamped = packet(is_ipv4, flags, options, b"");
@@ -81,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_segment_is_split_unless_it_is_damaged() {
+    fn a_long_segment_is_split_unless_it_is_damaged_or_signed() {
         let payload: Vec<u8> = (0..1_360).map(|n| n as u8).collect();
         for (is_ipv4, transport) in [(true, IPV4_BYTES), (false, IPV6_BYTES)] {
             let whole = packet(is_ipv4, ACK | PUSH, &[], &payload);
@@ -102,6 +116,8 @@ mod tests {
             // Splitting computes new checksums, which would hide the damage.
             bytes[VNET_BYTES + 100] ^= 1;
             assert!(!Frame::new(&mut bytes).unwrap().fit(1_280));
+            let signed = packet(is_ipv4, ACK, &[29, 4, 1, 1], &payload);
+            assert!(!Frame::new(&mut [&[0; VNET_BYTES][..], &signed].concat()).unwrap().fit(1_280));
         }
     }
 }

@@ -217,6 +217,7 @@ impl Control<'_> {
             PeerEvent::Response(message) => _ = self.send(peer, &message),
             PeerEvent::Established if peer.has_staged() => self.send_staged(peer),
             PeerEvent::Established | PeerEvent::Keepalive => self.send_keepalive(peer),
+            PeerEvent::Superseded => peer.clear_initiation(),
             PeerEvent::TimedOut => {
                 peer.clear_initiation();
                 self.plane.drops.add(DropReason::HandshakeTimeout, 1);

@@ -199,11 +199,8 @@ impl Plane {
         let Series { session, peer, from, bytes, datagrams, has_data, .. } = series;
         peer.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.follow_peer(&peer, from, datagrams);
-        if peer.channel.record_received(&session, has_data, now_ms) {
-            peer.clear_initiation();
-            if peer.has_staged() {
-                let _ = self.commands.send(Command::Staged(peer.id));
-            }
+        if peer.channel.record_received(&session, has_data, now_ms) && peer.has_staged() {
+            let _ = self.commands.send(Command::Staged(peer.id));
         }
     }
 
@@ -249,7 +246,9 @@ impl Plane {
                 for packet in run.split(buffer) {
                     let packet = buffer.get(packet).unwrap_or_default();
                     let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(packet)];
-                    let _ = device.send_vectored(&parts);
+                    if device.send_vectored(&parts).is_err() {
+                        self.drops.add(DropReason::SendFailed, 1);
+                    }
                 }
             }
             // The device is down, or its queue is full.
@@ -318,7 +317,8 @@ impl Plane {
                 self.inject(&answer, None);
                 return None;
             }
-            Verdict::Drop => Err(DropReason::Filtered),
+            // The switch counts its own drops.
+            Verdict::Drop => return None,
         };
         peer.inspect_err(|reason| self.drops.add(*reason, 1)).ok()
     }

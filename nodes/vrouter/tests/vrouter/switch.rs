@@ -273,6 +273,7 @@ fn access_rules_hold_back_packets_between_peers() {
     let why = DestUnreachableHeader::FilterProhibited;
     assert_eq!(icmp.icmp_type(), Icmpv4Type::DestinationUnreachable(why));
     assert_eq!(switch.filter_report().dropped.len(), 1);
+    assert_eq!(switch.drops()[0].0, cvlan_tunnel::DropReason::Filtered);
     // The gateway itself answers all machines.
     answer(&switch, &ping("10.9.0.3", "10.9.0.1"));
     table.whole(None, &[]);
