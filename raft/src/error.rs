@@ -1,6 +1,7 @@
 //! Errors of the public handle, each with a stable `code()`.
 
 use crate::log_store::LogStore;
+use crate::status::LostEvents;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::Unreadable;
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,9 @@ pub enum OpenError {
         "this member's log is an older copy: it lacks entries that the member had acknowledged, so it must not vote again"
     )]
     Regressed,
+    /// The log has committed entries that the cluster has lost.
+    #[error("{0}, which this controller's log still has")]
+    Forked(LostEvents),
     /// Files are missing or do not belong together.
     #[error("the data folder is not whole: {0}")]
     Incomplete(String),
@@ -108,6 +112,7 @@ impl OpenError {
             Self::Damaged { .. } => "data_folder_damaged",
             Self::Lost => "data_folder_log_gone",
             Self::Regressed => "data_folder_older_copy",
+            Self::Forked(_) => "data_folder_lost_events",
             Self::Incomplete(_) => "data_folder_incomplete",
             Self::Unreadable { .. } => "data_folder_unreadable",
             Self::Io { .. } => "data_folder_io",

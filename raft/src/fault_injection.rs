@@ -34,6 +34,8 @@ pub struct FaultInjection {
     pub held_goes: bool,
     /// The leader raises the level of features to what it knows itself.
     pub level_early: bool,
+    /// Fork detection does no I/O of its own: it neither syncs the commit index nor queries the leader.
+    pub passive_fork_checks: bool,
 }
 
 /// True if a bug is planted. Always false without the feature, so that the question costs nothing.

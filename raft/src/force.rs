@@ -8,13 +8,13 @@
 //! not have is lost. Members of the old cluster are of another epoch: the handshake refuses them,
 //! and their entries fit nowhere here.
 
-use crate::disk::{Lane, on_disk};
+use crate::disk::{Files, Lane, on_disk};
 use crate::error::OpenError;
 use crate::head::Members;
 use crate::options::Options;
 use crate::recovery::{From, Recovered, recover};
 use crate::status::Stats;
-use crate::store::regressed;
+use crate::store::{fork_marker, regressed};
 use crate::types::{Cfg, Entry, Frame, Leader, LeaderId, LogId, Payload, Vote, index};
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::EntryWriter;
@@ -135,7 +135,12 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
         Entry { log_id: at(last.index + 2), payload: EntryPayload::Normal(frame) },
     ];
     let writing = || OpenError::io("beginning an epoch");
-    let unmarked = on_disk::<RT, _>(&options.disk, Lane::Work, regressed::unmark).await;
+    let unmark = |files: &dyn Files| {
+        let names = files.list("log")?;
+        fork_marker::remove(files, &names)?;
+        regressed::unmark(files, &names)
+    };
+    let unmarked = on_disk::<RT, _>(&options.disk, Lane::Work, unmark).await;
     unmarked.and_then(|unmarked| unmarked).map_err(writing())?;
     // In one block: both entries, or none.
     durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;

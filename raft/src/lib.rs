@@ -20,6 +20,7 @@
 //! - A command is answered only after a majority has synced its entry.
 //! - An entry is applied only if its epoch, first event number and previous root continue the state.
 //! - The log is the event store. A purge moves a marker; it removes nothing.
+//! - A member never gives up a committed entry. If the leader lacks one, the member stops replicating.
 //! - A torn tail is cut. Any other damage is an error that names the record.
 //! - Recovery needs any good snapshot, not the newest one.
 //!
@@ -43,6 +44,7 @@ pub mod disk;
 pub mod error;
 mod fault_injection;
 mod force;
+mod fork;
 mod forward;
 pub mod head;
 mod history_pins;
@@ -95,6 +97,6 @@ pub use pipeline::Answer;
 pub use proofs::{Consistency, Inclusion, Proof};
 pub use reading::{EntryFrame, Item};
 pub use restore::{Restored, restore};
-pub use status::{Counts, PeerStatus, Role, Status};
+pub use status::{Counts, LostEvents, PeerStatus, Role, Status};
 pub use transport::{NoTransport, Pipe, Transport};
 pub use verify::{VerifyReport, read_dir, verify_dir};

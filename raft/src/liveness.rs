@@ -9,9 +9,15 @@ const SILENT_MS: u64 = 3_000;
 /// What is to be done about a member whose folder was put back to an older copy.
 pub const REGRESSED: &str = "this member's log is an older copy: stop it, then `cvlan-api rebuild` takes it anew from the others";
 
+/// Why a member with committed entries that the leader lacks makes no progress.
+pub const FORKED: &str = "the cluster lost events that this controller has committed";
+
 /// Why nothing new comes here. Raft names the last leader until there is another one, be it away or
 /// not.
 pub fn why(raft: &Status, members: &Members) -> Option<&'static str> {
+    if raft.forked {
+        return Some(FORKED);
+    }
     if raft.regressed {
         return Some(REGRESSED);
     }
@@ -35,9 +41,10 @@ fn silent_for(ms: Option<u64>) -> bool {
     ms.is_none_or(|ms| ms > SILENT_MS)
 }
 
-/// True if another member does not answer, or has an older copy of the log.
+/// True if another member does not answer, has an older copy of the log, or has lost events.
 fn silent(raft: &Status, id: u64) -> bool {
     let peer = raft.peers.iter().find(|peer| peer.id == id && !peer.regressed);
+    let peer = peer.filter(|peer| peer.lost_events.is_none());
     silent_for(peer.and_then(|peer| peer.answered_ms))
 }
 

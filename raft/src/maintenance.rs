@@ -1,5 +1,6 @@
 //! Periodic jobs beside Raft, and a watch on the leader.
 
+use crate::fault_injection::planted;
 use crate::membership::finish;
 use crate::running_member::TaskContext;
 use crate::types::Cfg;
@@ -68,6 +69,10 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT
             let _finished = Cfg::<RT>::spawn(async move { finish(&raft).await.is_ok() });
         }
         shared.wal.tick();
+        // No other leader can contradict the only voter.
+        if !alone && !planted(shared.faults.passive_fork_checks) {
+            shared.wal.sync_committed();
+        }
         shared.pipeline.tick(&shared.head(), alone);
         // Raft that waits for a full disk takes no orders after a while; there must be ticks for
         // there to be room.

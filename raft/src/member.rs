@@ -28,7 +28,7 @@ use crate::sync::lock;
 use crate::transport::{Pipe, Transport};
 use crate::types::{Cfg, index};
 use crate::verify::{self, VerifyReport};
-use crate::{attest, backfill, maintenance, membership, retain, step_down, upgrade};
+use crate::{attest, backfill, fork, maintenance, membership, retain, step_down, upgrade};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_core::log::merkle::Hash;
@@ -123,6 +123,9 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         let _ping = Cfg::<RT>::spawn(crate::ping::run(shares.clone()));
         let _watch = Cfg::<RT>::spawn(maintenance::watch(shares.clone()));
         let _backfill = Cfg::<RT>::spawn(backfill::run(shares.clone()));
+        if !planted(shared.faults.passive_fork_checks) {
+            let _fork = Cfg::<RT>::spawn(fork::watch(shares.clone()));
+        }
         let _housekeeping = Cfg::<RT>::spawn(maintenance::keep(shares));
         let every = Duration::from_millis(shared.limits.checkpoint_ms);
         let inner = Arc::new(RunningMember {
@@ -365,6 +368,10 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         if planted(shared.faults.stale_read) {
             return Ok(());
         }
+        // The leader's read index refers to another history.
+        if shared.forked() {
+            return Err(MemberError::NoLeader);
+        }
         let until_us = shared.clock.monotonic_us() + shared.limits.leader_wait_ms * 1000;
         let index = loop {
             if let Ok(index) = shared.confirm.read().await {
@@ -462,6 +469,8 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             applied_index: index(&lock(&shared.place).last),
             behind,
             regressed: shared.regressed(),
+            forked: shared.forked(),
+            lost_events: *lock(&shared.lost_events),
             purged_index: index(&metrics.purged),
             log_bytes,
             segments,
@@ -508,6 +517,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
                 skew_ms: heard.and_then(|heard| heard.skew_ms()),
                 matched: matched.flatten(),
                 behind: matched.map(|matched| last.saturating_sub(matched.map_or(0, |at| at + 1))),
+                lost_events: link.as_ref().and_then(|link| *lock(&link.lost_events)),
                 regressed: replication.is_some()
                     && link.is_some_and(|link| link.acknowledged.regressed()),
             }

@@ -10,7 +10,7 @@ use crate::history_pins::Readers;
 use crate::options::{Limits, Observer};
 use crate::pipeline::Pipeline;
 use crate::replay::Place;
-use crate::status::Stats;
+use crate::status::{LostEvents, Stats};
 use crate::store::regressed;
 use crate::store::snapshot::LatestSnapshot;
 use crate::store::wal::Wal;
@@ -68,6 +68,12 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     leader_committed: AtomicU64,
     /// This member lost entries that it had acknowledged.
     regressed: AtomicBool,
+    /// The latest leader that sent entries or a snapshot. The stored vote can lag behind it.
+    pub(crate) newest_leader: Mutex<Option<LeaderId>>,
+    /// The leader lacks entries that are committed here.
+    pub(crate) forked: AtomicBool,
+    /// Set after `forked`, when the range is known.
+    pub(crate) lost_events: Mutex<Option<LostEvents>>,
 }
 
 /// The parts that a member starts with.
@@ -137,6 +143,9 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
             led_us: AtomicU64::new(0),
             leader_committed: AtomicU64::new(0),
             regressed: AtomicBool::new(false),
+            newest_leader: Mutex::new(None),
+            forked: AtomicBool::new(false),
+            lost_events: Mutex::new(None),
         })
     }
 
@@ -200,6 +209,11 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     /// True if this member lost entries that it had acknowledged: it must not vote again.
     pub(crate) fn regressed(&self) -> bool {
         self.regressed.load(Relaxed)
+    }
+
+    /// Returns true if this member has stopped replicating, to keep entries that the cluster lost.
+    pub(crate) fn forked(&self) -> bool {
+        self.forked.load(Relaxed)
     }
 
     /// A leader says that this member had acknowledged entry `id`. True if that entry is lost.

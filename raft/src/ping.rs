@@ -7,6 +7,7 @@ use crate::peer::limits::PING_EVERY;
 use crate::peer::peers::Peers;
 use crate::running_member::TaskContext;
 use crate::store::codec::Id;
+use crate::sync::lock;
 use crate::types::{Cfg, LeaderId, LogId};
 use cvlan_core::machine::Machine;
 use futures_util::StreamExt;
@@ -102,6 +103,8 @@ async fn ping<RT: AsyncRuntime>(peers: &Peers<RT>, id: u64) -> Option<Pong> {
         tracing::warn!(member = id, skew_ms = skew, "its clock differs");
     }
     link.heard.skewed(skew);
+    // A leader's body is a log id. Any other member's is empty, or has the events that the cluster lost.
+    *lock(&link.lost_events) = codec::get(&body).ok().filter(|_| !leads);
     // An older version says nothing of it.
     let acknowledged = codec::get::<Id>(&body).ok().map(LogId::from);
     Some(Pong { known, leads, leader: LeaderId { term, node_id: id }, acknowledged })

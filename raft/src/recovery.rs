@@ -16,7 +16,7 @@ use crate::status::Stats;
 use crate::store::snapshot::{LatestSnapshot, Snapshot};
 use crate::store::state::WalSetup;
 use crate::store::wal::Wal;
-use crate::store::{open, regressed, snapshot};
+use crate::store::{fork_marker, open, regressed, snapshot};
 use crate::types::{Entry, LogId, SnapshotMeta, entry_bytes, index};
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::entry_decode;
@@ -62,8 +62,14 @@ pub(crate) fn recover<M: Machine>(
         probe: Arc::new(probe::<M>),
     };
     // A new epoch may begin behind an older copy: nothing was promised in it.
-    if !from.whole && regressed::is_marked(files).map_err(OpenError::io("reading log/"))? {
-        return Err(OpenError::Regressed);
+    if !from.whole {
+        let names = files.list("log").map_err(OpenError::io("reading log/"))?;
+        if let Some(lost) = fork_marker::find(&names) {
+            return Err(OpenError::Forked(lost));
+        }
+        if regressed::is_marked(&names) {
+            return Err(OpenError::Regressed);
+        }
     }
     let state = open::open(files, &setup)?;
     let wal = Wal::new(from.disk, from.clock, from.stats, setup, state);

@@ -43,6 +43,13 @@ pub(crate) struct RunningMember<M: Machine, RT: AsyncRuntime> {
     pub(crate) level_wanted: AtomicBool,
 }
 
+impl<M: Machine, RT: AsyncRuntime> From<&RunningMember<M, RT>> for TaskContext<M, RT> {
+    fn from(member: &RunningMember<M, RT>) -> Self {
+        let RunningMember { shared, raft, peers, .. } = member;
+        Self { shared: shared.clone(), raft: raft.clone(), peers: peers.clone() }
+    }
+}
+
 /// The tasks end with the last handle.
 impl<M: Machine, RT: AsyncRuntime> Drop for RunningMember<M, RT> {
     fn drop(&mut self) {

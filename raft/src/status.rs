@@ -1,6 +1,8 @@
 //! Counters of a member, which cost an atomic each, and its status.
 
 use crate::sync::lock;
+use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -122,6 +124,41 @@ impl Role {
     }
 }
 
+/// Committed events that a member has and the leader's log lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostEvents {
+    /// The first of them. It is `last + 1` if the lost entries have no events.
+    pub first: u64,
+    /// The last event in that member's log.
+    pub last: u64,
+    /// False if the logs could not be compared in full. The leader may then have the earlier events.
+    pub exact: bool,
+}
+
+impl LostEvents {
+    /// The loss and the remedy, for the log and for health checks.
+    pub fn explain(&self) -> String {
+        format!(
+            "{self}; this controller keeps its log and has stopped replicating: see \"Lost events\" in docs/cluster.md"
+        )
+    }
+}
+
+impl fmt::Display for LostEvents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { first, last, exact } = *self;
+        f.write_str("the cluster lost ")?;
+        match first.cmp(&last) {
+            std::cmp::Ordering::Greater => write!(f, "committed log entries after event {last}"),
+            std::cmp::Ordering::Equal => write!(f, "acknowledged event {last}"),
+            std::cmp::Ordering::Less if exact => write!(f, "acknowledged events {first} to {last}"),
+            std::cmp::Ordering::Less => {
+                write!(f, "some or all of the acknowledged events {first} to {last}")
+            }
+        }
+    }
+}
+
 /// Another member, as seen from here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
@@ -144,6 +181,8 @@ pub struct PeerStatus {
     /// It lost entries that it had acknowledged, and does not count until it is rebuilt; known to
     /// the leader alone.
     pub regressed: bool,
+    /// It has stopped replicating, because the cluster lost these events of its log.
+    pub lost_events: Option<LostEvents>,
 }
 
 /// A summary, as of now.
@@ -186,6 +225,10 @@ pub struct Status {
     /// This member lost entries that it had acknowledged (its folder is an older copy): it does not
     /// vote until it is rebuilt.
     pub regressed: bool,
+    /// This member has stopped replicating, because the leader lacks entries that are committed here.
+    pub forked: bool,
+    /// The events in those entries, once they are determined.
+    pub lost_events: Option<LostEvents>,
     /// Last entry that the purge marker covers.
     pub purged_index: u64,
     /// Bytes of all segments, preallocated ones included. For sled this is the length of the files

@@ -52,6 +52,8 @@ struct Known {
     lookups: Vec<Lookup>,
     highest: u64,
     violation: Option<Violation>,
+    /// A rollback forks the history, so one sequence of events cannot describe it.
+    closed: bool,
 }
 
 /// A command about a CVLAN that was found by its name.
@@ -97,6 +99,23 @@ impl Ledger {
 
     /// Notes a broken promise.
     pub fn broken(&self, violation: Violation) {
+        if !self.is_closed() {
+            self.fail(violation);
+        }
+    }
+
+    /// Stops checking claims. Only [`Ledger::fail`] records a violation afterwards.
+    pub fn close(&self) {
+        lock(&self.known).closed = true;
+    }
+
+    /// Returns true after [`Ledger::close`].
+    pub fn is_closed(&self) -> bool {
+        lock(&self.known).closed
+    }
+
+    /// Records a violation, also in a closed ledger.
+    pub fn fail(&self, violation: Violation) {
         self.trace.mark(None, Sign::Violation, format_args!("VIOLATION {violation}"));
         lock(&self.known).violation.get_or_insert(violation);
     }
@@ -134,6 +153,9 @@ impl Ledger {
             "m{member} applied {index} up to event {seq}, {}",
             short(&applied.head.root)
         ));
+        if self.is_closed() {
+            return;
+        }
         let seen = lock(&self.known).observe(member, applied);
         if let Err(violation) = seen {
             self.broken(format!("member {member}: {violation}"));

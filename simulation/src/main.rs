@@ -64,6 +64,9 @@ struct Play {
     /// Keep all history, and give all members one version, in every seed.
     #[arg(long)]
     plain: bool,
+    /// End each seed with voters that restart from older copies of their disks.
+    #[arg(long, conflicts_with = "alone")]
+    rollback: bool,
     /// Only these faults of the schedule, by their places in it.
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<usize>>,
@@ -79,6 +82,7 @@ impl Play {
             commands: self.commands.unwrap_or(basis.commands),
             minutes: self.minutes.unwrap_or(basis.minutes).max(2),
             plain: self.plain || basis.plain,
+            rollback: self.rollback,
             only: self.faults.as_ref().map(|faults| BTreeSet::from_iter(faults.iter().copied())),
             ..basis
         };

@@ -68,6 +68,8 @@ pub struct Setup {
     pub minutes: u64,
     /// All history is kept, and all members have one version, in every seed.
     pub plain: bool,
+    /// The seed ends with voters that restart from older copies of their disks. It keeps all history.
+    pub rollback: bool,
     /// Only these faults of the schedule, by their place in it.
     pub only: Option<BTreeSet<usize>>,
     /// Bugs planted into raft/.
@@ -100,6 +102,7 @@ impl Setup {
             commands: 2_000,
             minutes: 10,
             plain: false,
+            rollback: false,
             only: None,
             faults: FaultInjection::default(),
             two_sessions: false,
@@ -133,6 +136,9 @@ impl Setup {
         }
         if self.plain {
             line.push_str(" --plain");
+        }
+        if self.rollback {
+            line.push_str(" --rollback");
         }
         for name in self.planted() {
             // Writing into a String cannot fail.

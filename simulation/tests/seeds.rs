@@ -4,6 +4,7 @@
 mod common;
 
 use common::{check_reach, cluster, run_seeds};
+use cvlan_sim::runner::seeds;
 use cvlan_sim::setup::Setup;
 
 #[test]
@@ -25,4 +26,17 @@ fn clusters_keep_their_promises() {
 fn entries_decided_on_a_lost_head_are_skipped() {
     let counts = run_seeds(18..=18, &cluster().with_plant("no_fence").unwrap());
     check_reach(&counts, &[("skipped", 1)]);
+}
+
+#[test]
+fn a_voter_on_an_older_disk_loses_no_write_silently() {
+    let mut setup = Setup { minutes: 2, commands: 100, rollback: true, ..Setup::cluster() };
+    let summary = seeds(1..=4, 2, &setup, false, &|_| {});
+    assert_eq!(summary.failed.first_key_value(), None);
+    check_reach(&summary.counts, &[("forks_reported", 4), ("rollback_snapshots", 1)]);
+
+    setup.faults.passive_fork_checks = true;
+    let summary = seeds(1..=4, 1, &setup, true, &|_| {});
+    let violation = summary.failed.values().next().expect("the checks miss a silent loss");
+    assert!(violation.contains("after a rollback"), "{violation}");
 }

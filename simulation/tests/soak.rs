@@ -32,6 +32,12 @@ fn one_member_keeps_its_promises() {
 }
 
 #[test]
+fn rollbacks_lose_no_write_silently() {
+    let counts = run_seeds(26..=35, &Setup { rollback: true, ..cluster() });
+    check_reach(&counts, &[("forks_reported", 10), ("rollback_snapshots", 1)]);
+}
+
+#[test]
 fn clusters_keep_their_promises() {
     let seeds = 25;
     check_reach(

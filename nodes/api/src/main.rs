@@ -165,6 +165,12 @@ that you kept (`cvlanctl log note`). A cut end and a rewritten history are told 
     },
     /// The log in numbers: events, entries, bytes, snapshots, sinks
     Stats,
+    /// Print the events of the log as JSON lines, without secrets
+    Events {
+        /// The first event to print
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        from: u64,
+    },
 }
 
 #[derive(Subcommand)]
@@ -285,6 +291,9 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
                 offline::log_verify(&options, keys.as_deref(), &held).await
             }
             Some(Sub::Log { what: LogSub::Stats }) => offline::log_stats(&options).await,
+            Some(Sub::Log { what: LogSub::Events { from } }) => {
+                offline::log_events(&options, from).await
+            }
             Some(Sub::Views { what: ViewsSub::Rebuild }) => offline::views_rebuild(&options).await,
             Some(Sub::Admin { what: AdminSub::ResetPassword { name } }) => {
                 offline::reset_password(&options, &name).await

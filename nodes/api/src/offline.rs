@@ -27,6 +27,7 @@ use cvlan_proto::v1::{LogSink, LogStats};
 use cvlan_raft::{Disk, LogStore, OpenError, VerifyError, VerifyReport, read_dir};
 use openraft_rt_tokio::TokioRuntime;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -259,6 +260,26 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
     };
     for (name, value) in facts(&found, now_ms()) {
         println!("{name:<11} {value}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn log_events(options: &Options, from: u64) -> anyhow::Result<ExitCode> {
+    let print = move |seq: Seq, bytes: &Bytes| {
+        // The replay has decoded these bytes before.
+        if seq.0 >= from
+            && let Ok(mut event) = Rules::decode(bytes)
+        {
+            cvlan_core::redact::show(&mut event);
+            if let Ok(line) = serde_json::to_string(&event) {
+                // A closed pipe, as after `head`, is no error.
+                let _ = writeln!(std::io::stdout(), "{line}");
+            }
+        }
+    };
+    let report = replay(options, |_| {}, print).await?;
+    if from.max(1) < report.from.0 {
+        eprintln!("cvlan-api: warning: this log's history begins with event {}", report.from);
     }
     Ok(ExitCode::SUCCESS)
 }

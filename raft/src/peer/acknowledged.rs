@@ -8,7 +8,7 @@
 //! forgotten votes and entries that others count on. It must not vote again under the same id.
 //!
 //! Known limit: a leader keeps this in memory, for its own term. If a voter is put back while there
-//! is no leader, the loss is not noticed.
+//! is no leader, the loss is noticed only if it costs a committed entry: see `fork`.
 
 use crate::sync::lock;
 use crate::types::{LeaderId, LogId};

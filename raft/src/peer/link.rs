@@ -16,6 +16,7 @@ use crate::peer::codec::{self, FRAME_MAX, FrameError, Hello, Message, Refusal, R
 use crate::peer::limits::{
     CLUSTER, DIAL_LIMIT, Known, OPEN_BYTES, PAUSE_MAX, PAUSE_MIN, SILENT_LIMIT, slow,
 };
+use crate::status::LostEvents;
 use crate::sync::lock;
 use crate::transport::{Pipe, Transport};
 use crate::types::{Cfg, Oneshot, Tx};
@@ -337,6 +338,8 @@ pub(crate) struct Link<RT: AsyncRuntime> {
     state: Mutex<State<RT>>,
     pub(crate) heard: Arc<Heard>,
     pub(crate) acknowledged: Acknowledged,
+    /// From the member's last ping response.
+    pub(crate) lost_events: Mutex<Option<LostEvents>>,
 }
 
 impl<RT: AsyncRuntime> Link<RT> {
@@ -358,6 +361,7 @@ impl<RT: AsyncRuntime> Link<RT> {
             state,
             heard: Arc::default(),
             acknowledged: Acknowledged::default(),
+            lost_events: Mutex::new(None),
         })
     }
 

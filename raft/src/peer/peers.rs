@@ -71,6 +71,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
     pub(crate) fn alive(&self, id: u64) -> bool {
         let counts = |link: &Arc<Link<RT>>| {
             !link.acknowledged.regressed()
+                && lock(&link.lost_events).is_none()
                 && link.heard.answered_ms(&*self.clock).is_some_and(|ms| ms <= LOST_MS)
         };
         id == self.me || self.known(id).as_ref().is_some_and(counts)

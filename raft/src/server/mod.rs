@@ -25,13 +25,14 @@ use crate::peer::codec::{
 use crate::peer::limits::{CLUSTER, DIAL_LIMIT, IDLE_LIMIT, Known, OPEN_BYTES, OPEN_REQUESTS};
 use crate::peer::link::check;
 use crate::peer::snapshot_transfer;
-use crate::running_member::RunningMember;
+use crate::running_member::{RunningMember, TaskContext};
 use crate::server::append_chunks::Parts;
 use crate::server::append_queue::Appends;
 use crate::store::codec::{Id, Voted};
+use crate::sync::lock;
 use crate::transport::Pipe;
 use crate::types::{Cfg, Entry, LogId, Tx, Vote};
-use crate::{attest, backfill, base_snapshot};
+use crate::{attest, backfill, base_snapshot, fork};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Epoch};
 use cvlan_core::machine::Machine;
@@ -56,6 +57,9 @@ const HELD_UP_REST: Duration = Duration::from_millis(500);
 
 /// Why a member neither votes nor takes entries.
 const REGRESSED: &str = "this member lost entries that it had acknowledged";
+
+/// Why a member refuses all of Raft's requests.
+const FORKED: &str = "the leader lacks entries that this member has committed";
 
 /// Serves one connection. `from`: the other member, if its certificate names it. `votes`: its
 /// certificate says that it may vote.
@@ -246,6 +250,15 @@ fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
     appends: &Appends<RT>,
     request: AppendEntriesRequest<Cfg<RT>>,
 ) -> Result<Doing<'m>, AppendEntriesRequest<Cfg<RT>>> {
+    let leader = request.vote.leader_id;
+    let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|e| e.log_id));
+    if fork::contradicts(&member.shared, leader, ids) {
+        fork::stop_replication(&member.into(), leader.node_id);
+    }
+    // Heartbeats too: Raft would truncate the log for them.
+    if member.shared.forked() {
+        return Ok(unable::<RT>(FORKED));
+    }
     let refusal = refusal(member).filter(|_| !request.entries.is_empty());
     match refusal {
         Some(why) => Ok(unable::<RT>(why)),
@@ -315,6 +328,9 @@ fn start<M: Machine, RT: AsyncRuntime>(
         )
     {
         return Err(FrameError::Unexpected("a body where none belongs"));
+    }
+    if member.shared.forked() && is_rafts(&request) {
+        return Ok(unable::<RT>(FORKED));
     }
     // Heartbeats are answered still: they show the leader what is missing.
     if member.shared.regressed() && is_rafts(&request) {
@@ -519,6 +535,13 @@ async fn install<M: Machine, RT: AsyncRuntime>(
     if own != Epoch::default() && own != snapshot.snapshot.epoch {
         return Response::Unable("the snapshot is of another epoch".into());
     }
+    let context = TaskContext::from(member);
+    if fork::snapshot_forks(&context, vote.leader_id, &snapshot.meta, &snapshot.snapshot).await {
+        fork::stop_replication(&context, vote.leader_id.node_id);
+    }
+    if member.shared.forked() {
+        return Response::Unable(FORKED.into());
+    }
     match member.raft.install_full_snapshot(vote, snapshot).await {
         Ok(answer) => Response::Installed { vote: (&answer.vote).into() },
         Err(error) => Response::Unable(error.to_string()),
@@ -587,11 +610,13 @@ async fn checkpoint<M: Machine, RT: AsyncRuntime>(
 fn pong<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, peer: u64) -> Told {
     let metrics = member.raft.server_metrics();
     let metrics = metrics.borrow_watched();
-    let leads = metrics.current_leader == Some(member.shared.member);
+    let leads = metrics.current_leader == Some(member.shared.member) && !member.shared.forked();
     let link = member.peers.known(peer).filter(|_| leads);
     let mut body = Vec::new();
     if let Some(last) = link.and_then(|link| link.acknowledged.last(metrics.vote.leader_id)) {
         codec::put(&Id::from(&last), &mut body);
+    } else if let Some(lost) = *lock(&member.shared.lost_events) {
+        codec::put(&lost, &mut body);
     }
     let pong = Response::Pong {
         wall_ms: member.shared.clock.wall_ms(),

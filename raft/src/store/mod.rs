@@ -14,6 +14,7 @@
 //! | `log` | the log as openraft wants it |
 //! | `snapshot` | saved heads |
 //! | `regressed` | the mark of an older copy |
+//! | `fork_marker` | the marker of a log with events that the cluster lost |
 //! | `raw_log` | the log without Raft |
 //!
 //! Invariants: all writes, votes too, go through one queue in order. A caller hears of a record only
@@ -23,6 +24,7 @@
 pub(crate) mod backfilled;
 pub(crate) mod catalog;
 pub mod codec;
+pub(crate) mod fork_marker;
 pub(crate) mod history;
 pub(crate) mod log;
 pub(crate) mod open;

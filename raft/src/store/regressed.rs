@@ -12,14 +12,14 @@ pub(crate) fn mark(files: &dyn Files) -> io::Result<()> {
     files.sync_folder("log")
 }
 
-/// True if the log has the mark.
-pub(crate) fn is_marked(files: &dyn Files) -> io::Result<bool> {
-    Ok(files.list("log")?.iter().any(|name| Some(name.as_str()) == MARK.strip_prefix("log/")))
+/// Returns true if a listing of `log/` has the mark.
+pub(crate) fn is_marked(names: &[String]) -> bool {
+    names.iter().any(|name| Some(name.as_str()) == MARK.strip_prefix("log/"))
 }
 
 /// Removes the mark: the log begins another epoch, in which nothing was promised.
-pub(crate) fn unmark(files: &dyn Files) -> io::Result<()> {
-    if is_marked(files)? {
+pub(crate) fn unmark(files: &dyn Files, names: &[String]) -> io::Result<()> {
+    if is_marked(names) {
         files.remove(MARK)?;
         files.sync_folder("log")?;
     }

@@ -157,6 +157,15 @@ impl Wal {
         lock(&self.state).marks.committed = upto;
     }
 
+    /// Writes the commit index if no block is on its way. Fork detection needs it after a restart.
+    pub(crate) fn sync_committed(self: &Arc<Self>) {
+        let state = lock(&self.state);
+        if state.marks.committed > state.written.committed && !state.in_flight && !self.full() {
+            // A failed write closes the log, which stops the member.
+            let _ = self.send(state, Box::new(drop));
+        }
+    }
+
     /// Writes what is left and says that the log ends in order.
     pub(crate) fn close(self: &Arc<Self>, done: OnDurable) {
         let mut state = lock(&self.state);

@@ -10,6 +10,7 @@ mod common;
 mod damage;
 mod disk;
 mod force;
+mod fork;
 mod member;
 mod older_copy;
 mod restore;

@@ -381,7 +381,7 @@ impl Cluster {
         }
         let _told = NodeRt::spawn(self.clone().presence(up, MemberId(member)));
         // No observer has shown events that were committed when all members went down at once.
-        while self.ledger.last() < open.head().seq.0 {
+        while !self.ledger.is_closed() && self.ledger.last() < open.head().seq.0 {
             match open.history(Seq(self.ledger.last() + 1), 200).await {
                 Ok(events) if !events.is_empty() => self.ledger.read_back(&events),
                 Ok(_) | Err(_) => break,
@@ -404,6 +404,10 @@ impl Cluster {
             self.check_bounds(&status);
             if status.regressed {
                 let what = "lost entries that it had acknowledged";
+                self.ledger.broken(format!("member {} {what}", status.member));
+            }
+            if status.forked {
+                let what = "has committed entries that the leader lacks";
                 self.ledger.broken(format!("member {} {what}", status.member));
             }
             self.history_seen(machine, member, &status, false);
@@ -477,6 +481,10 @@ impl Cluster {
         let levels = self.versions.levels.clone();
         let mut limits = self.limits.clone();
         limits.level = machine.now().runs_older.then_some(versions::OLDER);
+        // Each disk call and frame draws random numbers. Seeds without a rollback omit those of
+        // fork detection, so that the corpus and the planted bugs keep their histories.
+        let mut faults = self.setup.faults;
+        faults.passive_fork_checks |= !self.setup.rollback;
         Options {
             member,
             address: crate::net::address(machine.at),
@@ -499,7 +507,7 @@ impl Cluster {
             })],
             limits,
             timing: Timing::default(),
-            faults: self.setup.faults,
+            faults,
         }
     }
 }

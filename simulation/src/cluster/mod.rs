@@ -21,6 +21,7 @@ mod naming;
 mod operator;
 mod presence;
 mod retention;
+mod rollback;
 mod routes;
 pub mod schedule;
 mod takeover;
@@ -159,7 +160,7 @@ impl Cluster {
         let drawn = shapes.get(rng.below(5) as usize).copied().unwrap_or((3, 1));
         let shape = if setup.alone { (1, 0) } else { drawn };
         let mut limits = if setup.alone { small_limits(&mut rng) } else { limits(&mut rng) };
-        let retention = Retention::draw(stream(5), setup.plain, &mut limits);
+        let retention = Retention::draw(stream(5), setup.plain || setup.rollback, &mut limits);
         let versions = Versions::draw(stream(6), setup);
         // With 8, no seed of the corpus has vrouters, and those seeds are what they were.
         let vrouters = Vrouters::draw(stream(8), setup);
@@ -246,11 +247,11 @@ impl Cluster {
             }
         };
         match NodeRt::timeout(limit, select(story, pin!(broken))).await {
-            Ok(Either::Left((Err(violation), _))) => self.ledger.broken(violation),
+            Ok(Either::Left((Err(violation), _))) => self.ledger.fail(violation),
             Ok(_) => {}
             Err(_) => self
                 .ledger
-                .broken(format!("stuck: {} commands have an outcome", self.ledger.answered())),
+                .fail(format!("stuck: {} commands have an outcome", self.ledger.answered())),
         }
         self.over.store(true, Relaxed);
         self.close_tickets();
@@ -296,7 +297,8 @@ impl Cluster {
         self.gateways_follow().await?;
         self.routes_follow().await?;
         self.vrouters.end();
-        self.finish(agents.into_iter().flatten().collect()).await
+        self.finish(agents.into_iter().flatten().collect()).await?;
+        if self.setup.rollback { self.roll_back().await } else { Ok(()) }
     }
 
     async fn sleep_until(&self, ms: u64) {

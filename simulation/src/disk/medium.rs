@@ -20,7 +20,7 @@ pub const SECTOR: usize = 512;
 pub type Inode = u64;
 
 /// Folders of files, one level deep.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Medium {
     files: BTreeMap<Inode, Contents>,
     folders: BTreeMap<String, Folder>,
@@ -33,19 +33,20 @@ pub struct Medium {
     refused: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Contents {
     durable: Vec<u8>,
     cache: Vec<u8>,
     pending: Vec<Change>,
 }
 
+#[derive(Clone)]
 enum Change {
     Write { at: usize, bytes: Vec<u8> },
     Length(usize),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Folder {
     durable: BTreeMap<String, Inode>,
     now: BTreeMap<String, Inode>,

@@ -133,6 +133,9 @@ pub fn open_hint(error: &OpenError) -> &'static str {
             "log/ and snapshots/ were taken from different controllers; put back what belongs together"
         }
         OpenError::Lost | OpenError::Regressed => LOST,
+        OpenError::Forked(_) => {
+            "`cvlan-api log events --from N` prints them; \"Lost events\" in docs/cluster.md shows how to recover them and rejoin"
+        }
         OpenError::Damaged { .. } | OpenError::Incomplete(_) => {
             "nothing was changed; `cvlan-api rebuild` with this --data-dir takes this member anew from the others; where there are none, restore a backup"
         }

@@ -48,9 +48,12 @@ async fn ready(State(app): State<Arc<App>>) -> (StatusCode, String) {
 const BEHIND: u64 = 10_000;
 
 /// Why this member is not ready.
-pub fn not_ready(app: &App) -> Option<&'static str> {
+pub fn not_ready(app: &App) -> Option<String> {
     let raft = app.log.status();
-    if *app.lifecycle.draining.borrow() {
+    if let Some(lost) = raft.lost_events {
+        return Some(lost.explain());
+    }
+    let why = if *app.lifecycle.draining.borrow() {
         Some("stopping")
     } else if !app.lifecycle.announced.load(Relaxed) {
         Some("starting")
@@ -68,5 +71,6 @@ pub fn not_ready(app: &App) -> Option<&'static str> {
         Some("the view is being built")
     } else {
         None
-    }
+    };
+    why.map(str::to_owned)
 }

@@ -72,12 +72,17 @@ pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> 
     let peer = status.peers.iter().find(|p| p.id == id);
     let own = member.id == app.member;
     let regressed = if own { status.regressed } else { peer.is_some_and(|p| p.regressed) };
+    let lost = if own { status.lost_events } else { peer.and_then(|p| p.lost_events) };
     v1::Member {
         role: role.to_owned(),
         voter: votes,
         heard_ms: if own { Some(0) } else { peer.and_then(|p| p.answered_ms) },
         skew_ms: if own { Some(0) } else { peer.and_then(|p| p.skew_ms) },
-        waits: if regressed { liveness::REGRESSED.to_owned() } else { app.peers.waiting.why(id) },
+        waits: match lost {
+            Some(lost) => lost.explain(),
+            None if regressed => liveness::REGRESSED.to_owned(),
+            None => app.peers.waiting.why(id),
+        },
         behind: if own && leads { Some(0) } else { peer.and_then(|p| p.behind) },
         ..member.to_proto()
     }

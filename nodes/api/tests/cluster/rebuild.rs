@@ -246,3 +246,47 @@ async fn nobody_is_rebuilt_from_nothing() {
     alone.members[0].again();
     alone.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
 }
+
+/// The only voter restarts from a disk snapshot. Its learner has the write that the snapshot lacks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_lost_events_reports_them_and_rejoins() {
+    let mut cluster = Cluster::founded(&[]).await;
+    let token = cluster.admit(0, "m2").await;
+    cluster.members.push(Member::start(cluster.folder("m2"), free_ports(), Some(&token)));
+    let (voter, snapshot) = (cluster.members[0].dir.clone(), cluster.folder("snapshot"));
+    cluster.members[0].kill();
+    assert!(Command::new("cp").arg("-a").args([&voter, &snapshot]).status().unwrap().success());
+    cluster.members[0].again();
+    prod(&mut cluster).await;
+    let written = cluster.post(0, "/tenants/acme/nodes", node(7)).await.expect(201).checkpoint;
+    cluster.get_at_least(1, "/tenants/acme/nodes/n7", &written).await.expect(200);
+    cluster.members[1].terminate();
+    assert!(cluster.members[1].ended().await.success());
+    cluster.members[0].kill();
+    std::fs::remove_dir_all(&voter).unwrap();
+    std::fs::rename(&snapshot, &voter).unwrap();
+    cluster.members[0].again();
+    cluster.seen.clear();
+    for n in 0..10 {
+        let tenant = json!({"slug": format!("tenant-{n}")});
+        cluster.post(0, "/tenants", tenant).await.expect(201);
+    }
+
+    cluster.members[1].again();
+    let lost = "acknowledged events";
+    cluster.until_readiness(1, 503, lost).await;
+    cluster.until_at(0..1, "the leader shows it", |list| list.to_string().contains(lost)).await;
+    cluster.members[1].kill();
+    let (dir, ports) = (cluster.members[1].dir.clone(), cluster.members[1].ports);
+    let out = Member::command(&dir, ports, None).stderr(Stdio::piped()).output().unwrap();
+    let error = text(&out);
+    assert!(error.contains(lost) && error.contains("`cvlan-api log events"), "{error}");
+    let (_, seq) = written.rsplit_once('.').unwrap();
+    let events = done(&dir, &["log", "events", "--from", seq]);
+    assert!(events.lines().next().unwrap().contains("\"n7\""), "{events}");
+    assert!(!done(&dir, &["log", "events"]).contains("$argon2"));
+
+    done(&dir, &["rebuild", "--yes"]);
+    cluster.members[1].again();
+    cluster.until_readiness(1, 200, "ready").await;
+}

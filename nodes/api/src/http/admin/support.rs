@@ -41,7 +41,7 @@ fn own_files(app: &App) -> Result<Files, Problem> {
         .map_err(Problem::internal)?;
     let refusals = refusals.iter().map(|refusal| format!("{refusal}\n"));
     let files = [
-        ("health.txt", format!("{}\n", not_ready(app).unwrap_or("ready"))),
+        ("health.txt", format!("{}\n", not_ready(app).as_deref().unwrap_or("ready"))),
         ("settings.yaml", app.site.settings.clone()),
         ("warnings.txt", warnings::warnings(app).iter().map(|line| format!("{line}\n")).collect()),
         ("refused-machines.ndjson", refusals.collect()),
