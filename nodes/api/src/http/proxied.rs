@@ -10,6 +10,7 @@
 use cvlan_core::address::network_parse;
 use http::{HeaderMap, HeaderName, header};
 use ipnet::IpNet;
+use ppp::{v1, v2};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -21,11 +22,13 @@ use tokio::time::{sleep, timeout};
 
 /// The first bytes of each version of the PROXY protocol. Neither TLS nor HTTP begins like that.
 const V1: &[u8] = b"PROXY ";
-const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2: &[u8] = v2::PROTOCOL_PREFIX;
 /// The longest header of version 1, with its line end.
 const V1_MAX: usize = 107;
 /// The longest rest of a header of version 2 that is read: addresses and what a proxy adds.
 const V2_MAX: usize = 4 << 10;
+/// The byte of version 2 with the command LOCAL: a connection of the proxy itself, such as a health check.
+const V2_LOCAL: u8 = 0x20;
 /// A header must be there within this.
 const HEADER_TIME: Duration = Duration::from_secs(5);
 /// Between two looks whether enough of it came to tell.
@@ -142,7 +145,7 @@ async fn header_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     }
 }
 
-fn broken(what: &str) -> io::Error {
+fn broken(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("PROXY protocol: {what}"))
 }
 
@@ -155,35 +158,34 @@ async fn v1_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
         }
         line.push(tcp.read_u8().await?);
     }
-    let line = std::str::from_utf8(&line).map_err(|_| broken("a header that is no text"))?;
-    let mut words = line.split_whitespace().skip(1);
-    match (words.next(), words.next().map(str::parse)) {
-        (Some("TCP4" | "TCP6"), Some(Ok(address))) => Ok(Some(address)),
-        (Some("UNKNOWN"), _) => Ok(None),
-        _ => Err(broken("a header without an address")),
-    }
+    Ok(match v1::Header::try_from(line.as_slice()).map_err(broken)?.addresses {
+        v1::Addresses::Tcp4(addresses) => Some(addresses.source_address.into()),
+        v1::Addresses::Tcp6(addresses) => Some(addresses.source_address.into()),
+        v1::Addresses::Unknown => None,
+    })
 }
 
 /// Version and command, family and transport, length (big-endian), then addresses and ports.
 async fn v2_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut head = [0; V2.len() + 4];
     tcp.read_exact(&mut head).await?;
-    let [.., command, family, high, low] = head;
+    let [.., command, _, high, low] = head;
     let length = usize::from(u16::from_be_bytes([high, low]));
     if length > V2_MAX {
         return Err(broken("a header that is too long"));
     }
     let mut rest = vec![0; length];
     tcp.read_exact(&mut rest).await?;
-    let short = || broken("a header that is cut off");
-    match (command, family >> 4) {
-        // The proxy's own connection, to see whether this server is there.
-        (0x20, _) => Ok(None),
-        (0x21, 1) => rest.first_chunk::<4>().map(|a| Some((*a).into())).ok_or_else(short),
-        (0x21, 2) => rest.first_chunk::<16>().map(|a| Some((*a).into())).ok_or_else(short),
-        (0x21, _) => Ok(None),
-        _ => Err(broken("a version or command that is not known")),
+    // The specification ignores the address family of LOCAL, which `ppp` would validate.
+    if command == V2_LOCAL {
+        return Ok(None);
     }
+    let header = [head.as_slice(), &rest].concat();
+    Ok(match v2::Header::try_from(header.as_slice()).map_err(broken)?.addresses {
+        v2::Addresses::IPv4(addresses) => Some(addresses.source_address.into()),
+        v2::Addresses::IPv6(addresses) => Some(addresses.source_address.into()),
+        v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
+    })
 }
 
 #[cfg(test)]
@@ -246,11 +248,18 @@ mod tests {
             (b"PROXY TCP4 203.0.113.9 10.0.0.1 56324 443\r\n".to_vec(), Some("203.0.113.9")),
             (b"PROXY TCP6 2001:db9::1 2001:db9::2 1 2\r\n".to_vec(), Some("2001:db9::1")),
             (b"PROXY UNKNOWN\r\n".to_vec(), Some("127.0.0.1")),
+            (b"PROXY UNKNOWN ::1 ::2 1 2\r\n".to_vec(), Some("127.0.0.1")),
+            (b"PROXY TCP4 203.0.113.9\r\n".to_vec(), None),
             (b"PROXY nonsense\r\n".to_vec(), None),
             ([b"PROXY ".as_slice(), &[b'x'; 200]].concat(), None),
             (v2(0x21, 0x11, &v4), Some("203.0.113.9")),
             (v2(0x21, 0x21, &v6), Some("1:203:405:607:809:a0b:c0d:e0f")),
             (v2(0x20, 0, &[]), Some("127.0.0.1")),
+            (v2(0x20, 0x11, &[]), Some("127.0.0.1")),
+            (v2(0x20, 0x11, &v4), Some("127.0.0.1")),
+            (v2(0x21, 0, &[]), Some("127.0.0.1")),
+            // A TLV follows the addresses.
+            (v2(0x21, 0x11, &[v4.as_slice(), &[0xea, 0, 1, 7]].concat()), Some("203.0.113.9")),
             (v2(0x21, 0x11, &[1, 2]), None),
             (v2(0x31, 0x11, &v4), None),
             // No header: TLS, and HTTP that begins with the same letter.
