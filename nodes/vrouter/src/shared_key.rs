@@ -26,16 +26,16 @@ pub(crate) fn seal(
     to: &str,
 ) -> Result<GatewaySealedKeyRequest, String> {
     let receiver = public_key(to).ok_or("the other vrouter has no box key")?;
-    let mut fresh = [0; 32];
-    getrandom::fill(&mut fresh).map_err(|error| format!("no randomness: {error}"))?;
+    let mut randomness = Ok(());
     let gateway = PublicKey::from(key);
     let sealed = hpke::seal(
         (box_key, &receiver),
-        &fresh.into(),
+        |bytes| randomness = randomness.and(getrandom::fill(bytes)),
         &info(cvlan),
         gateway.as_bytes(),
         key.as_bytes(),
     );
+    randomness.map_err(|error| format!("no randomness: {error}"))?;
     let sealed = sealed.map_err(|error| error.to_string())?;
     Ok(GatewaySealedKeyRequest { box_key: to.to_owned(), sealed_key: BASE64.encode(sealed) })
 }
@@ -64,6 +64,20 @@ pub(crate) fn open(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_that_version_0_2_sealed_opens() {
+        let [one, two, key] = [1, 2, 3].map(|n| StaticSecret::from([n; 32]));
+        let sealed = "rAGyIJ6GNU+4UyN7XeD0+rE8f8v0M6YcAZNpYX/s8Qs+1m36Ryk/7Y9/cFuZTAX55zHEu3bXWZpSyRT7\
+                      h+hADRKWMstPjNW3pKZf5n9fCkQ=";
+        let listed = VRouterGateway {
+            sealed_key: sealed.to_owned(),
+            sealed_by: BASE64.encode(PublicKey::from(&one)),
+            wg_public_key: BASE64.encode(PublicKey::from(&key)),
+            ..VRouterGateway::default()
+        };
+        assert_eq!(open(&two, Uuid::from_u128(7), &listed).unwrap().as_bytes(), key.as_bytes());
+    }
 
     #[test]
     fn only_the_other_vrouter_opens_a_gateways_key() {
