@@ -15,7 +15,7 @@ DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) den
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen released ui audit clean
+.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen sqlx released ui audit clean
 
 # Each verb works alone in a fresh clone: its prerequisites name all that it needs, also what another verb installs or builds.
 
@@ -96,7 +96,7 @@ check: ui/node_modules/.stamp ## read-only: formatting, lints, licences, generat
 	@$(CARGO) test -q -p cvlan-proto --test tidy
 	@deploy/test/features.sh
 	@deploy/tools.sh shellcheck
-	@shellcheck -x .ci/run .cargo/*.sh deploy/test/*.sh
+	@shellcheck -x .ci/run .cargo/*.sh deploy/sqlx.sh deploy/test/*.sh
 	@$(DENY) --log-level error check bans licenses sources
 	@cd ui && $(NPM) run --silent lint && $(NPM) run --silent gen:check
 	@ui/node_modules/.bin/buf lint
@@ -124,6 +124,9 @@ sim: ## one simulated history: make sim SEED=42
 
 gen: ui/node_modules/.stamp ## generated TypeScript and the released descriptor set
 	@cd ui && $(NPM) run --silent gen
+
+sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
+	@CARGO=$(CARGO) deploy/sqlx.sh
 
 released: ui/node_modules/.stamp ## what `buf breaking` compares with; only together with a line in CHANGELOG.md
 	@ui/node_modules/.bin/buf build -o proto/released.binpb

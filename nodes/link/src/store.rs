@@ -14,6 +14,8 @@ mod hosts;
 mod offers;
 mod refusal;
 mod room;
+#[cfg(test)]
+mod statements;
 
 use crate::store::room::Behind;
 use crate::sync::Effect;

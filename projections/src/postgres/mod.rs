@@ -12,8 +12,10 @@
 //! keeps a checkpoint instead of a queue.
 //!
 //! Start reading at `session.rs`, then `stage.rs`. Deliberately absent: a pool (there is one
-//! writer), compile-time checked queries (the statements follow from the nouns' tables; a test
-//! prepares each on a real server).
+//! writer).
+//!
+//! Queries with a fixed text use sqlx's macros, which check them against `.sqlx/` at compile time.
+//! The other statements are generated from the nouns' tables; a test prepares each on a real server.
 
 mod schema;
 mod session;

@@ -10,9 +10,9 @@
 //!
 //! These rules do not hold for the owner of the tables, who writes them. `pg_dump` needs that: it
 //! refuses tables of which it might not see all rows. Nor do they hold in a view, which reads as
-//! its owner, unless it is made `WITH (security_invoker)`: [`OPEN_VIEWS`] finds the others.
+//! its owner, unless it is made `WITH (security_invoker)`: [`open_views`] finds the others.
 
-use super::session::{Shell, WHOLE};
+use super::session::{STATEMENT, Shell, WHOLE};
 use crate::error::Error;
 use crate::meta;
 use crate::nouns::{self, TABLES};
@@ -20,23 +20,6 @@ use crate::table::{Dialect, Table};
 use sqlx::{AssertSqlSafe, PgConnection};
 
 pub(super) const ROLES: [&str; 2] = ["cvlan_reader", "cvlan_bi"];
-pub(super) const ROLE: &str = "SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1)";
-/// Our tables of whatever version; what others have built on them keeps them, and PostgreSQL says
-/// what that is.
-pub(super) const OLD: &str = "
-SELECT format('DROP TABLE %I.%I', schemaname, tablename) FROM pg_tables WHERE schemaname = 'cvlan' AND tablename <> 'access'";
-/// Views of all tenants' rows that a login of one tenant may read.
-pub(super) const OPEN_VIEWS: &str = "
-SELECT DISTINCT v.oid::regclass::text
-FROM pg_class t JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid
-  JOIN pg_rewrite r ON d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid
-  JOIN pg_class v ON v.oid = r.ev_class
-  JOIN pg_roles l ON l.rolcanlogin AND has_table_privilege(l.oid, v.oid, 'SELECT')
-WHERE t.relnamespace = 'cvlan'::regnamespace AND t.relrowsecurity
-  AND pg_has_role(l.oid, 'cvlan_reader', 'MEMBER') AND NOT pg_has_role(l.oid, 'cvlan_bi', 'MEMBER')
-  AND NOT EXISTS (SELECT 1 FROM pg_options_to_table(v.reloptions)
-                  WHERE option_name = 'security_invoker' AND option_value::boolean)
-ORDER BY 1";
 const BASE: [&str; 5] = [
     "CREATE SCHEMA IF NOT EXISTS cvlan",
     "CREATE TABLE IF NOT EXISTS cvlan.access (login name NOT NULL PRIMARY KEY, tenant uuid NOT NULL)",
@@ -79,9 +62,11 @@ pub(super) fn version() -> i64 {
 /// Makes everything anew, empty, at checkpoint 0 of no epoch; in the caller's transaction.
 pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error> {
     for role in ROLES {
-        let there: bool =
-            shell.run(WHOLE, sqlx::query_scalar(ROLE).bind(role).fetch_one(&mut *conn))?;
-        if !there {
+        let exists = sqlx::query_scalar!(
+            r#"SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1::text) AS "exists!""#,
+            role
+        );
+        if !shell.run(WHOLE, exists.fetch_one(&mut *conn))? {
             let make = format!("CREATE ROLE {role} NOLOGIN");
             // Roles are the server's: a writer of another database may make them at the same time.
             let once = format!(
@@ -99,11 +84,37 @@ pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error
     for sql in BASE {
         shell.run(WHOLE, sqlx::raw_sql(sql).execute(&mut *conn))?;
     }
-    let old: Vec<String> = shell.run(WHOLE, sqlx::query_scalar(OLD).fetch_all(&mut *conn))?;
+    // Our tables of any version. If other objects depend on one, PostgreSQL refuses and names them.
+    let old = sqlx::query_scalar!(
+        r#"SELECT format('DROP TABLE %I.%I', schemaname, tablename) AS "statement!"
+           FROM pg_tables WHERE schemaname = 'cvlan' AND tablename <> 'access'"#
+    );
+    let old = shell.run(WHOLE, old.fetch_all(&mut *conn))?;
     for sql in old.into_iter().chain(statements()) {
         shell.run(WHOLE, sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut *conn))?;
     }
-    shell
-        .run(WHOLE, sqlx::query(meta::CREATE).bind(version()).bind([0u8; 16]).execute(&mut *conn))
-        .map(drop)
+    let no_epoch = [0_u8; 16];
+    let insert = sqlx::query!(
+        "INSERT INTO cvlan.meta (one, schema, epoch, seq, audit_from) VALUES (1, $1, $2, 0, 1)",
+        version(),
+        no_epoch.as_slice()
+    );
+    shell.run(WHOLE, insert.execute(&mut *conn)).map(drop)
+}
+
+/// Views of all tenants' rows that a login of one tenant may read.
+pub(super) fn open_views(conn: &mut PgConnection, shell: &Shell) -> Result<Vec<String>, Error> {
+    let views = sqlx::query_scalar!(
+        r#"SELECT DISTINCT v.oid::regclass::text AS "view!"
+           FROM pg_class t JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid
+             JOIN pg_rewrite r ON d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid
+             JOIN pg_class v ON v.oid = r.ev_class
+             JOIN pg_roles l ON l.rolcanlogin AND has_table_privilege(l.oid, v.oid, 'SELECT')
+           WHERE t.relnamespace = 'cvlan'::regnamespace AND t.relrowsecurity
+             AND pg_has_role(l.oid, 'cvlan_reader', 'MEMBER') AND NOT pg_has_role(l.oid, 'cvlan_bi', 'MEMBER')
+             AND NOT EXISTS (SELECT 1 FROM pg_options_to_table(v.reloptions)
+                             WHERE option_name = 'security_invoker' AND option_value::boolean)
+           ORDER BY 1"#
+    );
+    shell.run(STATEMENT, views.fetch_all(conn))
 }

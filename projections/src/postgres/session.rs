@@ -4,14 +4,14 @@ use super::schema;
 use super::stage::Stage;
 use super::url::PostgresUrl;
 use crate::error::Error;
+use crate::fold;
 use crate::nouns::{self, TABLES};
 use crate::table::int;
-use crate::{fold, meta};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_proto::v1::Event;
 use sqlx::postgres::PgDatabaseError;
-use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,14 @@ use tokio::sync::watch;
 /// To connect.
 const CONNECT: Duration = Duration::from_secs(5);
 /// A statement on a fold's rows.
-const STATEMENT: Duration = Duration::from_secs(60);
+pub(super) const STATEMENT: Duration = Duration::from_secs(60);
 /// A statement on all rows.
 pub(super) const WHOLE: Duration = Duration::from_secs(30 * 60);
+/// A writer reads `meta` every second. After this much silence, another one takes its lock.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// "cvlan" and a number: who holds this lock of the database writes.
-pub(super) const LOCK: i64 = 0x63_76_6c_61_6e_01;
-pub(super) const TRY_LOCK: &str = "SELECT pg_try_advisory_lock($1)";
-/// A writer looks at `meta` every second. One that was not heard for longer (its machine hangs, or
-/// is cut off) holds up the others no more; should it wake up, the fence stops it.
-pub(super) const END_SILENT: &str = "
-SELECT pg_terminate_backend(a.pid)
-FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database()
-WHERE l.locktype = 'advisory' AND l.granted AND l.classid = ($1 >> 32)::oid AND l.objid = ($1 & 4294967295)::oid
-  AND l.database = a.datid AND a.state <> 'active' AND a.state_change < clock_timestamp() - interval '30 s'";
+const LOCK: i64 = 0x63_76_6c_61_6e_01;
 /// The server, too, gives up on a writer that is gone; what an older or other one does not know is
 /// left as it is.
 const SETTINGS: [&str; 7] = [
@@ -46,7 +40,6 @@ const SETTINGS: [&str; 7] = [
     "SET tcp_user_timeout = 30000",
     "SET client_connection_check_interval = 5000",
 ];
-pub(super) const THERE: &str = "SELECT to_regclass('cvlan.meta') IS NOT NULL";
 
 /// Runs what PostgreSQL is asked, on the calling thread, until it is done, late, or not wanted any
 /// more.
@@ -99,6 +92,25 @@ fn said(error: &sqlx::Error) -> Error {
     Error::Postgres(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
+/// Ends the sessions that hold the lock and are idle for `timeout`; returns their number. The fence
+/// stops such a writer if it resumes.
+pub(super) fn end_silent_writers(
+    conn: &mut PgConnection,
+    shell: &Shell,
+    timeout: Duration,
+) -> Result<usize, Error> {
+    let end = sqlx::query_scalar!(
+        "SELECT pg_terminate_backend(a.pid)
+         FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database()
+         WHERE l.locktype = 'advisory' AND l.granted AND l.database = a.datid
+           AND l.classid = ($1::bigint >> 32)::oid AND l.objid = ($1 & 4294967295)::oid
+           AND a.state <> 'active' AND a.state_change < clock_timestamp() - make_interval(secs => $2)",
+        LOCK,
+        timeout.as_secs_f64()
+    );
+    Ok(shell.run(STATEMENT, end.fetch_all(conn))?.len())
+}
+
 /// What is in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
@@ -128,8 +140,9 @@ impl Session {
     pub(super) fn connect(shell: Arc<Shell>, url: &PostgresUrl) -> Result<Self, Error> {
         let options = url.options()?.application_name("cvlan");
         let mut conn = shell.run(CONNECT, async move { options.connect().await })?;
-        let encoding: String = shell
-            .run(STATEMENT, sqlx::query_scalar("SHOW server_encoding").fetch_one(&mut conn))?;
+        let encoding =
+            sqlx::query_scalar!(r#"SELECT current_setting('server_encoding') AS "encoding!""#);
+        let encoding = shell.run(STATEMENT, encoding.fetch_one(&mut conn))?;
         // SQL_ASCII takes whatever comes.
         if !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()) {
             let why = format!(
@@ -168,10 +181,10 @@ impl Session {
     /// Asks for the lock; false where another one has it.
     pub(super) fn lock(&mut self) -> Result<bool, Error> {
         let Self { conn, shell, .. } = self;
-        let locked: bool =
-            shell.run(STATEMENT, sqlx::query_scalar(TRY_LOCK).bind(LOCK).fetch_one(&mut *conn))?;
+        let lock = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "locked!""#, LOCK);
+        let locked = shell.run(STATEMENT, lock.fetch_one(&mut *conn))?;
         if !locked {
-            shell.run(STATEMENT, sqlx::query(END_SILENT).bind(LOCK).execute(&mut *conn))?;
+            end_silent_writers(conn, shell, WRITER_TIMEOUT)?;
         }
         Ok(locked)
     }
@@ -184,18 +197,22 @@ impl Session {
 
     /// Where the view is, for one that does not write it.
     pub(super) fn there(&mut self) -> Result<Checkpoint, Error> {
-        let there: bool =
-            self.shell.run(STATEMENT, sqlx::query_scalar(THERE).fetch_one(&mut self.conn))?;
-        if there { self.look() } else { Ok(Checkpoint::default()) }
+        if self.has_meta()? { self.look() } else { Ok(Checkpoint::default()) }
+    }
+
+    fn has_meta(&mut self) -> Result<bool, Error> {
+        let exists =
+            sqlx::query_scalar!(r#"SELECT to_regclass('cvlan.meta') IS NOT NULL AS "exists!""#);
+        self.shell.run(STATEMENT, exists.fetch_one(&mut self.conn))
     }
 
     /// Looks whether the tables are there and ours, and where they are.
     pub(super) fn prepare(&mut self) -> Result<(), Error> {
-        let Self { conn, shell, .. } = self;
-        let there: bool = shell.run(STATEMENT, sqlx::query_scalar(THERE).fetch_one(&mut *conn))?;
-        let schema: Option<i64> = match there {
+        let there = self.has_meta()?;
+        let schema = match there {
             true => {
-                shell.run(STATEMENT, sqlx::query_scalar(meta::SCHEMA).fetch_optional(&mut *conn))?
+                let schema = sqlx::query_scalar!("SELECT schema FROM cvlan.meta WHERE one = 1");
+                self.shell.run(STATEMENT, schema.fetch_optional(&mut self.conn))?
             }
             false => None,
         };
@@ -214,8 +231,7 @@ impl Session {
 
     /// Views that operators make may show more than they mean to.
     fn open_views_tell(&mut self) {
-        let open = sqlx::query_scalar(schema::OPEN_VIEWS).fetch_all(&mut self.conn);
-        match self.shell.run::<Vec<String>>(STATEMENT, open) {
+        match schema::open_views(&mut self.conn, &self.shell) {
             Ok(views) if views.is_empty() => {}
             Ok(views) => tracing::warn!(
                 "PostgreSQL: {} shows all tenants to logins that may see one; make it WITH (security_invoker = true)",
@@ -227,21 +243,11 @@ impl Session {
 
     /// Reads `meta`, and so tells the database that this member lives.
     pub(super) fn look(&mut self) -> Result<Checkpoint, Error> {
-        let row = self.shell.run(STATEMENT, sqlx::query(meta::READ).fetch_one(&mut self.conn))?;
-        let number = |at: usize| {
-            row.try_get::<i64, _>(at).map(|n| Seq(u64::try_from(n).unwrap_or_default()))
-        };
-        let read = || {
-            let epoch: &[u8] = row.try_get(0)?;
-            Ok::<_, sqlx::Error>((
-                <[u8; 16]>::try_from(epoch).unwrap_or_default(),
-                number(1)?,
-                number(2)?,
-            ))
-        };
-        let (epoch, seq, audit_from) = read().map_err(|e| said(&e))?;
-        self.audit_from = audit_from;
-        Ok(Checkpoint { epoch: Epoch(epoch), seq })
+        let read = sqlx::query!("SELECT epoch, seq, audit_from FROM cvlan.meta WHERE one = 1");
+        let row = self.shell.run(STATEMENT, read.fetch_one(&mut self.conn))?;
+        let seq = |n: i64| Seq(u64::try_from(n).unwrap_or_default());
+        self.audit_from = seq(row.audit_from);
+        Ok(Checkpoint { epoch: Epoch(row.epoch.try_into().unwrap_or_default()), seq: seq(row.seq) })
     }
 
     pub(super) fn fold(&mut self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error> {
@@ -293,14 +299,16 @@ impl Session {
     /// Moves the checkpoint from where this writer left it; holds up another writer until the end
     /// of the transaction.
     fn fence(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
-        let moved = sqlx::query(meta::MOVE)
-            .bind(to.epoch.0)
-            .bind(int(to.seq.0))
-            .bind(int(audit_from.0))
-            .bind(self.at.epoch.0)
-            .bind(int(self.at.seq.0))
-            .execute(&mut self.conn);
-        match self.shell.run(STATEMENT, moved)?.rows_affected() {
+        let from = self.at;
+        let moved = sqlx::query!(
+            "UPDATE cvlan.meta SET epoch = $1, seq = $2, audit_from = $3 WHERE epoch = $4 AND seq = $5",
+            to.epoch.0.as_slice(),
+            int(to.seq.0),
+            int(audit_from.0),
+            from.epoch.0.as_slice(),
+            int(from.seq.0)
+        );
+        match self.shell.run(STATEMENT, moved.execute(&mut self.conn))?.rows_affected() {
             1 => Ok(()),
             _ => Err(Error::Fenced),
         }

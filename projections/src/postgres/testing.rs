@@ -19,7 +19,9 @@ use cvlan_core::id::Checkpoint;
 use cvlan_proto::v1::Event;
 use cvlan_testkit::PATIENCE;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Column, ConnectOptions, PgConnection, Row, TypeInfo};
+use sqlx::{
+    AssertSqlSafe, Column, ConnectOptions, Executor, PgConnection, Row, SqlSafeStr, TypeInfo,
+};
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
@@ -130,6 +132,22 @@ impl Asked {
     pub(crate) fn prepare(&self, sql: &str) -> Result<(), Error> {
         self.try_execute(&format!("PREPARE tried AS {sql}"))?;
         self.try_execute("DEALLOCATE tried").map(drop)
+    }
+
+    /// Runs one of the product's queries on this connection.
+    pub(super) fn call<T>(
+        &self,
+        query: impl FnOnce(&mut PgConnection, &Shell) -> Result<T, Error>,
+    ) -> T {
+        query(&mut self.conn.borrow_mut(), &self.shell).unwrap()
+    }
+
+    /// The types of a query's parameters and columns, as sqlx's macros store them.
+    pub(crate) fn describe(&self, sql: &str) -> serde_json::Value {
+        let conn = &mut *self.conn.borrow_mut();
+        let describe = conn.describe(AssertSqlSafe(sql.to_owned()).into_sql_str());
+        let described = self.shell.run(PATIENCE, describe).unwrap_or_else(|e| panic!("{sql}: {e}"));
+        serde_json::to_value(described).unwrap()
     }
 
     pub(crate) fn number(&self, sql: &str) -> i64 {

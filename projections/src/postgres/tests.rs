@@ -4,8 +4,6 @@ use super::testing::{Database, Server};
 use super::*;
 use crate::Views;
 use crate::nouns::TABLES;
-use crate::sql::{Ask, Sql};
-use crate::table::Reader;
 use crate::testing::{World, dump, statements};
 use crate::writer::{History, Past, Writer};
 use cvlan_core::id::{TenantId, TokenId};
@@ -85,22 +83,30 @@ fn every_statement_prepares() {
         asked.execute(&format!("CREATE TEMPORARY TABLE stage_{0} (LIKE {0})", table.name));
     }
     let merges = TABLES.iter().flat_map(|t| [stage::upsert(t), stage::take(t), stage::leave(t)]);
-    let fixed = [
-        session::TRY_LOCK,
-        session::END_SILENT,
-        session::THERE,
-        schema::ROLE,
-        schema::OLD,
-        schema::OPEN_VIEWS,
-    ]
-    .map(str::to_owned);
     let lists = crate::list::tests::shapes().into_iter().chain(crate::audit::tests::shapes());
-    let all: Vec<String> =
-        statements().into_iter().chain(merges).chain(fixed).chain(lists).collect();
+    let all: Vec<String> = statements().into_iter().chain(merges).chain(lists).collect();
     assert!(all.len() > 500, "{}", all.len());
     for sql in all {
         asked.prepare(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
+}
+
+#[test]
+fn stored_queries_match_the_schema() {
+    let Some(database) = Database::new() else { return };
+    database.target().rebuild(&State::default(), World::new(1, 0).checkpoint()).unwrap();
+    let asked = database.asked();
+    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.sqlx")).unwrap();
+    let mut count = 0;
+    for file in files {
+        let stored = std::fs::read(file.unwrap().path()).unwrap();
+        let stored: serde_json::Value = serde_json::from_slice(&stored).unwrap();
+        let sql = stored["query"].as_str().unwrap();
+        let remedy = "update the tables in deploy/sqlx.sh, and run `make sqlx`";
+        assert_eq!(asked.describe(sql), stored["describe"], "{sql}: {remedy}");
+        count += 1;
+    }
+    assert!(count >= 10, "only {count} queries are stored");
 }
 
 #[test]
@@ -190,11 +196,9 @@ fn a_silent_writer_is_put_aside() {
     silent.rebuild(&world.state, world.checkpoint()).unwrap();
     let mut next = database.target();
     assert_eq!(next.meta().unwrap_err().code(), "view_standby");
-    // As after half a minute: the clause is the statement's own.
     let asked = database.asked();
-    let ended =
-        session::END_SILENT.replace("30 s", "0 s").replace("$1", &session::LOCK.to_string());
-    until_blocking("the idle session is ended", || match asked.try_execute(&ended).unwrap() {
+    let end = |conn: &mut _, shell: &_| session::end_silent_writers(conn, shell, Duration::ZERO);
+    until_blocking("the idle session is ended", || match asked.call(end) {
         1 => Ok(()),
         sessions => Err(format!("{sessions} sessions")),
     });
@@ -328,11 +332,7 @@ fn views_of_ones_own(admin: &testing::Asked, bound: &testing::Asked) {
     assert!(own < all);
     assert_eq!((nodes(bound, "kept"), nodes(bound, "kept_too")), (own, own));
     assert_eq!(nodes(bound, "open"), all);
-    let mut found = Vec::new();
-    let open = Sql { text: schema::OPEN_VIEWS.to_owned(), args: Vec::new() };
-    let each = &mut |row: &mut Reader<'_>| row.text().map(|view| found.push(view)).map(|()| true);
-    admin.ask(&open, each).unwrap();
-    assert_eq!(found, ["open"]);
+    assert_eq!(admin.call(schema::open_views), ["open"]);
 }
 
 #[test]
