@@ -56,7 +56,7 @@ pub struct Machine {
 impl Machine {
     pub fn new(name: &str) -> Self {
         Self {
-            key: KeyPair::generate().unwrap(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
             wg: StaticSecret::from(random::<32>()),
             nonce: random(),
             name: name.to_owned(),

@@ -50,7 +50,7 @@ pub async fn ask_as(
 
 impl VRouter {
     pub async fn join(controller: &impl AgentListener, token: &str, endpoint: &str) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let body = vrouter_joins(&key, token, endpoint).to_string();
         let answer = ask(controller, Method::POST, "/vrouter/join", body).await;
         let answer: v1::VRouterJoinResponse = serde_json::from_str(&answer).unwrap();
