@@ -18,11 +18,13 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::fault_record::{
-    AGENT_OLD, Fault, GATEWAY_UNREACHED, RULES_UNENFORCED, UPGRADE_FAILED,
+    AGENT_OLD, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, RULES_UNENFORCED, UPGRADE_FAILED,
 };
 
 /// The feature of agents that report their faults.
 pub const HEALTH: &str = "health";
+/// The feature of agents that take their tunnel down when a stream ends with [`DUPLICATE_IDENTITY`].
+pub const DUPLICATES: &str = "duplicates";
 /// Nodes of one command and event.
 pub const FAULTY_NODES_MAX: usize = 64;
 /// Faults of a node.
@@ -109,6 +111,11 @@ pub fn upgrade_failed(why: &str) -> v1::Fault {
     without_networks(UPGRADE_FAILED, why)
 }
 
+/// The fault of a node that has a clone; `detail` names the clone and the remedy. Routes stay with the node.
+pub fn duplicate_identity(detail: &str) -> v1::Fault {
+    without_networks(DUPLICATE_IDENTITY, detail)
+}
+
 /// A fault that keeps no packet from passing through the machine.
 fn without_networks(code: &str, why: &str) -> v1::Fault {
     v1::Fault { code: code.to_owned(), detail: why.to_owned(), networks: vec![NOWHERE.to_owned()] }
@@ -141,7 +148,8 @@ impl TenantState {
             let mut routes = self.routes_via(node).filter(|(route, _)| !route.waits);
             fault.networks.is_empty()
                 || routes.any(|(route, _)| fault.covers(&route.prefix))
-                || [AGENT_OLD, GATEWAY_UNREACHED, UPGRADE_FAILED].contains(&&*fault.code)
+                || [AGENT_OLD, DUPLICATE_IDENTITY, GATEWAY_UNREACHED, UPGRADE_FAILED]
+                    .contains(&&*fault.code)
         };
         self.faults(node).iter().filter(concerns).map(Fault::to_proto).collect()
     }

@@ -11,6 +11,8 @@ pub const RULES_UNENFORCED: &str = "rules_unenforced";
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 /// The machine was to install another version, and runs the old one.
 pub const UPGRADE_FAILED: &str = "upgrade_failed";
+/// A clone of the machine is being refused. Packets still pass through the machine that is connected.
+pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
 
 /// Something that keeps packets from passing.
 #[derive(Clone, Debug, PartialEq, Eq)]

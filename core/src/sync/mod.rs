@@ -449,6 +449,11 @@ impl Session {
         self.sending.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
     }
 
+    /// Returns true if no map or delta is pending, so that a heartbeat can advance the agent's checkpoint.
+    pub fn is_idle(&self) -> bool {
+        self.sent.is_some() && self.sending.is_none() && self.due_ms.is_none()
+    }
+
     /// A heartbeat before its time: the last word of a poll that nothing came of.
     pub fn keepalive(&mut self, view: View<'_>) -> SyncFrame {
         self.heartbeat(self.sent.unwrap_or_default(), view)

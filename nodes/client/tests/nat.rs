@@ -9,6 +9,7 @@
 //! programs; says so and passes where it cannot run.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod clones;
 mod connect_proxy;
 mod namespaces;
 mod pairs;

@@ -7,6 +7,18 @@ use std::time::{Duration, Instant};
 
 /// Between two changes of a node's faults in the log. All of them are there within 5 s.
 const PAUSE: Duration = Duration::from_secs(3);
+/// The fault of a clone lasts this long after its last attempt. A clone retries within 10 s.
+const DUPLICATE_HOLD: Duration = Duration::from_secs(30);
+/// A clone is refused without another probe for this long.
+const PROOF_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A clone that was refused in favour of this stream.
+#[derive(Clone)]
+struct Duplicate {
+    fault: Fault,
+    proven_at: Instant,
+    refused_at: Instant,
+}
 
 /// The last report of a stream.
 #[derive(Clone, Default)]
@@ -19,6 +31,7 @@ pub struct AgentHealth {
     faults: Option<Vec<Fault>>,
     /// When the log last took a change of them.
     told: Option<Instant>,
+    duplicate: Option<Box<Duplicate>>,
 }
 
 impl AgentHealth {
@@ -43,7 +56,21 @@ impl AgentHealth {
     /// All that keeps its packets from passing; `None` until that is known.
     pub fn faults(&self) -> Option<Vec<Fault>> {
         let reported = self.faults.as_ref()?;
-        Some(reported.iter().chain(&self.of_agent).cloned().collect())
+        let clone = self.duplicate.iter().filter(|it| it.refused_at.elapsed() < DUPLICATE_HOLD);
+        let clone = clone.map(|duplicate| &duplicate.fault);
+        Some(clone.chain(reported).chain(&self.of_agent).cloned().collect())
+    }
+
+    /// Records that a probe has found a clone.
+    pub fn record_duplicate(&mut self, fault: Fault) {
+        let now = Instant::now();
+        self.duplicate = Some(Box::new(Duplicate { fault, proven_at: now, refused_at: now }));
+    }
+
+    /// Records another attempt of the clone. Returns false if no recent probe has found one.
+    pub fn extend_duplicate(&mut self) -> bool {
+        let recent = self.duplicate.as_mut().filter(|it| it.proven_at.elapsed() < PROOF_LIFETIME);
+        recent.map(|duplicate| duplicate.refused_at = Instant::now()).is_some()
     }
 
     /// The agent is of a version that knows no routes.

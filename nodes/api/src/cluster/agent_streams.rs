@@ -6,8 +6,10 @@
 //!  stream ends, or the log says something of its node ───────────────────┴─► unsettled, for `presence`
 //! ```
 //! A newer stream goes on with the session of the one that it supersedes: the node stayed here.
+//! `service/duplicate_identity.rs` decides before that whether the newer stream is a clone's.
 
 use crate::cluster::agent_health::AgentHealth;
+use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::vrouters::Vrouters;
 use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
 use cvlan_core::machine::Machine;
@@ -42,6 +44,10 @@ pub struct Stream {
     /// How many were woken with it.
     streams: AtomicUsize,
     superseded: AtomicBool,
+    /// The log has a later session of the node at another member.
+    displaced: AtomicBool,
+    /// The agent's acknowledgements.
+    pub liveness: Arc<Liveness>,
     /// The log took its session.
     told: AtomicBool,
     /// What the machine says of its packets.
@@ -66,6 +72,11 @@ impl Stream {
     /// A newer stream of the same node took its place.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Relaxed)
+    }
+
+    /// Returns true if the node has since connected to another member.
+    pub fn is_displaced(&self) -> bool {
+        self.displaced.load(Relaxed)
     }
 }
 
@@ -132,14 +143,14 @@ impl Streams {
     /// The same. `speaks` is false for a standby vrouter, which only follows the gateway's node: the
     /// node is where the active vrouter is.
     pub fn open_as(self: &Arc<Self>, scope: Scope, node: NodeId, speaks: bool) -> Open {
-        self.register(scope, node, speaks, AgentHealth::default())
+        self.register(scope, node, speaks, AgentHealth::default(), Arc::default())
     }
 
     /// Registers a stream again that speaks for its node from now on, or no longer does.
     pub fn open_again(self: &Arc<Self>, stream: &Stream, speaks: bool) -> Open {
         // Only so is the lock free again before the next one is taken.
         let health = stream.health().clone();
-        self.register(stream.scope, stream.node, speaks, health)
+        self.register(stream.scope, stream.node, speaks, health, stream.liveness.clone())
     }
 
     fn register(
@@ -148,6 +159,7 @@ impl Streams {
         node: NodeId,
         speaks: bool,
         health: AgentHealth,
+        liveness: Arc<Liveness>,
     ) -> Open {
         self.ever.store(true, Relaxed);
         let mut inner = self.inner();
@@ -163,6 +175,8 @@ impl Streams {
             wake: Notify::new(),
             streams: AtomicUsize::new(1),
             superseded: AtomicBool::new(false),
+            displaced: AtomicBool::new(false),
+            liveness,
             told: AtomicBool::new(false),
             health: Mutex::new(health),
         });
@@ -308,6 +322,33 @@ impl Streams {
 
     fn stream(&self, node: NodeId) -> Option<Arc<Stream>> {
         self.inner().by_node.get(&node).cloned()
+    }
+
+    /// The acknowledgements of the node's stream at this member.
+    pub fn liveness(&self, node: NodeId) -> Option<Arc<Liveness>> {
+        Some(self.stream(node)?.liveness.clone())
+    }
+
+    /// Ends the node's stream, because the node is online at another member. The stream is half-open, or a clone's.
+    /// A live agent connects again, and is then compared with the other one.
+    pub fn displace(&self, node: NodeId) {
+        if let Some(stream) = self.stream(node).filter(|stream| stream.liveness.can_probe()) {
+            stream.displaced.store(true, Relaxed);
+            stream.wake.notify_one();
+        }
+    }
+
+    /// Gives the node's stream the fault of a clone.
+    pub fn record_duplicate(&self, node: NodeId, fault: Fault) {
+        if let Some(stream) = self.stream(node) {
+            stream.health().record_duplicate(fault);
+            self.unsettled_put([node]);
+        }
+    }
+
+    /// Extends that fault. Returns false if no recent probe has found a clone.
+    pub fn extend_duplicate(&self, node: NodeId) -> bool {
+        self.stream(node).is_some_and(|stream| stream.health().extend_duplicate())
     }
 
     /// The agent on this stream names what it knows.

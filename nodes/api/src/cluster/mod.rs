@@ -2,6 +2,7 @@
 //! what follows the log.
 
 pub mod agent_health;
+pub mod agent_liveness;
 pub mod agent_streams;
 pub mod backup_file;
 pub mod bootstrap;

@@ -35,6 +35,8 @@ pub const ANSWER_TIME: Duration = Duration::from_secs(20);
 /// can ask with a token that nobody knows, and is not to take the others' turns.
 const ASKING: usize = 256;
 const VOUCHING: usize = 32;
+/// Maximum number of concurrent questions to single members. After a failover every agent causes one.
+const PROBING: usize = 32;
 /// A voter that cannot be connected to within this is not there.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 /// Where all are asked, one that has not answered within this is not waited for.
@@ -48,6 +50,7 @@ pub struct Voters {
     transport: TlsTransport,
     turns: Semaphore,
     vouching: Semaphore,
+    probing: Semaphore,
 }
 
 enum Failed {
@@ -65,7 +68,13 @@ fn unreachable(why: &str) -> Problem {
 impl Voters {
     /// Of this log, over this transport.
     pub fn new(log: Log, transport: TlsTransport) -> Self {
-        Self { log, transport, turns: Semaphore::new(ASKING), vouching: Semaphore::new(VOUCHING) }
+        Self {
+            log,
+            transport,
+            turns: Semaphore::new(ASKING),
+            vouching: Semaphore::new(VOUCHING),
+            probing: Semaphore::new(PROBING),
+        }
     }
 
     /// Who votes, with addresses; who leads comes first.
@@ -143,7 +152,17 @@ impl Voters {
         }
     }
 
-    /// The same, about a token that was not seen before.
+    /// Asks one member, which may be a learner. Returns `None` if it gives no reply, or too many questions are open.
+    pub async fn ask_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
+        let _turn = self.probing.try_acquire().ok()?;
+        let address = self.log.head().members.addresses.get(&member.0)?.clone();
+        let question = VoterQuestion { kind: Some(kind) };
+        let reply =
+            ask_one(&self.log, &self.transport, member.0, &address, &question).await.ok()?;
+        reply.refused.is_empty().then_some(reply)
+    }
+
+    /// Like [`Voters::ask`], about a token that was not seen before.
     pub async fn vouch(&self, kind: Kind) -> Result<VoterAnswer, Problem> {
         self.asked(&self.vouching, kind, true).await
     }

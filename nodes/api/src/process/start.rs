@@ -419,6 +419,7 @@ fn serve_all(
         admin: admin_router.clone(),
         agent: agent_router.clone(),
         relay: relay.clone(),
+        app: app.clone(),
     }));
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![

@@ -18,6 +18,7 @@ pub mod cluster_key;
 pub mod cvlan;
 pub mod destination;
 pub mod disk;
+pub mod duplicate_identity;
 pub mod event;
 pub mod gateway;
 pub mod group;

@@ -13,6 +13,7 @@
 
 use crate::base::problem::Problem;
 use crate::service::App;
+use crate::service::duplicate_identity::other_member;
 use cvlan_core::fault::{FAULTY_NODES_MAX, faults_due};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
 use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, due};
@@ -81,6 +82,9 @@ async fn settle(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
         let open = app.streams.session(*node);
         match due(&head.machine, app.member, *node, open) {
             Some((tenant, transition)) => all.entry(tenant).or_default().push(transition),
+            None if open.is_some() && other_member(app, &head.machine, *node).is_some() => {
+                app.streams.displace(*node);
+            }
             None => told(app, &head.machine, *node),
         }
     }

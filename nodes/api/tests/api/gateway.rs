@@ -402,3 +402,51 @@ async fn the_second_vrouter_takes_over() {
     admin.patch("/vrouters/edge2", json!({"draining": false})).await.expect(200);
     moves_to("edge2", &[(two, json!({})), (one, json!({"failing": [cvlan]}))]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_clone_of_a_vrouter_is_refused_for_its_gateway() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let (edge, _) = crate::site::gateway(&admin, "edge1", "office").await;
+    let gateway = admin.get("/tenants/acme/cvlans/office/gateway").await.expect(200).json();
+    let node = gateway["nodeId"].as_str().unwrap();
+    let mut original = edge.sync(&controller, node).await.unwrap();
+    original.hello("").await;
+    let mut checkpoint = original.map().await.checkpoint;
+    let acknowledge = async {
+        loop {
+            original.say(Frame::Ack(v1::Ack { checkpoint })).await;
+            checkpoint = match original.next().await {
+                Some(Frame::Delta(delta)) => delta.checkpoint,
+                Some(Frame::Heartbeat(heartbeat)) => heartbeat.checkpoint,
+                other => break other,
+            };
+        }
+    };
+    let clone = async {
+        let streams = &controller.running.app().streams;
+        let holder = || streams.liveness(node.parse().unwrap());
+        until_true("the original has acknowledged", || holder().is_some_and(|it| it.can_probe()))
+            .await;
+        let bye = until("the clone is refused", async || {
+            let mut clone = edge.sync(&controller, node).await.unwrap();
+            clone.hello("").await;
+            match clone.next().await {
+                Some(Frame::Bye(bye)) => Ok(bye),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        assert!(bye.code == "node_disabled" && bye.detail.contains("vrouter add"), "{bye:?}");
+        until("the gateway's node has the fault", async || {
+            let shown = admin.get(&format!("/tenants/acme/nodes/{node}")).await.expect(200).text;
+            if shown.contains("duplicate_identity") { Ok(()) } else { Err(shown) }
+        })
+        .await;
+    };
+    tokio::select! {
+        end = acknowledge => panic!("the original lost its stream: {end:?}"),
+        () = clone => {}
+    }
+}

@@ -245,13 +245,14 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
         (node.json()["online"].as_bool(), node.json().get("lastSeenAt")),
         (Some(false), None)
     );
-    let stream = a.sync(&controller, &given.certificate).await.unwrap();
+    let mut stream = a.sync(&controller, &given.certificate).await.unwrap();
     until_true("a is online", || controller.online(&given.node_id)).await;
     let listed = admin.get("/tenants/acme/nodes").await.expect(200).json();
     assert_eq!(listed["items"][0]["online"], true);
     assert_eq!(admin.get("/cluster").await.expect(200).json()["nodesOnline"], "2");
     // A newer stream takes over: the node stays, and nothing is written.
     let newer = a.sync(&controller, &given.certificate).await.unwrap();
+    assert_eq!(stream.bye().await.code, "superseded");
     drop(stream);
     // Real time: the report that the takeover started should end first, or it also covers the
     // disconnect. The test passes with a pause of any length.

@@ -14,6 +14,7 @@ mod ca;
 mod cluster_key;
 mod common;
 mod deposed;
+mod duplicate_identity;
 mod keys;
 mod life;
 mod policy;

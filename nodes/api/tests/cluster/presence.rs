@@ -39,6 +39,13 @@ impl Agent {
         self.connect_to(&Listener::of(cluster, at)).await
     }
 
+    /// Opens a stream, and leaves the hello to the caller.
+    pub async fn open(&self, cluster: &Cluster, at: usize) -> Sync {
+        let listener = Listener::of(cluster, at);
+        until("the agent connects", async || self.machine.sync(&listener, &self.certificate).await)
+            .await
+    }
+
     async fn connect_to(&self, listener: &Listener) -> Sync {
         let open = async || self.machine.sync(listener, &self.certificate).await;
         let mut stream = until("the agent connects", open).await;

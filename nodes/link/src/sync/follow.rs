@@ -19,7 +19,7 @@ use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
 use crate::store::StoreError;
 use cvlan_core::ca::{self, pins_checksum};
-use cvlan_core::fault::HEALTH;
+use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::member::urls_checksum;
 use cvlan_core::sync::{DEAD_MS, HEARTBEAT_MS, LEARNS};
@@ -202,7 +202,7 @@ impl Follow {
                     return Ok(End::Deleted(detail));
                 }
                 Ended::Bye { code, detail } => {
-                    if code == DISABLED {
+                    if code == DISABLED || code == DUPLICATE_IDENTITY {
                         sink.wipe()?;
                     }
                     // The same controller again: it is there, and nothing will change soon. Who has this
@@ -265,7 +265,7 @@ impl Follow {
             (hello.hostname, hello.os) = (self.about.name.clone(), self.about.os.clone());
             hello.features.extend(sink.learns().then(|| LEARNS.to_owned()));
             // Polls do not report it.
-            hello.features.extend([HEALTH, ca::FEATURE].map(str::to_owned));
+            hello.features.extend([HEALTH, ca::FEATURE, DUPLICATES].map(str::to_owned));
         }
         if let Err(error) = wire.send(hello).await {
             return Ok(Ended::Broken { error, heard: false });

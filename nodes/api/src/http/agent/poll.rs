@@ -22,6 +22,7 @@ use crate::http::drained;
 use crate::http::server::Client;
 use crate::http::streamed::whole;
 use crate::service::App;
+use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -43,6 +44,8 @@ pub const WAIT_MAX_S: u32 = 55;
 const FEATURES_MAX: usize = 64;
 /// A node that polled counts as connected for so long after the answer.
 pub const LINGER: Duration = Duration::from_secs(15);
+/// The proxy of a polling agent may deliver a request this late.
+const PROXY_DELAY: Duration = Duration::from_secs(10);
 
 fn invalid(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem::invalid("poll_invalid", detail)
@@ -69,6 +72,11 @@ pub async fn poll(
     let _turn = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
     let node = here.node.id;
     let speaks = speaks(&app.log.head().machine, vrouter_of(&client), node);
+    if speaks && duplicate_identity::is_contested(&app, node) {
+        let (vrouter, has_map) = (vrouter_of(&client), !asked.checkpoint.is_empty());
+        let source = client.address;
+        admit(&app, &Newcomer { node, vrouter, source, age: PROXY_DELAY, has_map }).await?;
+    }
     let open = app.streams.open_as((here.node.tenant, here.cvlan.record.id), node, speaks);
     // The copy of the state was for the checks; the session reads the newest.
     drop(here);
@@ -103,6 +111,22 @@ pub async fn poll(
     answer.relays = poll.relays.map(|relays| v1::Relays { offloads_off, ..relays });
     let answer = serde_json::to_vec(&answer).map_err(Problem::internal)?;
     Ok(json_body(send(open, answer.into(), app.lifecycle.draining.subscribe())))
+}
+
+/// Refuses the poll of a clone whose original has a stream.
+async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
+    match Box::pin(duplicate_identity::decide(app, newcomer)).await {
+        Admission::Admit => Ok(()),
+        Admission::Retry => {
+            let detail = "this node has another connection, which may be a clone's; try again";
+            Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1))
+        }
+        Admission::Refuse => {
+            // Agents of every version take their tunnel down for this code.
+            let detail = duplicate_identity::refusal_detail(newcomer.vrouter.is_some());
+            Err(Problem::new(StatusCode::FORBIDDEN, Refusal::Disabled.code(), detail))
+        }
+    }
 }
 
 /// What the agent knows beyond the first version. It refuses fields that it does not know.

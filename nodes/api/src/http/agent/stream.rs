@@ -20,16 +20,18 @@ use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
 use crate::service::certificate::holder;
+use crate::service::duplicate_identity::{self, Admission, Newcomer};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::{Buf, BytesMut};
+use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES};
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::network_map::{NodeView, Refusal};
 use cvlan_core::node::NodeCommand;
 use cvlan_core::sync::{
-    ENDPOINTS_MS, FRAME_MAX, HEARTBEAT_MS, Output, Session, SharedOutput, View,
+    ENDPOINTS_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_MS, Output, Session, SharedOutput, Upward, View,
 };
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
@@ -66,13 +68,16 @@ pub async fn upgrade(
     let here = proven(&app, &client, request.uri(), request.headers()).await?;
     upgrade_asked(request.headers(), PROTOCOL)?;
     let upgrading = hyper::upgrade::on(&mut request);
-    let source = client.address;
+    let (source, upgraded_at) = (client.address, Instant::now());
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
         let node = here.node.id;
         let scope = (here.node.tenant, here.cvlan.record.id);
         let vrouter = vrouter_of(&client);
         let speaks = speaks(&app.log.head().machine, vrouter, node);
+        // A contested stream supersedes no other stream before it is admitted.
+        let is_contested = speaks && duplicate_identity::is_contested(&app, node);
+        let speaks = speaks && !is_contested;
         let open = app.streams.open_as(scope, node, speaks);
         // The copy of the state was for the checks; the session reads the newest.
         drop(here);
@@ -87,7 +92,11 @@ pub async fn upgrade(
             read: BytesMut::new(),
             frames: FrameWriter::default(),
         };
-        if let Err(error) = stream.run().await {
+        let ended = match is_contested {
+            true => stream.run_contested(upgraded_at).await,
+            false => stream.run(None).await,
+        };
+        if let Err(error) = ended {
             tracing::debug!(%node, %error, "sync stream ended");
         }
         // The other side may be gone already.
@@ -195,7 +204,48 @@ async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<(
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
-    async fn run(&mut self) -> io::Result<()> {
+    /// Runs the stream unless its agent is a clone. The agent sent its hello after `upgraded_at`.
+    async fn run_contested(&mut self, upgraded_at: Instant) -> io::Result<()> {
+        let first = tokio::time::timeout(Duration::from_millis(HELLO_MS), self.read_frame());
+        let first = first.await??;
+        let Some(Frame::Hello(hello)) = &first.frame else {
+            return Err(malformed("the first frame must be hello".to_owned()));
+        };
+        let newcomer = Newcomer {
+            node: self.node,
+            vrouter: self.vrouter,
+            source: self.source,
+            age: upgraded_at.elapsed(),
+            has_map: !hello.checkpoint.is_empty(),
+        };
+        // Boxed, or the task of every stream would have room for a TLS connection to another member.
+        match Box::pin(duplicate_identity::decide(&self.app, &newcomer)).await {
+            Admission::Admit => self.run(Some(first)).await,
+            Admission::Retry => Ok(()),
+            Admission::Refuse => {
+                // Released agents take their tunnel down, and keep their identity, only if they are disabled.
+                let knows = hello.features.iter().any(|feature| feature == DUPLICATES);
+                let code = if knows { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
+                let detail = duplicate_identity::refusal_detail(self.vrouter.is_some());
+                let bye = v1::Bye { code: code.to_owned(), detail };
+                self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await
+            }
+        }
+    }
+
+    async fn read_frame(&mut self) -> io::Result<SyncFrame> {
+        loop {
+            if let Some(frame) = self.frame_take()? {
+                return Ok(frame);
+            }
+            if self.io.read_buf(&mut self.read).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// `first` is a frame that was read already.
+    async fn run(&mut self, mut first: Option<SyncFrame>) -> io::Result<()> {
         let started = Instant::now();
         let now = || started.elapsed().as_millis() as u64;
         let mut session = Session::new(self.node, now());
@@ -204,14 +254,23 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         let mut cut_offs = self.app.lifecycle.cut_offs.subscribe();
         self.read.reserve(READ_BUFFER);
         let (mut ahead, mut endpoints, mut relay_loss) = (false, None, None);
+        let mut is_probed = false;
         loop {
             if self.role_follow() {
                 // The stream that was registered before may have been woken.
                 session.wake(now(), self.open.streams());
             }
-            while let Some(frame) = self.frame_take()? {
+            if self.open.is_displaced() {
+                return Ok(());
+            }
+            while let Some(frame) =
+                first.take().map_or_else(|| self.frame_take(), |f| Ok(Some(f)))?
+            {
                 about::take(&self.app, &self.open, self.source, &frame);
-                session.handle(now(), frame).map_err(|e| malformed(e.to_string()))?;
+                let upward = session.handle(now(), frame).map_err(|e| malformed(e.to_string()))?;
+                if let Upward::Acked(checkpoint) = upward {
+                    self.open.liveness.record_ack(checkpoint, self.vrouter);
+                }
             }
             // A member that was merely behind has caught up by then.
             if !ahead
@@ -262,10 +321,22 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     None => break,
                 }
             }
+            if session.is_idle() && std::mem::take(&mut is_probed) {
+                let heartbeat = {
+                    let head = self.app.log.head();
+                    session.keepalive(View {
+                        epoch: head.epoch,
+                        seq: head.seq,
+                        state: &head.machine,
+                    })
+                };
+                self.send(heartbeat).await?;
+            }
             let deadline = started + Duration::from_millis(session.deadline());
             tokio::select! {
                 read = self.io.read_buf(&mut self.read) => if read? == 0 { return Ok(()) },
                 () = self.open.wake.notified() => session.wake(now(), self.open.streams()),
+                () = self.open.liveness.probed.notified() => is_probed = true,
                 () = tokio::time::sleep_until(deadline) => {}
                 () = drained(&mut draining) => return self.send(redirect(&self.app)).await,
                 Ok(()) = cut_offs.changed() => return self.send(redirect(&self.app)).await,

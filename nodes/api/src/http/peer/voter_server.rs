@@ -8,6 +8,7 @@
 //!  NextKey     of one who votes? ─► keys/, durable, beside the present cluster key
 //!  TreeHeadRequest    this one votes? ─► what its own log comes to there, signed
 //!  VRouterAlive  of one who votes? ─► this one leads? ─► its memory of vrouters
+//!  IdentityProbe     of any member ─► is the node's stream here alive?
 //! ```
 //! A forwarded request brings the caller's credentials, and nothing else counts: what the member
 //! that forwards it is allowed to do gives it no right. Only where it came from, for limits and
@@ -27,6 +28,8 @@ use crate::http::server::Client;
 use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
+use crate::service::App;
+use crate::service::duplicate_identity::{Holder, probe_here};
 use axum::Router;
 use axum::body::Body;
 use cvlan_core::State;
@@ -66,6 +69,8 @@ pub struct Routers {
     pub agent: Router,
     /// For machines that are connected to other members; None = this member relays no packets.
     pub relay: Option<Arc<Relay>>,
+    /// For probes of the streams at this member.
+    pub app: Arc<App>,
 }
 
 /// Serves one question.
@@ -129,6 +134,14 @@ impl Answers<'_> {
                 Ok(VoterAnswer { note, ..VoterAnswer::default() })
             }
             Some(Kind::VrouterAlive(alive)) => Ok(self.vrouter_alive(peer, &alive)?),
+            Some(Kind::IdentityProbe(probe)) => {
+                let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+                let holder = match app {
+                    Some(app) => probe_here(&app, &probe).await,
+                    None => Holder::Absent,
+                };
+                Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
+            }
             None => {
                 Err(Problem::invalid("question_unknown", "this member does not know that question")
                     .into())

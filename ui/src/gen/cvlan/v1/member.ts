@@ -191,7 +191,27 @@ export interface VoterQuestion {
     | VRouterAlive
     | undefined;
   /** From one who votes to another one who votes: keep this cluster key, too. It may soon seal the log's secrets. */
-  nextKey?: ClusterKeys | undefined;
+  nextKey?:
+    | ClusterKeys
+    | undefined;
+  /** From any member to the member at which a node is online: is that node's stream alive? */
+  identityProbe?: IdentityProbe | undefined;
+}
+
+/**
+ * IdentityProbe describes an agent that connects as a node which is online already. The body of the reply is one byte:
+ * 0 unknown, 1 no live stream, 2 a live stream that may be younger than the agent's, 3 a live stream of another process.
+ */
+export interface IdentityProbe {
+  nodeId: string;
+  /** Empty unless the node is a gateway. */
+  vrouterId: string;
+  /** IP address of the agent. */
+  source: string;
+  /** Upper bound for the time since the agent connected. */
+  ageMs: string;
+  /** False if the agent has no checkpoint, as after a refusal. */
+  hasMap: boolean;
 }
 
 /**

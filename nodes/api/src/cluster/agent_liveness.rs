@@ -1,0 +1,54 @@
+//! Shows whether the agent of a sync stream is still alive. `service/duplicate_identity.rs` uses it.
+//!
+//! Agents of every version acknowledge each new checkpoint. A checkpoint that did not exist before the probe began
+//! therefore works as a nonce: neither a half-open connection nor a delayed segment can acknowledge it.
+
+use cvlan_core::id::{Checkpoint, VRouterId};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+
+/// The acknowledgements of one connection.
+pub struct Liveness {
+    opened: Instant,
+    /// The last acknowledged checkpoint, and its sender if that is a vrouter.
+    acked: watch::Sender<Option<(Checkpoint, Option<VRouterId>)>>,
+    /// Asks the stream's task to send the newest checkpoint.
+    pub probed: Notify,
+}
+
+impl Default for Liveness {
+    fn default() -> Self {
+        Self { opened: Instant::now(), acked: watch::Sender::default(), probed: Notify::new() }
+    }
+}
+
+impl Liveness {
+    /// Time since the connection opened.
+    pub fn age(&self) -> Duration {
+        self.opened.elapsed()
+    }
+
+    /// Records an acknowledgement.
+    pub fn record_ack(&self, checkpoint: Checkpoint, vrouter: Option<VRouterId>) {
+        self.acked.send_replace(Some((checkpoint, vrouter)));
+    }
+
+    /// Returns true once the agent has acknowledged a checkpoint. A polling agent never does.
+    pub fn can_probe(&self) -> bool {
+        self.acked.borrow().is_some()
+    }
+
+    /// The vrouter at the other end; `None` for a machine, and before the first acknowledgement.
+    pub fn vrouter(&self) -> Option<VRouterId> {
+        self.acked.borrow().and_then(|(_, vrouter)| vrouter)
+    }
+
+    /// Has `nonce` sent to the agent, and returns when the agent has acknowledged it.
+    pub async fn probe(&self, nonce: Checkpoint) {
+        self.probed.notify_one();
+        let covers = |acked: Checkpoint| acked.epoch == nonce.epoch && acked.seq >= nonce.seq;
+        let mut acked = self.acked.subscribe();
+        // The sender lives as long as `self`.
+        let _ = acked.wait_for(|last| last.is_some_and(|(at, _)| covers(at))).await;
+    }
+}
