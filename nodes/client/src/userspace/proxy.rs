@@ -76,7 +76,11 @@ async fn serve(mut stream: TcpStream, client: Client) {
                 tracing::debug!("a SOCKS client of the proxy: {error}");
             }
         }
-        (Ok(Ok(1)), _) => http::serve(stream, client).await,
+        (Ok(Ok(1)), _) => {
+            if let Err(error) = http::serve(stream, client).await {
+                tracing::debug!("an HTTP client of the proxy: {error}");
+            }
+        }
         // It has gone, or says nothing.
         _ => {}
     }
