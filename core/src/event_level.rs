@@ -5,7 +5,7 @@
 //! The list of nouns has the level of each noun. Here is what came later.
 
 use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL,
+    DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL, LEVEL_8,
     SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
@@ -39,6 +39,11 @@ fn later_level(body: &Body) -> u32 {
         },
         Body::Node(e) => node_level_min(e),
         Body::Presence(e) => match &e.kind {
+            Some(presence_event::Kind::FaultsChanged(e))
+                if e.nodes.iter().any(|node| node.peer_changed.is_some()) =>
+            {
+                LEVEL_8
+            }
             Some(
                 presence_event::Kind::FaultsChanged(_) | presence_event::Kind::DevicesHeard(_),
             ) => HEALTH_LEVEL,

@@ -8,7 +8,9 @@
 //! They stay while the machine connects anew: nothing moves to and fro because a stream was
 //! interrupted.
 
+use crate::event::LEVEL_8;
 use crate::id::{MemberId, NodeId, TenantId};
+use crate::ipv6_off::is_switched;
 use crate::name::text_shown;
 use crate::network_map::{GATEWAYS, POLICY};
 use crate::route::is_online;
@@ -18,7 +20,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::fault_record::{
-    AGENT_OLD, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, RULES_UNENFORCED, UPGRADE_FAILED,
+    AGENT_OLD, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, IPV6_OFF, RULES_UNENFORCED,
+    UPGRADE_FAILED,
 };
 
 /// The feature of agents that report their faults.
@@ -114,6 +117,11 @@ pub fn upgrade_failed(why: &str) -> v1::Fault {
 /// The fault of a node that has a clone; `detail` names the clone and the remedy. Routes stay with the node.
 pub fn duplicate_identity(detail: &str) -> v1::Fault {
     without_networks(DUPLICATE_IDENTITY, detail)
+}
+
+/// The fault of a machine that has IPv6 switched off.
+pub fn ipv6_off() -> v1::Fault {
+    without_networks(IPV6_OFF, "IPv6 is switched off on this machine")
 }
 
 /// A fault that keeps no packet from passing through the machine.
@@ -244,10 +252,11 @@ fn changed(
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
         RULES_UNENFORCED => has_rules,
+        IPV6_OFF => home.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
         _ => true,
     });
     let is_new = !faults.iter().map(Fault::of).eq(home.faults(node).iter().cloned());
-    is_new.then(|| v1::NodeFaults { node_id: node.text(), faults })
+    is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
 }
 
 /// What of a member's report is new, each node once.
@@ -255,11 +264,16 @@ pub(crate) fn reported(
     home: &TenantState,
     member: MemberId,
     said: &[v1::NodeFaults],
+    level: u32,
 ) -> Vec<v1::NodeFaults> {
     let nodes: BTreeMap<NodeId, _> =
         said.iter().map(|node| (NodeId::of(&node.node_id), &node.faults)).collect();
     let nodes = nodes.into_iter().take(FAULTY_NODES_MAX);
-    nodes.filter_map(|(node, faults)| changed(home, member, node, faults)).collect()
+    let marked = |next: v1::NodeFaults| {
+        let peer_changed = (level >= LEVEL_8 && is_switched(home, &next)).then_some(true);
+        v1::NodeFaults { peer_changed, ..next }
+    };
+    nodes.filter_map(|(node, faults)| changed(home, member, node, faults)).map(marked).collect()
 }
 
 /// Puts the faults of a node into the state. A node that never was connected has none.

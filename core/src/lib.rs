@@ -36,6 +36,7 @@ pub mod id;
 pub mod idempotency;
 pub mod install_line;
 pub mod internet;
+mod ipv6_off;
 mod join_token;
 mod key_proof;
 pub mod log;

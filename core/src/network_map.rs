@@ -8,6 +8,7 @@
 use crate::change_index::{Row, Thing};
 use crate::event::tenant_of;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId};
+use crate::ipv6_off::scopes_switched;
 use crate::node::{Node, Reached, Status};
 use crate::nouns;
 use crate::policy::access::labels;
@@ -195,6 +196,9 @@ impl NodeView {
     /// the features [`GATEWAYS`] and [`EXITS`].
     pub fn peer(&self, node: &Node, gateways: bool, exits: bool) -> v1::Peer {
         let mut peer = peer_of(node);
+        if self.tenant.is_ipv6_off(node.id) {
+            peer.ipv6.clear();
+        }
         match node.reached {
             Reached::ThroughGateway if gateways => {
                 peer.behind_gateway = Some(true);
@@ -330,6 +334,7 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     let home = state.tenants.get(&tenant).map(|home| &**home);
     let moved = home.map(|home| route::scopes_moved(home, event)).unwrap_or_default();
     let ruled = home.map(|home| nouns::policy::scopes_ruled(home, event)).unwrap_or_default();
-    let scopes = nouns::scope(home, event).into_iter().chain(moved).chain(ruled);
+    let switched = home.map(|home| scopes_switched(home, event)).unwrap_or_default();
+    let scopes = nouns::scope(home, event).into_iter().chain(moved).chain(ruled).chain(switched);
     scopes.map(move |cvlan| (tenant, cvlan))
 }

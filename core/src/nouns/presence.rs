@@ -12,6 +12,7 @@
 //! for the session that the node has: an agent that moved on is not sent away by the member that it
 //! left.
 
+use super::route_choice::file_change;
 use crate::device_presence;
 use crate::event::{Fact, Stamp};
 use crate::fault::{self, Fault};
@@ -242,7 +243,7 @@ impl Noun for PresenceCommand {
             }
             Self::Faults { tenant, member, nodes: said } => {
                 let home = state.tenants.get(tenant);
-                let nodes = home.map(|home| fault::reported(home, *member, &said.nodes));
+                let nodes = home.map(|home| fault::reported(home, *member, &said.nodes, ctx.level));
                 let nodes = nodes.unwrap_or_default();
                 let changed = (!nodes.is_empty()).then_some(v1::PresenceFaultsChanged { nodes });
                 let kind = changed.map(Kind::FaultsChanged);
@@ -276,6 +277,9 @@ impl Noun for PresenceCommand {
                 let Some(home) = state.tenant_mut(tenant) else { return };
                 for node in &e.nodes {
                     fault::insert(home, NodeId::of(&node.node_id), &node.faults);
+                    if node.peer_changed() {
+                        file_change(home, NodeId::of(&node.node_id), stamp.seq);
+                    }
                 }
             }
             Some(Kind::DevicesHeard(e)) => device_presence::apply(state, tenant, e),
@@ -344,7 +348,7 @@ impl Noun for PresenceCommand {
         };
         let fault = v1::Fault { code: "tunnel_down".into(), detail: String::new(), networks };
         let faults = rng.one_in(2).then_some(fault).into_iter().collect();
-        let nodes = vec![v1::NodeFaults { node_id: node.text(), faults }];
+        let nodes = vec![v1::NodeFaults { node_id: node.text(), faults, peer_changed: None }];
         let nodes = v1::PresenceFaultsChanged { nodes };
         Some(Self::Faults { tenant: state.node_tenant(*node)?, member: last.member, nodes })
     }

@@ -185,7 +185,7 @@ mod tests {
         let networks = networks.iter().map(|&net| net.to_owned()).collect();
         let fault = v1::Fault { code: code.to_owned(), detail: String::new(), networks };
         let faults = Some(fault).filter(|_| !code.is_empty()).into_iter().collect();
-        let nodes = vec![v1::NodeFaults { node_id: node(n).text(), faults }];
+        let nodes = vec![v1::NodeFaults { node_id: node(n).text(), faults, peer_changed: None }];
         let (tenant, member) = (tenant(1), MemberId::FOUNDER);
         let nodes = v1::PresenceFaultsChanged { nodes };
         told(w, PresenceCommand::Faults { tenant, member, nodes });

@@ -11,6 +11,7 @@
 
 mod clones;
 mod connect_proxy;
+mod ipv6_off;
 mod namespaces;
 mod pairs;
 mod routes;

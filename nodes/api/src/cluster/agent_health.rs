@@ -1,7 +1,7 @@
 //! What a machine says of its packets on its stream. The log gets its faults, see `service/presence.rs`;
 //! the rest stays in memory.
 
-use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent};
+use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off};
 use cvlan_proto::v1::{Fault, Health};
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,8 @@ impl AgentHealth {
 
     /// Takes a report.
     pub fn hear(&mut self, mut health: Health) {
-        self.faults = Some(std::mem::take(&mut health.faults));
+        let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
+        self.faults = Some(ipv6_off.into_iter().chain(health.faults.drain(..)).collect());
         self.paths = Some(Box::new(health));
     }
 

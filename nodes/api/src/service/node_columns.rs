@@ -68,7 +68,11 @@ impl Columns {
         answer.gateway.push(yes(node.reached == Reached::AsGateway));
         let faults = home.faults_shown(node.id);
         if !faults.is_empty() {
-            answer.faults.push(v1::NodeFaults { node_id: node.id.text(), faults });
+            answer.faults.push(v1::NodeFaults {
+                node_id: node.id.text(),
+                faults,
+                peer_changed: None,
+            });
         }
         if let Some(health) = online.then(|| app.streams.health(node.id)).flatten() {
             let (node_id, health) = (node.id.text(), Some(health));

@@ -14,10 +14,10 @@
 use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::duplicate_identity::other_member;
-use cvlan_core::fault::{FAULTY_NODES_MAX, faults_due};
+use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, faults_due};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
 use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, due};
-use cvlan_core::rules::HEALTH_LEVEL;
+use cvlan_core::rules::{HEALTH_LEVEL, LEVEL_8};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::{Head, Status};
@@ -112,7 +112,9 @@ fn faults_changed(
     if head.feature_level < HEALTH_LEVEL {
         return None;
     }
-    let (said, pause) = app.streams.faults(node)?;
+    let (mut said, pause) = app.streams.faults(node)?;
+    // At a lower level the event could not notify the node's peers.
+    said.retain(|fault| fault.code != IPV6_OFF || head.feature_level >= LEVEL_8);
     let changed = faults_due(&head.machine, app.member, node, &said)?;
     if pause.is_zero() {
         return Some(changed);

@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::gateway_reach::GatewayReach;
-use cvlan_core::fault::rules_unenforced;
+use cvlan_core::fault::{IPV6_OFF, rules_unenforced};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuestion, UNREACHED, Warning};
 use cvlan_link::store::StoreError;
@@ -65,6 +65,10 @@ pub(crate) async fn watch(
                 true => gateway.fault.clone(),
                 false => gateway.check(shared, controller, &status).await,
             });
+            let is_ipv6_off = status.warnings.iter().any(|warning| warning.code == IPV6_OFF);
+            if shared.is_ipv6_off.replace(is_ipv6_off) != is_ipv6_off {
+                shared.altered.send_replace(());
+            }
             if looks >= PATHS {
                 looks = 0;
                 now = match summary(shared, status) {
@@ -72,6 +76,7 @@ pub(crate) async fn watch(
                     Err(error) => return error,
                 };
             }
+            now.ipv6_off = is_ipv6_off.then_some(true);
             found.extend(shared.upgrade.fault());
             now.faults = faults.update(found, Instant::now());
         } else {

@@ -30,7 +30,7 @@ use cvlan_link::store::{Store, StoreError};
 use cvlan_link::sync::{Effect, Live, Sink};
 use cvlan_proto::v1::{self, Fault};
 use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
@@ -75,6 +75,8 @@ pub(crate) struct Shared {
     cvland_trouble: RefCell<Option<(Fault, Instant)>>,
     /// The machine itself or a peer has changed, or is gone.
     altered: watch::Sender<()>,
+    /// IPv6 is switched off on the tunnel's interface.
+    is_ipv6_off: Cell<bool>,
     /// Why names are not written.
     names_trouble: RefCell<Option<Warning>>,
     /// Why no controller knows which networks this machine offers.

@@ -154,7 +154,10 @@ impl Names {
         let mut store = shared.store.borrow_mut();
         let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
         let table = table(&self.block);
-        let Some(own) = own else { return Ok(table.remove().map(|()| Written::Done)) };
+        let Some(mut own) = own else { return Ok(table.remove().map(|()| Written::Done)) };
+        if shared.is_ipv6_off.get() {
+            own.addresses.retain(|address| !address.contains(':'));
+        }
         if self.setting == HostsFile::System && !interface_exists(&self.block.device) {
             return Ok(Ok(Written::Waits));
         }

@@ -19,11 +19,11 @@ use cvlan_link::renew::renew;
 use cvlan_link::store::{HAS_LEFT, Store, StoreError};
 use cvlan_link::sync::{End, Follow, Host, Live, follow};
 use cvlan_proto::v1;
-use cvlan_system::interfaces::{ENDPOINTS_MAX, Interfaces};
+use cvlan_system::interfaces::{ENDPOINTS_MAX, Interfaces, is_ipv6_off};
 use cvlan_system::name_table::file_of_system;
 use cvlan_system::network_watch::{NETWORK_GONE, NetworkWatch, Watch, container_network_gone};
 use ipnet::IpNet;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read};
@@ -311,8 +311,10 @@ async fn follow_until_gone(
     let (live_tx, live) = watch::channel(Live::default());
     let (running_tx, running) = watch::channel(None);
     let (endpoints_tx, endpoints) = watch::channel(endpoints_read(settings, &info));
+    // Known from the first report on, so that a restart does not bring the IPv6 address back for a moment.
+    let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
     let (info_tx, infos) = watch::channel(info);
-    let (health_tx, health) = watch::channel(v1::Health::default());
+    let (health_tx, health) = watch::channel(v1::Health { ipv6_off, ..v1::Health::default() });
     let tls = enrol::identity_tls(&identity, store.authorities()?)?;
     let controller = ControllerClient::new(&tls)?;
     let follow_with = Follow {
@@ -336,6 +338,7 @@ async fn follow_until_gone(
         cvland: cvland_asked,
         cvland_trouble: RefCell::default(),
         altered: watch::Sender::new(()),
+        is_ipv6_off: Cell::new(ipv6_off.is_some()),
         names_trouble: RefCell::default(),
         offers_trouble: RefCell::default(),
         upgrade: UpgradeWish::new(&settings.state_dir),

@@ -2,6 +2,7 @@
 
 use super::config::Peer;
 use super::{Daemon, access};
+use cvlan_core::fault::IPV6_OFF;
 use cvlan_link::local::{
     AWAY, DIRECT, DropCounter, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
 };
@@ -48,14 +49,14 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// Other machines prefer the IPv6 address of a name, which this machine does not take.
+    /// `cvlan-ctrl` reports this to the controller, which removes the IPv6 address from the machine's name.
     fn ipv6_off(&self) -> Option<Warning> {
         let config = self.config.as_ref().filter(|_| self.up)?;
         let address = config.addresses.iter().map(IpNet::addr).find(IpAddr::is_ipv6)?;
         is_ipv6_off(&self.ifname).then(|| Warning {
-            code: "ipv6_off".to_owned(),
+            code: IPV6_OFF.to_owned(),
             detail: format!(
-                "IPv6 is switched off on this machine, so others do not reach it at {address}, which its name leads to; \
+                "IPv6 is switched off on this machine, so others do not reach it at {address}; \
                  switch IPv6 on (sysctl net.ipv6.conf.all.disable_ipv6=0), or let them use its IPv4 address"
             ),
             ..Warning::default()

@@ -106,7 +106,7 @@ impl Follow {
             let answer = tokio::select! {
                 answer = ask(&controller, url, request, &health) => answer,
                 // The value would stay locked while this waits.
-                true = async { self.health.wait_for(|now| now.faults != health.faults).await.is_ok() } => {
+                true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off) != (&health.faults, health.ipv6_off)).await.is_ok() } => {
                     sleep_until(began + APART).await;
                     continue;
                 }
@@ -158,8 +158,16 @@ fn question(hello: v1::Hello) -> v1::PollRequest {
 /// For the header: earlier controllers refuse a body with fields that they do not know.
 fn reported(health: &v1::Health) -> String {
     let (faults, direct, relayed) = (health.faults.clone(), health.direct, health.relayed);
-    let (rx_bytes, tx_bytes) = (health.rx_bytes, health.tx_bytes);
-    let short = v1::Health { direct, relayed, rx_bytes, tx_bytes, faults, ..v1::Health::default() };
+    let (rx_bytes, tx_bytes, ipv6_off) = (health.rx_bytes, health.tx_bytes, health.ipv6_off);
+    let short = v1::Health {
+        direct,
+        relayed,
+        rx_bytes,
+        tx_bytes,
+        faults,
+        ipv6_off,
+        ..v1::Health::default()
+    };
     BASE64.encode(short.encode_to_vec())
 }
 

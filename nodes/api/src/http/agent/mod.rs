@@ -207,9 +207,11 @@ async fn online(
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let asked = query.filter(|(name, _)| name == "node").take(ONLINE_MAX);
     let online: Vec<NodeId> = asked.map(|(_, id)| NodeId::of(&id)).filter(is_online).collect();
-    let faults = online
-        .iter()
-        .map(|id| v1::NodeFaults { node_id: id.text(), faults: here.tenant.faults_shown(*id) });
+    let faults = online.iter().map(|id| v1::NodeFaults {
+        node_id: id.text(),
+        faults: here.tenant.faults_shown(*id),
+        peer_changed: None,
+    });
     json(&v1::OnlineResponse {
         faults: faults.filter(|node| !node.faults.is_empty()).collect(),
         node_ids: online.iter().map(|id| id.text()).collect(),

@@ -45,6 +45,8 @@ export interface PresenceFaultsChanged {
 export interface NodeFaults {
   nodeId: string;
   faults: Fault[];
+  /** In events, from feature level 8: the fault ipv6_off begins or ends, so the node's peers get a delta. */
+  peerChanged?: boolean | undefined;
 }
 
 /**

@@ -218,6 +218,8 @@ export interface Health {
   txBytes: string;
   /** At most 8. */
   faults: Fault[];
+  /** True if IPv6 is switched off on the machine. From feature level 8 its peers then get no Peer.ipv6 for it. */
+  ipv6Off?: boolean | undefined;
 }
 
 /**
@@ -246,7 +248,10 @@ export interface Redirect {
   afterMs: number;
 }
 
-/** Bye ends the stream; code is a stable problem code (node_deleted, node_disabled, superseded). */
+/**
+ * Bye ends the stream; code is a stable problem code (node_deleted, node_disabled, superseded, duplicate_identity).
+ * Only agents with the feature "duplicates" get duplicate_identity; other clones get node_disabled.
+ */
 export interface Bye {
   code: string;
   detail: string;
