@@ -20,8 +20,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::fault_record::{
-    AGENT_OLD, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, IPV6_OFF, RULES_UNENFORCED,
-    UPGRADE_FAILED,
+    AGENT_OLD, CONNECTIONS_EXHAUSTED, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, IPV6_OFF,
+    RULES_UNENFORCED, UPGRADE_FAILED,
 };
 
 /// The feature of agents that report their faults.

@@ -13,6 +13,8 @@ pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 pub const UPGRADE_FAILED: &str = "upgrade_failed";
 /// A clone of the machine is being refused. Packets still pass through the machine that is connected.
 pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
+/// A machine in userspace mode has no room for another connection.
+pub const CONNECTIONS_EXHAUSTED: &str = "connections_exhausted";
 /// IPv6 is switched off on the machine, so its name has no IPv6 address.
 pub const IPV6_OFF: &str = "ipv6_off";
 

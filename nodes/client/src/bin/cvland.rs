@@ -10,6 +10,7 @@ use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};
 use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -200,12 +201,17 @@ async fn proxy_start(
     stack: Arc<Stack>,
     publisher: Publisher,
 ) -> Result<()> {
+    // With the usual soft limit of 1,024, descriptors would run out before the connection table is full.
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!("cannot raise the limit for open files: {error}");
+    }
     let names = MachineNames::default();
     let dialer = Dialer::new(stack.clone(), names.clone(), published);
     let proxy = Proxy::listen(listen, dialer).await?;
     let address = proxy.address()?;
     tracing::info!(%address, "the proxy listens, for SOCKS5 and HTTP");
-    cvland.proxy_set(address, names);
+    cvland.proxy_set(address, names, stack.clone());
     tokio::spawn(stack.run());
     tokio::spawn(publisher.run());
     tokio::spawn(proxy.run());

@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::gateway_reach::GatewayReach;
-use cvlan_core::fault::{IPV6_OFF, rules_unenforced};
+use cvlan_core::fault::{CONNECTIONS_EXHAUSTED, IPV6_OFF, rules_unenforced};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuestion, UNREACHED, Warning};
 use cvlan_link::store::StoreError;
@@ -97,9 +97,10 @@ pub(crate) async fn watch(
     }
 }
 
-/// A warning that concerns networks behind this machine, as a controller is told.
+/// The fault for a warning about networks behind this machine, or about a full connection table.
 fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
+        CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
         _ if warning.networks.is_empty() => return None,
         "network_down" | "network_unreachable" => "network_down",
         _ => "forwarding_blocked",

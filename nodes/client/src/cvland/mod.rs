@@ -20,7 +20,7 @@ mod save;
 pub mod serve;
 mod status;
 
-use crate::userspace::MachineNames;
+use crate::userspace::{MachineNames, PeerChange, Stack};
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_proto::v1;
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
@@ -28,6 +28,7 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -91,6 +92,7 @@ pub struct Daemon<T> {
     controllers: Vec<IpAddr>,
     /// In the place of a TUN device.
     proxy: Option<(SocketAddr, MachineNames)>,
+    stack: Option<Arc<Stack>>,
     tunnel: T,
 }
 
@@ -160,6 +162,7 @@ impl<T: Tunnel> Daemon<T> {
             host_network: HostNetwork::default(),
             controllers,
             proxy: None,
+            stack: None,
             tunnel,
         })
     }
@@ -191,8 +194,8 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     /// Programs of this machine reach the CVLAN by a proxy at `address`, which has to know `names`.
-    pub fn proxy_set(&mut self, address: SocketAddr, names: MachineNames) {
-        self.proxy = Some((address, names));
+    pub fn proxy_set(&mut self, address: SocketAddr, names: MachineNames, stack: Arc<Stack>) {
+        (self.proxy, self.stack) = (Some((address, names)), Some(stack));
     }
 
     /// Answers a request. [`Reply::Done`] means running, and durable but for where peers are.
@@ -231,6 +234,7 @@ impl<T: Tunnel> Daemon<T> {
             self.behind |= self.access.whole(own.as_ref(), &peers);
             self.update_filter();
             self.networks.whole(own.as_ref(), &peers);
+            self.update_stack(true, &peers, &[], exit);
             // Whatever fails here, the whole configuration mends.
             let _ = self.routes_set(self.networks.routes(exit), now).await;
             let peers = self.devices.whole(&peers);
@@ -241,6 +245,7 @@ impl<T: Tunnel> Daemon<T> {
             self.behind |= self.access.patch(own.as_ref(), &peers, &removed);
             self.update_filter();
             self.networks.patch(own.as_ref(), &peers, &removed);
+            self.update_stack(false, &peers, &removed, exit);
             let upserts = self.devices.patch(&peers, &mut removed);
             // Rules are told with them.
             let is_new = |new: &Vec<IpNet>| self.config.iter().any(|known| known.addresses != *new);
@@ -249,6 +254,20 @@ impl<T: Tunnel> Daemon<T> {
             self.routes_set(self.networks.routes(exit), now).await?;
         }
         Ok(known?)
+    }
+
+    /// In userspace mode, ends the connections of peers and routes that are gone.
+    fn update_stack(
+        &self,
+        is_whole: bool,
+        upserts: &[v1::Peer],
+        removed: &[Uuid],
+        exit: Option<Uuid>,
+    ) {
+        if let Some(stack) = &self.stack {
+            let networks = by_router(&self.networks.routes(exit)).into_values().flatten().collect();
+            stack.update_peers(PeerChange { is_whole, upserts, removed, networks });
+        }
     }
 
     /// Has packets judged by the rules of this moment; before the tunnel has new peers, so that none of their packets

@@ -36,6 +36,7 @@ impl<T: Tunnel> Daemon<T> {
                 .map(warning)
                 .chain(troubles)
                 .chain(self.ipv6_off())
+                .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion()))
                 .collect(),
             dropped: filter.dropped.iter().map(access::dropped).collect(),
             rules: filter.rules.iter().map(access::rule_count).collect(),

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 /// Knows the way to every address and name.
 pub struct Dialer {
-    stack: Arc<Stack>,
+    pub(super) stack: Arc<Stack>,
     names: MachineNames,
     published: Vec<Publish>,
 }

@@ -1,36 +1,144 @@
-//! smoltcp's way into the tunnel.
+//! smoltcp's path into the tunnel. The segments of each connection pass through its [`Sender`].
 
+use super::segment::Segment;
+use super::sender::Sender;
 use cvlan_tunnel::{MTU_MIN, PacketPort};
+use smoltcp::iface::SocketHandle;
 use smoltcp::phy::{
-    Checksum, Device, DeviceCapabilities, Medium, PacketMeta, RxToken, SegmentationCapabilities,
-    TxToken,
+    Checksum, Device, DeviceCapabilities, Medium, RxToken, SegmentationCapabilities, TxToken,
 };
 use smoltcp::time::Instant as Time;
+use smoltcp::wire::{TcpControl, TcpRepr, TcpSeqNumber};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
+use tokio::sync::Notify;
 
-/// The longest packet that the tunnel cuts into many.
-const PIECE_BYTES: usize = 65_535;
+/// The longest packet that smoltcp may write.
+const GSO_PACKET_BYTES: usize = 65_535;
 
-/// The tunnel, for as long as smoltcp works with it.
+/// This machine's end of a connection, and the peer's.
+pub(super) type Ends = (SocketAddr, SocketAddr);
+
+/// Takes IP packets: the tunnel, or a simulated link.
+pub(super) trait PacketSink: Send {
+    /// As [`PacketPort::send`].
+    fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8]));
+
+    /// As [`PacketPort::flush`].
+    fn flush_packets(&mut self) {}
+}
+
+impl PacketSink for PacketPort {
+    fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8])) {
+        self.send(length, each, write);
+    }
+
+    fn flush_packets(&mut self) {
+        self.flush();
+    }
+}
+
+/// The state of a connection that smoltcp does not keep.
+pub(super) struct Flow {
+    pub handle: SocketHandle,
+    pub sender: Sender,
+    /// Notified when the stack gives the connection up.
+    pub aborted: Arc<Notify>,
+    /// When the peer last sent anything but a reset.
+    pub last_seen: Time,
+    pub is_reset: bool,
+    /// The number that acknowledges the peer's FIN.
+    pub fin_ack: Option<TcpSeqNumber>,
+}
+
+impl Flow {
+    /// Reads a segment of the peer, before smoltcp does.
+    pub fn observe(&mut self, now: Time, tcp: &TcpRepr<'_>) {
+        if tcp.control == TcpControl::Rst {
+            self.is_reset = true;
+            return;
+        }
+        if tcp.control == TcpControl::Fin {
+            self.fin_ack = Some(tcp.seq_number + tcp.segment_len());
+        }
+        self.last_seen = now;
+        self.sender.observe(now, tcp);
+    }
+
+    /// The ACK of the peer's FIN, once it has been sent.
+    pub fn final_ack(&self) -> Option<TcpRepr<'static>> {
+        self.sender.last_ack().filter(|ack| ack.ack_number == self.fin_ack)
+    }
+}
+
+/// Everything between smoltcp and the tunnel.
+#[derive(Default)]
+pub(super) struct Egress {
+    /// `None` before the tunnel is up.
+    pub sink: Option<Box<dyn PacketSink>>,
+    pub flows: BTreeMap<Ends, Flow>,
+    /// smoltcp writes its packets here.
+    scratch: Vec<u8>,
+}
+
+impl Egress {
+    /// Sends a segment of at most one MSS.
+    pub fn send_segment(&mut self, segment: &Segment<'_>) {
+        if let Some(sink) = &mut self.sink {
+            sink.send_packet(segment.packet_len(), None, &mut |packet| _ = segment.emit(packet));
+        }
+    }
+
+    /// Sends what the senders of the open sockets have ready. Returns their next timer.
+    pub fn transmit(&mut self, now: Time, is_open: impl Fn(SocketHandle) -> bool) -> Option<Time> {
+        let sink = self.sink.as_mut()?;
+        let mut due = None;
+        for (&(from, to), Flow { sender, handle, .. }) in &mut self.flows {
+            if !is_open(*handle) {
+                continue;
+            }
+            sender.run_timers(now);
+            while let Some((tcp, payload)) = sender.next_segment(now) {
+                let segment = Segment { from, to, tcp };
+                let each =
+                    u16::try_from(sender.mss()).ok().filter(|_| payload.len() > sender.mss());
+                let mut write =
+                    |packet: &mut [u8]| sender.read(payload.start, segment.emit(packet));
+                sink.send_packet(segment.packet_len() + payload.len(), each, &mut write);
+            }
+            due = sender.due().into_iter().chain(due).min();
+        }
+        sink.flush_packets();
+        due
+    }
+
+    /// Takes a packet that smoltcp has written.
+    fn forward(&mut self, now: Time, packet: &[u8]) {
+        if let Some(mut segment) = Segment::parse(packet)
+            && let Some(flow) = self.flows.get_mut(&(segment.from, segment.to))
+        {
+            if let Some(seq) = flow.sender.accept(now, &segment.tcp) {
+                segment.tcp.seq_number = seq;
+                self.send_segment(&segment);
+            }
+        } else if let Some(sink) = &mut self.sink {
+            sink.send_packet(packet.len(), None, &mut |frame| frame.copy_from_slice(packet));
+        }
+    }
+}
+
+/// The device that smoltcp polls.
 pub(super) struct Link<'a> {
     /// A packet of a peer, to be received.
     pub received: Option<&'a [u8]>,
-    /// `None` before the tunnel is up.
-    pub port: Option<&'a mut PacketPort>,
+    pub egress: &'a mut Egress,
 }
 
 pub(super) struct Received<'a>(&'a [u8]);
 
-pub(super) struct ToSend<'a> {
-    port: Option<&'a mut PacketPort>,
-    each: Option<u16>,
-}
-
-impl Link<'_> {
-    fn send_token(&mut self) -> ToSend<'_> {
-        ToSend { port: self.port.as_deref_mut(), each: None }
-    }
-}
+pub(super) struct ToSend<'a>(&'a mut Egress, Time);
 
 impl Device for Link<'_> {
     type RxToken<'a>
@@ -42,25 +150,25 @@ impl Device for Link<'_> {
     where
         Self: 'a;
 
-    fn receive(&mut self, _: Time) -> Option<(Received<'_>, ToSend<'_>)> {
+    fn receive(&mut self, now: Time) -> Option<(Received<'_>, ToSend<'_>)> {
         let received = self.received.take()?;
-        Some((Received(received), self.send_token()))
+        Some((Received(received), ToSend(self.egress, now)))
     }
 
-    fn transmit(&mut self, _: Time) -> Option<ToSend<'_>> {
-        Some(self.send_token())
+    fn transmit(&mut self, now: Time) -> Option<ToSend<'_>> {
+        Some(ToSend(self.egress, now))
     }
 
     fn capabilities(&self) -> DeviceCapabilities {
         let mut capabilities = DeviceCapabilities::default();
         capabilities.medium = Medium::Ip;
-        // smoltcp does not learn from ICMP that a path is narrow. Each path takes so much.
+        // smoltcp has no path MTU discovery. Every path carries this size.
         capabilities.max_transmission_unit = usize::from(MTU_MIN);
         // The tunnel makes the checksums that leave.
         capabilities.checksum.tcp = Checksum::Rx;
         let mut segmentation = SegmentationCapabilities::default();
-        // smoltcp 0.14 drops such pieces of IPv6.
-        segmentation.tcpv4 = NonZeroUsize::new(PIECE_BYTES);
+        // smoltcp 0.14 drops GSO packets of IPv6.
+        segmentation.tcpv4 = NonZeroUsize::new(GSO_PACKET_BYTES);
         capabilities.segmentation = segmentation;
         capabilities
     }
@@ -74,13 +182,15 @@ impl RxToken for Received<'_> {
 
 impl TxToken for ToSend<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, length: usize, write: F) -> R {
-        match self.port {
-            Some(port) => port.send(length, self.each, write),
-            None => write(&mut vec![0; length]),
+        let Self(egress, now) = self;
+        let mut scratch = std::mem::take(&mut egress.scratch);
+        if scratch.len() < length {
+            scratch.resize(length, 0);
         }
-    }
-
-    fn set_meta(&mut self, meta: PacketMeta) {
-        self.each = meta.segmentation_offload_size.map(|each| each.get());
+        let packet = scratch.get_mut(..length).unwrap_or_default();
+        let written = write(packet);
+        egress.forward(now, packet);
+        egress.scratch = scratch;
+        written
     }
 }

@@ -2,6 +2,7 @@
 
 use super::connection::join;
 use super::dial::{Client, Dialer};
+use super::socket_table::CONNECTIONS_MAX;
 use super::{http, socks};
 use anyhow::{Context, Result};
 use std::convert::Infallible;
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 /// Clients at a time. Further ones wait until another one ends.
-const CLIENTS_MAX: usize = 1_024;
+const CLIENTS_MAX: usize = CONNECTIONS_MAX;
 /// How long a client may take until it has said where to go.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 
@@ -48,9 +49,11 @@ impl Proxy {
     pub async fn run(self) -> Infallible {
         let free = Arc::new(Semaphore::new(CLIENTS_MAX));
         loop {
+            self.dialer.stack.set_proxy_full(free.available_permits() == 0);
             let Ok(permit) = free.clone().acquire_owned().await else {
                 return std::future::pending().await;
             };
+            self.dialer.stack.set_proxy_full(false);
             match self.listener.accept().await {
                 Ok((stream, _)) => {
                     let dialer = self.dialer.clone();

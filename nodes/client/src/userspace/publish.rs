@@ -1,7 +1,8 @@
 //! Ports that machines of the CVLAN reach on this one, and the local services behind them.
 
 use super::connection::{DIAL_MAX, join};
-use super::stack::{Arrival, Stack};
+use super::socket_table::Arrival;
+use super::stack::Stack;
 use super::stream;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -75,8 +76,8 @@ impl Stack {
 impl Publisher {
     /// Does it for ever.
     pub async fn run(mut self) -> Infallible {
-        while let Some(Arrival { port, from, handle }) = self.arrivals.recv().await {
-            let connection = stream::TcpStream::new(&self.stack, handle);
+        while let Some(Arrival { port, from, socket }) = self.arrivals.recv().await {
+            let connection = stream::TcpStream::new(&self.stack, socket);
             let Some(publish) = self.published.iter().find(|own| own.port == port).cloned() else {
                 continue;
             };

@@ -1,5 +1,6 @@
 //! A TCP connection with a machine of the CVLAN.
 
+use super::socket_table::SocketRef;
 use super::stack::Stack;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{RecvError, State};
@@ -10,11 +11,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 
 /// It ends as it does in the kernel: what was written still leaves after a drop.
 pub(super) struct TcpStream {
     stack: Arc<Stack>,
     handle: SocketHandle,
+    /// Notified when the stack gives the connection up.
+    pub aborted: Arc<Notify>,
     /// Bytes read since the peer may have heard that there is room for more.
     unannounced: usize,
 }
@@ -24,17 +28,17 @@ impl TcpStream {
     pub async fn connect(stack: &Arc<Stack>, to: SocketAddr) -> io::Result<Self> {
         let stream = {
             let mut connections = stack.lock();
-            let handle = connections.open(to)?;
+            let socket = connections.open(to, stack.now())?;
             stack.work(&mut connections);
-            Self::new(stack, handle)
+            Self::new(stack, socket)
         };
         stream.opened().await?;
         Ok(stream)
     }
 
     /// For a connection that a peer opens.
-    pub fn new(stack: &Arc<Stack>, handle: SocketHandle) -> Self {
-        Self { stack: stack.clone(), handle, unannounced: 0 }
+    pub fn new(stack: &Arc<Stack>, SocketRef { handle, aborted }: SocketRef) -> Self {
+        Self { stack: stack.clone(), handle, aborted, unannounced: 0 }
     }
 
     /// Lets the peer in that waits since [`TcpStream::new`].

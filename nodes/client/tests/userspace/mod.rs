@@ -8,9 +8,10 @@
 use crate::namespaces::{Netns, tool, wait_for};
 use crate::{Controller, Machine, Running, net, program, web_page, wire};
 use cvlan_testkit::{PATIENCE, skip, until_blocking};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::net::{Ipv6Addr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv6Addr, TcpListener, TcpStream};
 use std::os::unix::fs::chown;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
@@ -264,5 +265,48 @@ fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
             comes(ci.netns, &SOCKS, "http://db.lab.internal/");
             comes(ci.netns, &SOCKS, &format!("http://{}/", controller.address("db")));
         }
+    });
+}
+
+#[test]
+fn a_full_table_is_a_fault_and_connections_end_with_their_peer() {
+    check(|controller, ci, db| {
+        // This process has both ends of the connections.
+        let limit = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+        joined(ci);
+        let address: IpAddr = controller.address("ci").parse().unwrap();
+        let (opened, pool) = channel();
+        web_page::run(db.netns, move || {
+            let mut pool = Vec::new();
+            until_blocking("the table takes all connections", || {
+                while pool.len() < 1_024 {
+                    pool.push(TcpStream::connect((address, COUNT)).map_err(|e| e.to_string())?);
+                }
+                Ok(())
+            });
+            opened.send(pool).unwrap();
+        });
+        let _pool = pool.recv().unwrap();
+        let expect_fault = |is_expected: bool| {
+            until_blocking("the fault follows the table", || {
+                let node = controller.ctl("-t acme node get ci -o json");
+                if node.contains("connections_exhausted") == is_expected {
+                    Ok(())
+                } else {
+                    Err(node)
+                }
+            });
+        };
+        expect_fault(true);
+        controller.ctl("-t acme node delete db --yes");
+        expect_fault(false);
+        until_blocking("the service has no connection", || {
+            let filter = format!("sport = :{COUNT}");
+            let open =
+                ci.netns.command("ss").args(["-Htn", "state", "established", &filter]).output();
+            let open = String::from_utf8(open.unwrap().stdout).unwrap();
+            if open.is_empty() { Ok(()) } else { Err(format!("{} are open", open.lines().count())) }
+        });
     });
 }
