@@ -198,7 +198,7 @@ async fn registrations() {
     let p384 = CertificateParams::default()
         .serialize_request(&KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap());
     let other_csr = CertificateParams::default()
-        .serialize_request(&KeyPair::generate().unwrap())
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         .unwrap()
         .pem()
         .unwrap();

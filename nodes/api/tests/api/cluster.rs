@@ -158,7 +158,7 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     };
     assert!(!peer.votes && !shown(dir.path()).votes && shown(founder.dir.path()).votes);
     assert!(member_read(&ask(&own, &["box.example"]).await.unwrap()).is_none());
-    let other_key = KeyPair::generate().unwrap();
+    let other_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     for (key, names, code) in [
         (&other_key, &[][..], "csr_invalid"),
         (&own, &["m1.member.cvlan.internal"], "names_refused"),
@@ -303,7 +303,7 @@ async fn no_other_certificate_opens_the_members_door_nor_a_members_another() {
     let (foreign_key, foreign_der) = ca_make(1_700_000_000_000).unwrap();
     let foreign_ca = signer(&foreign_key, &foreign_der);
     let now = cvlan_api::base::clock::now_ms();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let founders_key = KeyPair::from_pem(&read("member.key")).unwrap();
     let seq = founder.seq();
     let door = founder.running.cluster_address();

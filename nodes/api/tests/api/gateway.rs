@@ -235,7 +235,11 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
     admin.put(GATEWAY, json!({"vrouters": ["edge1"]})).await.problem(409, "vrouter_not_joined");
     let token = made["joinToken"].as_str().unwrap();
     let vrouter = VRouter::join(&controller, token, "gw.example.net:51820").await;
-    let late = vrouter_joins(&KeyPair::generate().unwrap(), token, "gw.example.net:51820");
+    let late = vrouter_joins(
+        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        token,
+        "gw.example.net:51820",
+    );
     let late = controller.node_door(Method::POST, "/vrouter/join", late.to_string()).await;
     late.problem(409, "vrouter_other_key");
     admin.put(GATEWAY, json!({"vrouters": ["a", "b", "c"]})).await.problem(400, "vrouters_count");

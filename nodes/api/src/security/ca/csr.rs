@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn only_a_sound_request_is_taken() {
         let make = |key: &KeyPair| CertificateParams::default().serialize_request(key).unwrap();
-        let good = make(&KeyPair::generate().unwrap());
+        let good = make(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         assert!(Csr::read(&good.pem().unwrap()).is_ok());
         let mut flipped = good.der().to_vec();
         let last = flipped.len() - 1;

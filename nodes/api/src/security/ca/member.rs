@@ -134,7 +134,7 @@ mod tests {
     fn a_members_certificate_is_no_nodes_and_a_nodes_no_members() {
         let (key, der) = ca_make(NOW).unwrap();
         let ca = Signer::open(&key, Arc::new(Ca::read(&der).unwrap())).unwrap();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let member = ca.member(7, &key, NOW).unwrap();
         let peer = member_read(&member).unwrap();
         assert_eq!((peer.member, peer.votes, peer.not_after_ms), (7, false, NOW + MEMBER_MS));

@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_certificate_never_starts_before_the_node_accepts_one() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = Csr::read(&csr(&key)).unwrap();
         let pem = ca().node(NodeId(Uuid::from_u128(1)), &csr, &[0; 32], NOW, NOW - 1).unwrap();
         let peer = peer_read(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
