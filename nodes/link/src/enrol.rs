@@ -196,19 +196,25 @@ pub fn controllers_take(store: &mut Store, token: &str) -> Result<(), StoreError
              node (`cvlanctl node delete {name}`), then start cvlan-ctrl with the new token"
         );
     }
-    let pin = token.claims.ca_spki_sha256.as_slice().try_into().unwrap_or(enrolment.ca_pin);
-    if !store.authorities()?.contains(&pin) {
+    trust_token(store, &token.claims.ca_spki_sha256, &token.claims.urls)
+}
+
+/// Trusts the CA that an administrator's new token pins, and tries the token's controllers first.
+pub fn trust_token(store: &mut Store, pin: &[u8], token_urls: &[String]) -> Result<(), StoreError> {
+    if let Ok(pin) = <[u8; 32]>::try_from(pin)
+        && !store.authorities()?.contains(&pin)
+    {
         // The cluster may have another authority by now, which this machine has missed.
         tracing::warn!(
             "the new token names another certificate authority, which this machine trusts from now on"
         );
         store.authority_add(&pin)?;
     }
-    let mut urls = token.claims.urls.clone();
+    let mut urls = token_urls.to_vec();
     urls.retain(|url| url.parse::<ControllerUrl>().is_ok());
     if !urls.is_empty() {
         tracing::info!("the new token's controllers are tried first: {}", urls.join(", "));
-        urls.extend(store.urls()?.into_iter().filter(|known| !token.claims.urls.contains(known)));
+        urls.extend(store.urls()?.into_iter().filter(|known| !token_urls.contains(known)));
         store.urls_set(&urls)?;
     }
     Ok(())

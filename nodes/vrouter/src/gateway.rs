@@ -59,6 +59,8 @@ pub(crate) struct Gateway {
     pub cvlan: Uuid,
     port: u16,
     key: StaticSecret,
+    /// Base64.
+    public_key: String,
     /// As a controller lists it.
     pub listed: RefCell<VRouterGateway>,
     relisted: Notify,
@@ -116,6 +118,7 @@ impl Gateway {
         Self {
             cvlan,
             port,
+            public_key: BASE64.encode(PublicKey::from(&key)),
             key,
             listed: RefCell::new(listed),
             relisted: Notify::new(),
@@ -209,7 +212,8 @@ impl Gateway {
         let checkpoint = self.store.borrow().position().ok().and_then(|at| at.checkpoint);
         let active = self.plays();
         // The data plane of a gateway that stands by is down, and knows of no trouble.
-        let fault = if active || !status.error.is_empty() { None } else { self.fault() };
+        let fault = if active { self.key_fault() } else { self.fault() };
+        let fault = fault.filter(|_| status.error.is_empty());
         let error = fault.map_or_else(|| status.error.clone(), |fault| fault.detail);
         let status = GatewayStatus {
             cvlan: listed.cvlan,
@@ -315,10 +319,27 @@ impl Gateway {
         }));
     }
 
+    /// Set if the controllers list another public key, as after a restore. No machine completes a handshake then.
+    fn key_fault(&self) -> Option<GatewayFault> {
+        let listed = self.listed.borrow();
+        let is_other = !listed.wg_public_key.is_empty() && listed.wg_public_key != self.public_key;
+        is_other.then(|| GatewayFault {
+            code: "gateway_other_key",
+            detail: format!(
+                "the vrouter lacks the gateway's WireGuard key; run `cvlanctl gateway unset --cvlan {}`, set the \
+                 gateway again, and give each device new settings",
+                listed.cvlan
+            ),
+        })
+    }
+
     /// Why this vrouter cannot play the gateway, or could not take over; `None` if it can.
     pub fn fault(&self) -> Option<GatewayFault> {
         if let Some(fault) = &*self.fault.borrow() {
             return Some(fault.clone());
+        }
+        if let Some(fault) = self.key_fault() {
+            return Some(fault);
         }
         if let Some(vpp) = &self.common.vpp {
             return vpp.fault(self.port).map(|detail| GatewayFault { code: "tunnel_down", detail });

@@ -8,8 +8,8 @@ use cvlan_core::version;
 use cvlan_core::vrouter::vrouter_token_parse;
 use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerClient, ControllerError, ControllerUrl};
-use cvlan_link::enrol::{EnrolError, certificate_check, csr_pem, device_key_new};
-use cvlan_link::store::{Enrolment, Identity, Store};
+use cvlan_link::enrol::{EnrolError, certificate_check, csr_pem, device_key_new, trust_token};
+use cvlan_link::store::{Enrolment, Identity, Store, StoreError};
 use cvlan_link::{URLS_MAX, tls};
 use cvlan_proto::v1;
 use serde::Deserialize;
@@ -28,10 +28,27 @@ struct Answer {
     ca_chain: Vec<String>,
 }
 
-/// Which vrouter a token is for.
-pub(crate) fn token_vrouter(token: &str) -> Result<Uuid, EnrolError> {
-    let claims = vrouter_token_parse(token).map_err(EnrolError::Token)?;
-    Ok(Uuid::from_slice(&claims.vrouter_id).unwrap_or_default())
+/// Takes the CA and the controllers from a token that a joined vrouter has not seen. Its identity stays.
+///
+/// Each token counts once, so a token that stays in the settings does not bring back a retired CA.
+pub(crate) fn trust_new_token(store: &mut Store, own: Uuid, token: &str) -> Result<(), StoreError> {
+    let claims = match vrouter_token_parse(token) {
+        Ok(claims) => claims,
+        Err(error) => {
+            tracing::warn!("this vrouter has joined, and its token is ignored: {error}");
+            return Ok(());
+        }
+    };
+    let id = Uuid::from_slice(&claims.vrouter_id).unwrap_or_default();
+    if id == own || store.enrolment()?.is_some_and(|enrolment| enrolment.token_id == id) {
+        return Ok(());
+    }
+    tracing::warn!(
+        "this vrouter keeps its identity, and takes only the CA and the controllers from the new token. \
+         To join as another vrouter, stop it and remove its state directory"
+    );
+    trust_token(store, &claims.ca_spki_sha256, &claims.urls)?;
+    store.token_set(id)
 }
 
 /// Joins with a token. Goes on until a controller accepts or refuses.

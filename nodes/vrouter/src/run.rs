@@ -5,7 +5,7 @@ use crate::data_plane::VRouterPlane;
 use crate::gateway_list::{self, Ended};
 use crate::gateways::Gateways;
 use crate::heartbeat;
-use crate::join::{join, token_vrouter};
+use crate::join::{join, trust_new_token};
 use crate::settings::Settings;
 use crate::status::Status;
 use crate::tools::Tools;
@@ -66,14 +66,8 @@ pub async fn run(settings: &Settings, plane: impl VRouterPlane) -> Result<Exit> 
 async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identity, Exit>> {
     match (store.identity()?, &settings.join_token) {
         (Some(identity), token) => {
-            // The token of the first start may still be in a file of settings.
-            let other = token.as_deref().map(token_vrouter).transpose();
-            if !matches!(other, Ok(id) if id.is_none_or(|id| id == identity.node_id)) {
-                tracing::warn!(
-                    "this vrouter has joined, and its new token is ignored. To join anew, stop it and \
-                     remove {}",
-                    settings.state_dir.display()
-                );
+            if let Some(token) = token {
+                trust_new_token(store, identity.node_id, token)?;
             }
             return Ok(Ok(identity));
         }

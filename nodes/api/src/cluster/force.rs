@@ -2,6 +2,7 @@
 //! lost for good. Without the epoch it only says what that would mean. With it, it is done once:
 //! the epoch is then another one.
 
+use crate::base::clock::now_ms;
 use crate::base::random::uuid;
 use crate::cluster::runtime::Opening;
 use crate::cluster::runtime_error::open_hint;
@@ -97,6 +98,7 @@ pub async fn force(asked: Force, opening: &Opening) -> Result<(), ForceError> {
         Force::Leave(_) => found.epoch,
     };
     if identity.epoch != now {
+        keys.restored_write(now_ms())?;
         keys.identity_write(&Identity { epoch: now, left: from, ..identity })?;
     }
     Ok(())

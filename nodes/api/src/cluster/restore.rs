@@ -7,14 +7,17 @@
 //! way leaves nothing that starts, and the next one begins anew. The folder is locked meanwhile, as
 //! a controller locks it.
 
+use crate::base::clock::now_ms;
 use crate::base::random::uuid;
 use crate::cluster::backup_file::{BackupError, Reader, check, restored as entry_restored};
+use crate::security::ca::MachineCas;
 use crate::security::cluster_keys::Secrets;
 use crate::security::identity::ca_kept;
 use crate::security::key_files::{Identity, Keys, KeysError};
 use cvlan_core::id::{Epoch, MemberId};
 use cvlan_core::log::backup::BackupReport;
 use cvlan_core::log::note::Verifier;
+use cvlan_core::rules::HEALTH_LEVEL;
 use cvlan_core::{Rules, State};
 use cvlan_raft::{FileDisk, LogStore, OpenError, Options, restore};
 use openraft_rt_tokio::TokioRuntime;
@@ -183,9 +186,14 @@ async fn make(
     let base = reader.base()?;
     let next = || Ok(reader.entry().map_err(std::io::Error::other)?.map(entry_restored));
     let fits = |state: &State| {
-        if state.system.ca_certificate != ca.der().to_vec() {
-            return Err("these keys are of another cluster than the backup, or from before its certificate authority was \
-                        replaced"
+        // The first start writes a later CA into the log (service/restored_ca.rs).
+        let is_later = ca.can_succeed(&state.system)
+            && secrets.open(state)
+            && secrets.signer.ca().der() == ca.der()
+            && state.system.feature_level >= HEALTH_LEVEL;
+        if state.system.ca_certificate != ca.der().to_vec() && !is_later {
+            return Err("these keys are of another cluster than the backup, or their certificate authority does not fit it; \
+                        use the copy of keys/ from the time of the backup"
                 .to_owned());
         }
         if !secrets.open(state) {
@@ -209,6 +217,7 @@ async fn make(
         );
         return Err(RestoreError::Log(OpenError::Incomplete(what)));
     }
+    keys.restored_write(now_ms())?;
     keys.identity_write(&Identity { epoch, member, settled: true, left: None })?;
     Ok(epoch)
 }
@@ -246,5 +255,6 @@ fn keys_copy(folder: &Path, data: &Path) -> Result<Keys, RestoreError> {
     if let Some(seed) = from.note_key()? {
         to.note_key_write(&seed)?;
     }
+    MachineCas::copy_outside(&from, &to)?;
     Ok(to)
 }

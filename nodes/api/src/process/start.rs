@@ -45,6 +45,7 @@ use crate::security::tickets::Tickets;
 use crate::service::App;
 use crate::service::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
 use crate::service::refusals::Refusals;
+use crate::service::restored_ca;
 use crate::service::sinks::Sink;
 use crate::service::step_ca::StepCa;
 use cvlan_core::id::MemberId;
@@ -280,6 +281,7 @@ async fn assemble(
     };
     if alone(&app.log, app.member.0) {
         here.say(&app).await?;
+        restored_ca::adopt(&app).await?;
     } else {
         jobs.push(tokio::spawn(here.say_until_heard(app.clone())));
     }

@@ -8,6 +8,7 @@
 //! identity   which member of which log this is; written last by a join
 //! note.key   signs tree heads of the log
 //! page       the page's certificate from an ACME server, with its key
+//! restored   when this member last restored a backup or forced a new cluster
 //! members    where the others were last                     rebuild    a rebuild that was begun (see cluster::rebuild)
 //! ```
 
@@ -25,6 +26,7 @@ const CLUSTER: &str = "cluster";
 const CA_KEY: &str = "ca.key";
 const CA_PEM: &str = "ca.pem";
 const IDENTITY: &str = "identity";
+const RESTORED: &str = "restored";
 const MEMBER_KEY: &str = "member.key";
 const MEMBER_PEM: &str = "member.pem";
 const DOORS_KEY: &str = "doors.key";
@@ -170,6 +172,16 @@ impl Keys {
     pub fn json_write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), KeysError> {
         let text = serde_json::to_string_pretty(value).map_err(|e| self.damaged(name, e))?;
         self.write(name, &text)
+    }
+
+    /// When this member last restored a backup or forced a new cluster, milliseconds since 1970.
+    pub fn restored_ms(&self) -> Result<Option<u64>, KeysError> {
+        self.json_read(RESTORED)
+    }
+
+    /// Records that the log may have lost events from before `now_ms`.
+    pub fn restored_write(&self, now_ms: u64) -> Result<(), KeysError> {
+        self.json_write(RESTORED, &now_ms)
     }
 
     /// Removes a file; one that is not there is removed.

@@ -15,9 +15,9 @@ use crate::service::{App, Caller, Output, token};
 use cvlan_core::ca::{CaLearner, CaReplacement, KEY_PURPOSE};
 use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
 use cvlan_core::system::SystemCommand;
-use cvlan_core::{Command, Meta, State};
-use cvlan_proto::v1::{self, CaRecord, CaReplaced};
-use cvlan_raft::Head;
+use cvlan_core::{Command, Meta, Rules, State};
+use cvlan_proto::v1::{self, CaPins, CaRecord, CaReplaced};
+use cvlan_raft::{Answer, Head};
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,15 +45,17 @@ pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
     Output::read(head, body)
 }
 
+/// An authority as the log stores it.
+pub(super) fn record(certificate: &[u8]) -> Result<CaRecord, Problem> {
+    let fingerprint = Ca::read(certificate).map_err(Problem::internal)?.fingerprint();
+    Ok(CaRecord { certificate: certificate.to_vec(), fingerprint })
+}
+
 /// Makes a new authority, which signs from now on.
 pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
     let secrets = app.security.cluster_keys.need()?;
     let new = secrets.signer.successor(now_ms()).map_err(Problem::internal)?;
-    let record = |certificate: &[u8]| {
-        let fingerprint = Ca::read(certificate).map_err(Problem::internal)?.fingerprint();
-        Ok::<_, Problem>(CaRecord { certificate: certificate.to_vec(), fingerprint })
-    };
     let key = secrets.cluster.seal(KEY_PURPOSE, bytes(), new.key_pem.as_bytes());
     let event = CaReplaced {
         ca: Some(record(&new.certificate)?),
@@ -73,9 +75,18 @@ pub async fn retire(
     body: v1::CaRetireRequest,
 ) -> Result<Output<()>, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
+    let answer = retire_former(app, App::meta(caller)?, body.force).await?;
+    Ok(app.written(&answer, ()))
+}
+
+/// [`retire`] for any actor.
+pub(super) async fn retire_former(
+    app: &App,
+    meta: Meta,
+    force: bool,
+) -> Result<Answer<Rules>, Problem> {
     let replaced_ms = app.log.head().machine.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
-    let command = SystemCommand::CaRetire { force: body.force };
-    let answer = app.write(caller, Command::System(command)).await?;
+    let answer = app.command(meta, Command::System(SystemCommand::CaRetire { force })).await?;
     // The authority is retired in any case, and no machine can join with these tokens.
     if let Some(replaced_ms) = replaced_ms
         && let Err(problem) = token::delete_of_former_ca(app, replaced_ms).await
@@ -85,12 +96,27 @@ pub async fn retire(
             problem.detail
         );
     }
-    Ok(app.written(&answer, ()))
+    Ok(answer)
 }
 
-/// The answer to a machine or vrouter that has renewed its certificate.
-pub fn renewed(app: &App, issued: Issued) -> v1::RenewResponse {
-    let ca = app.log.head().machine.system.ca.pins();
+/// The response to a renewal. Call [`learned`] first: it brings the log up to date if the sender names another authority.
+///
+/// An authority that the log lacks was lost by a restore. The response retires it, because no administrator could.
+pub fn renewed(
+    app: &App,
+    secrets: &Secrets,
+    body: &v1::RenewRequest,
+    issued: Issued,
+) -> v1::RenewResponse {
+    let mut ca = app.log.head().machine.system.ca.pins();
+    if let Some(named) = &body.ca_fingerprint {
+        let own = secrets.signer.ca().fingerprint();
+        let pins =
+            ca.get_or_insert_with(|| CaPins { trusted: vec![own.clone()], retired: Vec::new() });
+        if *named != own && !pins.trusted.contains(named) && !pins.retired.contains(named) {
+            pins.retired.push(named.clone());
+        }
+    }
     v1::RenewResponse { certificate: issued.certificate, ca_chain: issued.chain, ca }
 }
 

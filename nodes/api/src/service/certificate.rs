@@ -10,7 +10,8 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::security::ca::{Csr, key_sha256_of, peer_read};
+use crate::security::ca::{Csr, NODE_MS, key_sha256_of, peer_read};
+use crate::service::restored_ca::may_have_lost_issuer;
 use crate::service::step_ca::{Holder, issue};
 use crate::service::{App, ca};
 use cvlan_core::ca::CaLearner;
@@ -54,16 +55,27 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Pr
     if peer.not_before_ms < here.node.certs_valid_from_ms {
         return Err(invalid("was revoked"));
     }
-    // An outside CA may sign another certificate that names this node.
-    if app.security.machine_cas.has_outside() {
-        let registered = here.node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
-        if registered.is_none() || registered != key_sha256_of(der) {
-            return Err(invalid(
-                "is of another key than the one that this machine registered with",
-            ));
-        }
+    let registered = here.node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
+    if (registered.is_none() || registered != key_sha256_of(der))
+        && app.security.machine_cas.needs_registered_key(der)
+    {
+        return Err(invalid("is of another key than the one that this machine registered with"));
     }
     Ok(here)
+}
+
+/// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the node's registered key.
+fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
+    let head = app.log.head();
+    let Some((_, node)) = peer_read(der).and_then(|peer| head.machine.node_find(peer.node)) else {
+        return false;
+    };
+    let presence = head.machine.presence(node.id);
+    let offline_since_ms =
+        presence.map_or(Some(node.created_ms), |last| (!last.online).then_some(last.since_ms));
+    let registered = node.enrolment.as_ref().map(|enrolment| enrolment.csr_key_hash);
+    may_have_lost_issuer(app, NODE_MS + GRACE_MS, offline_since_ms)
+        && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
 /// The next certificate of a machine that has one. Nothing is written, unless the machine has learned another CA: the
@@ -71,9 +83,9 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Pr
 /// Otherwise a voter that is cut off signs a certificate that begins after the revocation.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.need()?;
-    let der = CertificateDer::from_pem_slice(body.certificate.as_bytes())
-        .ok()
-        .filter(|der| app.security.machine_cas.ever_signed(der));
+    let der = CertificateDer::from_pem_slice(body.certificate.as_bytes()).ok().filter(|der| {
+        app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
+    });
     let der = der.ok_or_else(|| invalid("is not of this network"))?;
     let node = holder(app, &der, GRACE_MS).await?.node;
     let csr = Csr::read(&body.csr)?;
@@ -85,5 +97,5 @@ pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewRespon
     let issued = issue(app, &secrets, Holder::Node { id: node.id, binding, from_ms }, &csr).await?;
     tracing::info!(node = %node.id, "a certificate was renewed");
     ca::learned(app, &secrets, CaLearner::Node(node.id), body).await?;
-    Ok(ca::renewed(app, issued))
+    Ok(ca::renewed(app, &secrets, body, issued))
 }

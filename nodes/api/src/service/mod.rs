@@ -37,6 +37,7 @@ pub mod read_consistency;
 pub mod refusals;
 pub mod register;
 pub mod replay;
+pub mod restored_ca;
 pub mod route;
 pub mod sinks;
 pub mod site;

@@ -8,15 +8,16 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
-use crate::security::ca::{Csr, key_sha256_of, vrouter_read};
+use crate::security::ca::{Csr, VROUTER_MS, key_sha256_of, vrouter_read};
 use crate::service::ca;
 use crate::service::certificate::GRACE_MS;
 use crate::service::list::Params;
+use crate::service::restored_ca::may_have_lost_issuer;
 use crate::service::step_ca::{Holder, issue};
 use crate::service::{App, Caller, Output, maker};
 use cvlan_core::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
-use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp};
+use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
 use cvlan_core::vrouter::{
     VRouter, VRouterCommand, secret_hash, vrouter_token_make, vrouter_token_parse, vrouter_unknown,
 };
@@ -218,13 +219,24 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>
             })?
         }
     };
-    // An outside CA may sign another certificate that names this vrouter.
     let joined = vrouter.joined.as_ref().map(|joined| joined.key_sha256);
-    if app.security.machine_cas.has_outside() && (joined.is_none() || joined != key_sha256_of(der))
+    if (joined.is_none() || joined != key_sha256_of(der))
+        && app.security.machine_cas.needs_registered_key(der)
     {
         return Err(invalid("is of another key than the one that this vrouter joined with"));
     }
     Ok(vrouter)
+}
+
+/// Returns true if a restore may have lost the issuer of this certificate, and the CSR proves the vrouter's key.
+fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
+    let head = app.log.head();
+    let found = vrouter_read(der).and_then(|peer| head.machine.vrouters.get(&peer.vrouter));
+    let Some(vrouter) = found else { return false };
+    let last_seen = head.machine.vrouter_proto(vrouter).last_seen_at;
+    let registered = vrouter.joined.as_ref().map(|joined| joined.key_sha256);
+    may_have_lost_issuer(app, VROUTER_MS + GRACE_MS, last_seen.as_ref().map(timestamp_ms))
+        && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
 /// The next certificate of a vrouter. What proves the vrouter is the request, signed by the key that
@@ -232,7 +244,9 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.need()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
-    let der = der.ok().filter(|der| app.security.machine_cas.ever_signed(der));
+    let der = der.ok().filter(|der| {
+        app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
+    });
     let der = der.ok_or_else(|| invalid("is not of this network"))?;
     let vrouter = holder(app, &der, GRACE_MS).await?;
     let csr = Csr::read(&body.csr)?;
@@ -243,5 +257,5 @@ pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewRespon
     }
     let issued = issue(app, &secrets, Holder::VRouter(vrouter.id), &csr).await?;
     ca::learned(app, &secrets, CaLearner::VRouter(vrouter.id), body).await?;
-    Ok(ca::renewed(app, issued))
+    Ok(ca::renewed(app, &secrets, body, issued))
 }

@@ -2,6 +2,7 @@
 
 use crate::common::{Controller, Machine, Session, options, tls_connect};
 use cvlan_api::process::start::start;
+use cvlan_api::security::key_files::Keys;
 use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -113,6 +114,44 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     // What proves a machine is its key: so it comes back with the certificate that it has.
     let back = renew(&controller, &b, &of_b.certificate, &second["fingerprint"]).await;
     assert!(b.sync(&controller, back["certificate"].as_str().unwrap()).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_issuer_needs_a_recent_restore_and_the_registered_key() {
+    let mut controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let machine = Machine::new("a");
+    let node = machine.register(&controller, &admin.token(1).await).await.node_id;
+    let vrouter = admin.vrouter("edge").await;
+    drop(admin);
+    let stranger = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let agents = [
+        ("/client/renew", format!("node:{node}"), &machine.key),
+        ("/vrouter/renew", format!("vrouter:{}", vrouter.id), &vrouter.key),
+    ];
+    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap();
+    for (restored_ms, status) in [(None, 401), (Some(1), 401), (Some(now_ms), 200)] {
+        if let Some(restored_ms) = restored_ms {
+            Keys::open(controller.dir.path()).unwrap().restored_write(restored_ms).unwrap();
+            controller = controller.restart().await;
+        }
+        for (path, uri, own) in &agents {
+            let mut params = rcgen::CertificateParams::default();
+            params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into().unwrap())];
+            for (certified, requester, status) in [
+                (*own, *own, status),
+                (*own, &stranger, 401),
+                (&stranger, &stranger, 401),
+                (&stranger, *own, 401),
+            ] {
+                let certificate = params.self_signed(certified).unwrap().pem();
+                let body = json!({"certificate": certificate, "csr": csr(requester)});
+                let response = controller.node_door(Method::POST, path, body.to_string()).await;
+                assert_eq!(response.status, status, "{path}, {restored_ms:?}: {}", response.text);
+            }
+        }
+    }
 }
 
 fn csr(key: &rcgen::KeyPair) -> String {

@@ -57,6 +57,24 @@ pub(crate) async fn identify(path: &Path) -> Result<(Client, CvlandInfo), LocalE
     Ok((client, info))
 }
 
+/// Reconfigures the data daemon when another CA signs: it verifies relays by that CA. Ends if the store fails.
+pub(crate) async fn watch_signing_authority(shared: &Shared) -> StoreError {
+    let mut changes = shared.store.borrow().watch_authorities();
+    let mut known = None;
+    loop {
+        let signs = match shared.store.borrow().authority() {
+            Ok(signs) => signs,
+            Err(error) => return error,
+        };
+        if known.replace(signs).is_some_and(|before| before != signs) {
+            shared.settings_changed.notify_one();
+        }
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
 /// The data daemon runs, and no packet passes.
 const OTHER_KEY: &str = "its WireGuard key is not the one with which this machine joined, so no machine answers it; restore \
                          wg.key in its state folder, or join again: cvlancli leave, then start cvlan-ctrl with a new token";

@@ -133,13 +133,7 @@ impl Sink for Shared {
     }
 
     fn authorities(&self, pins: &v1::CaPins) -> Result<(), StoreError> {
-        let before = self.store.borrow().authorities()?;
-        self.store.borrow_mut().authorities_learn(pins)?;
-        if self.store.borrow().authorities()? != before {
-            // The data daemon connects to relays.
-            self.settings_changed.notify_one();
-        }
-        Ok(())
+        self.store.borrow_mut().authorities_learn(pins)
     }
 
     fn relays(&self, relays: v1::Relays) {

@@ -1,6 +1,6 @@
 //! The control daemon from start to end.
 
-use super::cvland_client::{CvlandClient, CvlandInfo, connect};
+use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
 use super::names::{HostsFile, Names};
 use super::status::{self, Status};
 use super::{Question, Shared, controllers, exit, health, offers, online};
@@ -367,6 +367,7 @@ async fn follow_until_gone(
         end = follow(follow_with, &shared) => end,
         error = feed(&shared.store, &shared.queue, &mut cvland, &running_tx) => End::Store(error),
         error = renew(&controller, &shared.store) => End::Store(error),
+        error = watch_signing_authority(&shared) => End::Store(error),
         error = remember_token(&shared, new_token) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared) => End::Store(error),

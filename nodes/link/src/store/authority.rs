@@ -65,21 +65,27 @@ impl Store {
     }
 
     /// Takes the authorities that a controller names. A controller that is behind cannot take a newer authority away.
+    ///
+    /// A retirement leaves only the authorities that the cluster trusts, so none that a restore lost stays for ever.
     pub fn authorities_learn(&mut self, pins: &CaPins) -> Result<(), StoreError> {
         let retired: Vec<Pin> = pins.retired.iter().filter_map(|pin| pin_parse(pin)).collect();
         let signs = pins.trusted.first().and_then(|pin| pin_parse(pin));
         let Some(signs) = signs.filter(|signs| !retired.contains(signs)) else { return Ok(()) };
         let known = self.authorities()?;
         let is_new = !self.is_named(&signs)?;
-        if !is_new && !retired.iter().any(|pin| known.contains(pin)) {
+        let is_retirement = retired.iter().any(|pin| known.contains(pin));
+        if !is_new && !is_retirement {
             return Ok(());
         }
+        let trusted: Vec<Pin> = pins.trusted.iter().filter_map(|pin| pin_parse(pin)).collect();
+        let is_dropped =
+            |pin: &&Pin| retired.contains(pin) || is_retirement && !trusted.contains(pin);
         self.change(|tx| {
             if is_new {
                 insert(tx, &signs)?;
                 tx.execute("UPDATE authority SET signs = 1 WHERE pin = ?", [signs])?;
             }
-            for pin in &retired {
+            for pin in known.iter().filter(is_dropped) {
                 tx.execute("DELETE FROM authority WHERE pin = ?", [pin])?;
                 // An earlier version of this agent reads only this one.
                 tx.execute("UPDATE identity SET ca_pin = ? WHERE ca_pin = ?", params![signs, pin])?;
@@ -90,8 +96,9 @@ impl Store {
         Ok(())
     }
 
-    /// Notifies the receiver whenever [`Store::authorities_learn`] changes the trusted authorities.
-    pub(crate) fn watch_authorities(&self) -> watch::Receiver<()> {
+    /// Notifies the receiver whenever [`Store::authorities_learn`] changes the trusted authorities, and whenever the
+    /// epoch may have changed.
+    pub fn watch_authorities(&self) -> watch::Receiver<()> {
         self.authorities_changed.subscribe()
     }
 
@@ -125,8 +132,14 @@ impl Store {
 
     /// Of the log that this machine follows. A vrouter follows it for its gateways alone.
     fn epoch(&self) -> Result<String, StoreError> {
-        let at = self.position()?.checkpoint;
-        Ok(at.map_or_else(|| "none".to_owned(), |at| at.epoch.to_string()))
+        if let Some(at) = self.position()?.checkpoint {
+            return Ok(at.epoch.to_string());
+        }
+        let tables = "SELECT count(*) FROM sqlite_schema WHERE name = 'gateways'";
+        let is_vrouter = self.sql.query_row(tables, [], |row| row.get::<_, i64>(0))? > 0;
+        // The revision begins with a checkpoint: EPOCH.SEQ.
+        let revision = if is_vrouter { self.gateways_revision()? } else { String::new() };
+        Ok(revision.split_once('.').map_or("none", |(epoch, _)| epoch).to_owned())
     }
 }
 
@@ -183,6 +196,21 @@ mod tests {
         assert_eq!(store.authority().unwrap(), Some([2; 32]), "no controller has named the others");
         enrolled(&mut store);
         assert_eq!(known(&store), [1], "another token");
+    }
+
+    #[test]
+    fn an_authority_that_a_restore_lost_goes_with_the_next_retirement() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut store = Store::open(folder.path()).unwrap();
+        enrolled(&mut store);
+        for (what, named, trusted) in [
+            ("after the backup", pins(&[2, 1], &[]), vec![2, 1]),
+            ("the restored controller replaces its CA", pins(&[3, 1], &[]), vec![3, 2, 1]),
+            ("and retires it", pins(&[3], &[1]), vec![3]),
+        ] {
+            store.authorities_learn(&named).unwrap();
+            assert_eq!(known(&store), trusted, "{what}");
+        }
     }
 
     #[test]

@@ -50,6 +50,7 @@ impl Store {
     pub fn gateways_revision_set(&mut self, revision: &str) -> Result<(), StoreError> {
         self.sql
             .execute("INSERT OR REPLACE INTO gateways (one, revision) VALUES (1, ?)", [revision])?;
+        self.authorities_changed.send_replace(());
         Ok(())
     }
 

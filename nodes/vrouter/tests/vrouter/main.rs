@@ -14,6 +14,7 @@ mod process;
 #[path = "../../../vpp/tests/real/mod.rs"]
 mod real;
 mod real_vpp;
+mod restore;
 mod site;
 mod switch;
 mod takeover;

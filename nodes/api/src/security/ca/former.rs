@@ -10,6 +10,7 @@
 
 use crate::base::pem;
 use crate::security::ca::{Ca, CaError, Signer, ca_make, ca_params, signed_by};
+use cvlan_core::ca::FormerCa;
 use cvlan_core::system::SystemState;
 use rcgen::KeyPair;
 use rustls::RootCertStore;
@@ -44,12 +45,22 @@ impl Signer {
     }
 }
 
+/// The former CA of a log. Without a cross certificate it is not trusted: a restore is about to retire it.
+fn trusted_former(system: &SystemState) -> Option<&FormerCa> {
+    system.ca.former.as_ref().filter(|former| !former.cross_certificate.is_empty())
+}
+
+/// The start of a certificate's validity, seconds since 1970.
+fn not_before(der: &[u8]) -> Option<i64> {
+    Some(x509_parser::parse_x509_certificate(der).ok()?.1.validity().not_before.timestamp())
+}
+
 impl Ca {
     /// The present CA of this log, with the former CA.
     pub fn of(system: &SystemState) -> Result<Self, CaError> {
         let ca = Self::read(&system.ca_certificate)?;
         let retired = system.ca.retired.iter().map(|ca| ca.certificate.clone().into()).collect();
-        let ca = match &system.ca.former {
+        let ca = match trusted_former(system) {
             Some(former) => ca.after(&former.ca.certificate, &former.cross_certificate)?,
             None => ca,
         };
@@ -60,7 +71,7 @@ impl Ca {
 
     /// True if the log has this CA and the same former CA, or [is behind](Self::is_ahead).
     pub fn is_of(&self, system: &SystemState) -> bool {
-        let same = match &system.ca.former {
+        let same = match trusted_former(system) {
             Some(other) => self.follows(&other.ca.certificate),
             None => self.former.is_none(),
         };
@@ -73,6 +84,14 @@ impl Ca {
         let before = system.ca.former.iter().map(|former| &former.ca).chain(&system.ca.retired);
         let mut known = before.map(|ca| &ca.certificate).chain([&system.ca_certificate]);
         !known.any(|certificate| **certificate == *self.der)
+    }
+
+    /// Returns true if this CA is newer than that of the log, and trusts no CA that the log lacks.
+    pub fn can_succeed(&self, system: &SystemState) -> bool {
+        let replaced = &system.ca_certificate;
+        self.is_ahead(system)
+            && not_before(&self.der) >= not_before(replaced)
+            && (self.former.is_none() || self.follows(replaced))
     }
 
     /// True if it took the place of this CA, DER, which is trusted still.
@@ -164,7 +183,6 @@ impl Ca {
 #[cfg(test)]
 mod tests {
     use crate::security::ca::former::*;
-    use cvlan_core::ca::FormerCa;
     use cvlan_proto::v1::CaRecord;
     use std::sync::Arc;
 
@@ -221,6 +239,40 @@ mod tests {
         assert!(!Ca::from_pem(&alone.files_pem()).unwrap().is_of(&system));
         assert_eq!((both.retired_mark(), alone.chain_pem().len()), ("", 1));
         assert!(alone.retired_mark().contains(&old.ca().fingerprint()));
+    }
+
+    #[test]
+    fn only_a_newer_ca_succeeds_that_of_a_backup() {
+        let (key, first) = ca_make(NOW).unwrap();
+        let old = Signer::open(&key, Arc::new(Ca::read(&first).unwrap())).unwrap();
+        let second = old.successor(NOW + 1_000).unwrap();
+        let replaced = system(&old, &second);
+        let both = Arc::new(Ca::of(&replaced).unwrap());
+        let signer = Signer::open(&second.key_pem, both.clone()).unwrap();
+        let third = Ca::of(&system(&signer, &signer.successor(NOW + 2_000).unwrap())).unwrap();
+        let only = |der: &[u8]| SystemState { ca_certificate: der.to_vec(), ..Default::default() };
+        let alone = Ca::read(&second.certificate).unwrap();
+        for (what, ca, backup, succeeds) in [
+            ("the next CA", &*both, only(&first), true),
+            ("the next CA, after the retirement", &alone, only(&first), true),
+            ("the same CA", &alone, replaced.clone(), false),
+            ("the former CA", &**old.ca(), replaced.clone(), false),
+            (
+                "an older CA that the log has forgotten",
+                &**old.ca(),
+                only(&second.certificate),
+                false,
+            ),
+            ("a CA that trusts one between them", &third, only(&first), false),
+        ] {
+            assert_eq!(ca.can_succeed(&backup), succeeds, "{what}");
+        }
+
+        // A crash between the two events of a restore leaves this state.
+        let mut half_done = replaced;
+        half_done.ca.former.as_mut().unwrap().cross_certificate.clear();
+        let ca = Ca::of(&half_done).unwrap();
+        assert!(ca.is_of(&half_done) && ca.pins() == [alone.spki_sha256()]);
     }
 
     #[test]

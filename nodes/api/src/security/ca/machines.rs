@@ -44,6 +44,7 @@ struct Trust {
 pub struct MachineCas {
     own: Arc<LiveCa>,
     trust: RwLock<Arc<Trust>>,
+    restored_ms: Option<u64>,
 }
 
 impl Trust {
@@ -74,7 +75,24 @@ impl MachineCas {
         let kept = keys.json_read::<Outside>(FILE);
         let kept = kept.map_err(|e: KeysError| CaError::Broken(e.to_string()))?;
         let trust = Trust::new(kept.unwrap_or_default())?;
-        Ok(Arc::new(Self { own, trust: RwLock::new(Arc::new(trust)) }))
+        let restored_ms = keys.restored_ms().map_err(|e| CaError::Broken(e.to_string()))?;
+        Ok(Arc::new(Self { own, trust: RwLock::new(Arc::new(trust)), restored_ms }))
+    }
+
+    /// Copies the outside CAs, so that a restored controller accepts their certificates.
+    pub fn copy_outside(from: &Keys, to: &Keys) -> Result<(), KeysError> {
+        from.json_read::<Outside>(FILE)?.map_or(Ok(()), |outside| to.json_write(FILE, &outside))
+    }
+
+    /// When this member restored a backup. Agents may have certificates from a CA that the restored log lacks.
+    pub fn restored_ms(&self) -> Option<u64> {
+        self.restored_ms
+    }
+
+    /// Returns true if the issuer alone does not prove that this certificate, DER, belongs to its subject. An outside
+    /// CA also signs for others. A CA that a restore lost still has a valid cross certificate.
+    pub fn needs_registered_key(&self, certificate: &[u8]) -> bool {
+        self.has_outside() || !self.own.now().ever_signed(certificate)
     }
 
     fn trust(&self) -> Arc<Trust> {
