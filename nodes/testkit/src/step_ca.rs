@@ -56,6 +56,7 @@ impl StepCa {
             ("root.pem", root_pem.clone()),
             ("middle.pem", middle_pem),
             ("middle.key", middle_key.serialize_pem()),
+            ("ssh.key", KeyPair::generate().unwrap().serialize_pem()),
         ] {
             std::fs::write(dir.join(name), text).unwrap();
         }
@@ -72,6 +73,7 @@ impl StepCa {
             "root": dir.join("root.pem"),
             "crt": dir.join("middle.pem"),
             "key": dir.join("middle.key"),
+            "ssh": {"userKey": dir.join("ssh.key"), "hostKey": dir.join("ssh.key")},
             "address": format!("127.0.0.1:{port}"),
             "dnsNames": ["127.0.0.1"],
             "db": {"type": "badgerv2", "dataSource": dir.join("db")},

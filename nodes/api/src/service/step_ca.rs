@@ -43,6 +43,10 @@ const SKEW_S: u64 = 30;
 /// Between two looks at the CAs of step-ca; after a failure, the second one.
 const LOOK: Duration = Duration::from_secs(3600);
 const AGAIN: Duration = Duration::from_secs(10);
+/// Between two checks of a provisioner that signs SSH certificates, or whose check failed.
+const SSH_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of pages, of 100 provisioners each, that are searched.
+const PROVISIONER_PAGES_MAX: usize = 16;
 /// A machine whose certificate is not signed asks again after this time, seconds.
 const RETRY_S: u64 = 30;
 
@@ -63,6 +67,8 @@ pub struct StepCa {
     /// A client that trusts the root alone, once the root is here.
     client: Mutex<Option<Client>>,
     fault: Mutex<Option<String>>,
+    /// Set while the provisioner may sign SSH certificates.
+    ssh_warning: Mutex<Option<String>>,
 }
 
 /// A certificate for a machine or gateway.
@@ -144,19 +150,83 @@ pub async fn keep(app: Arc<App>) {
             step_ca.note(learned.as_ref().err());
         }
         was_away = learned.is_err();
-        sleep(if learned.is_ok() { LOOK } else { AGAIN }).await;
+        let wait = match &learned {
+            Ok(client) if step_ca.check_ssh(client).await => LOOK,
+            Ok(_) => SSH_CHECK_INTERVAL,
+            Err(_) => AGAIN,
+        };
+        sleep(wait).await;
     }
 }
 
 impl StepCa {
     /// Nothing is asked for before the first certificate, or [`keep`].
     pub fn new(asked: StepCaSettings) -> Self {
-        Self { asked, client: Mutex::default(), fault: Mutex::default() }
+        Self {
+            asked,
+            client: Mutex::default(),
+            fault: Mutex::default(),
+            ssh_warning: Mutex::default(),
+        }
     }
 
-    /// A sentence if the last attempt failed.
-    pub fn fault(&self) -> Option<String> {
-        self.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The failure of the last attempt, and the warning of an unsafe provisioner.
+    pub fn faults(&self) -> Vec<String> {
+        let read = |fault: &Mutex<Option<String>>| {
+            fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        };
+        [&self.fault, &self.ssh_warning].into_iter().filter_map(read).collect()
+    }
+
+    /// Updates the warning of SSH signing. Returns true if the provisioner is known to be safe.
+    ///
+    /// The provisioner trusts every certificate of the cluster's CA, and its template restricts only X.509 requests.
+    async fn check_ssh(&self, client: &Client) -> bool {
+        let StepCaSettings { url, provisioner, .. } = &self.asked;
+        let finding = match self.find_provisioner(client).await {
+            Ok(found) => match found.map(|found| found.claims.and_then(|claims| claims.ssh)) {
+                Some(Some(true)) => Some("has SSH signing on"),
+                // The provisioner inherits a default that step-ca does not publish.
+                Some(None) if answer(client.get(format!("{url}/ssh/roots"))).await.is_ok() => {
+                    Some("does not turn SSH signing off")
+                }
+                Some(_) => None,
+                None => return false,
+            },
+            Err(cause) => {
+                tracing::debug!("the provisioners of step-ca were not checked: {cause}");
+                return false;
+            }
+        };
+        let warning = finding.map(|finding| {
+            format!(
+                "the provisioner {provisioner:?} of step-ca at {url} {finding}, so machines and gateways may get SSH \
+                 certificates for any user; run `step ca provisioner update {provisioner} --ssh=false`, and reload step-ca"
+            )
+        });
+        let mut known = self.ssh_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(new) = warning.as_ref().filter(|_| *known != warning) {
+            tracing::warn!("{new}");
+        }
+        *known = warning;
+        known.is_none()
+    }
+
+    async fn find_provisioner(&self, client: &Client) -> Result<Option<Provisioner>, String> {
+        let StepCaSettings { url, provisioner: name, .. } = &self.asked;
+        let mut cursor = String::new();
+        for _ in 0..PROVISIONER_PAGES_MAX {
+            let page =
+                answer(client.get(format!("{url}/provisioners?limit=100&cursor={cursor}"))).await?;
+            let is_ours =
+                |one: &Provisioner| one.name == *name && one.kind.eq_ignore_ascii_case("X5C");
+            let found = page.provisioners.into_iter().find(is_ours);
+            if found.is_some() || page.next_cursor.is_empty() {
+                return Ok(found);
+            }
+            cursor = form_urlencoded::byte_serialize(page.next_cursor.as_bytes()).collect();
+        }
+        Ok(None)
     }
 
     fn note(&self, failed: Option<&String>) {
@@ -288,6 +358,23 @@ struct Answer {
     /// The certificate itself comes first.
     cert_chain: Vec<String>,
     message: String,
+    provisioners: Vec<Provisioner>,
+    next_cursor: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Provisioner {
+    name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    claims: Option<Claims>,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    #[serde(rename = "enableSSHCA")]
+    ssh: Option<bool>,
 }
 
 /// The JSON that step-ca answers with. An error has the cause and the remedy.

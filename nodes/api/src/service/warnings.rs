@@ -85,7 +85,7 @@ pub fn warnings(app: &App) -> Vec<String> {
     let found = found(app).into_iter().map(|(_, sentence)| sentence);
     // The log has these already.
     let page = app.security.page.iter().flat_map(|page| page.faults());
-    let step_ca = app.security.step_ca.iter().filter_map(|step_ca| step_ca.fault());
+    let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
     found.chain(page).chain(step_ca).collect()
 }
 

@@ -5,7 +5,7 @@ use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::Csr;
 use cvlan_api::service::step_ca::{Holder, StepCaSettings, token};
 use cvlan_core::id::VRouterId;
-use cvlan_testkit::{StepCa, http_client};
+use cvlan_testkit::{StepCa, http_client, until};
 use reqwest::Method;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -24,11 +24,16 @@ fn template() -> String {
 fn provisioners(ca_pem: &str) -> Value {
     use base64::Engine as _;
     let roots = base64::engine::general_purpose::STANDARD.encode(ca_pem);
-    let claims = json!({"maxTLSCertDuration": "2160h", "defaultTLSCertDuration": "2160h"});
+    let claims = json!({"maxTLSCertDuration": "2160h", "defaultTLSCertDuration": "2160h", "enableSSHCA": false});
     json!([{
         "type": "X5C", "name": "cvlan", "roots": roots, "claims": claims,
         "options": {"x509": {"template": template()}},
     }])
+}
+
+fn settings(ca: &StepCa) -> StepCaSettings {
+    let root_sha256 = Sha256::digest(der(&ca.root_pem)).into();
+    StepCaSettings { url: ca.url(), root_sha256, provisioner: "cvlan".to_owned() }
 }
 
 fn der(pem: &str) -> CertificateDer<'static> {
@@ -57,15 +62,47 @@ async fn connects(controller: &Controller, machine: &Machine, pem: &str, chain: 
     machine.sync(controller, &shown).await.is_ok()
 }
 
+#[test]
+fn the_manual_adds_the_provisioner_without_ssh() {
+    let docs = include_str!("../../../../docs/certificates.md");
+    let command = docs.split("```").find(|block| block.contains("step ca provisioner add"));
+    assert!(command.unwrap().contains(" --ssh=false"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_provisioner_that_may_sign_for_ssh_is_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut ca) = StepCa::new(dir.path(), json!([])) else { return };
+    let settings = settings(&ca);
+    let with = |data: &Path| Options { step_ca: Some(settings.clone()), ..options(data) };
+    let mut controller = Controller::new().await;
+    for (claim, finding) in
+        [(json!(true), "has SSH signing on"), (Value::Null, "does not turn SSH signing off")]
+    {
+        let mut ours = provisioners(controller.running.ca_pem())[0].take();
+        ours["claims"]["enableSSHCA"] = claim;
+        // These fill the first page of step-ca's list.
+        let others = (0..100).map(|n| json!({"type": "ACME", "name": format!("other{n}")}));
+        ca.stop();
+        ca.provisioners_set(others.chain([ours]).collect());
+        ca.start().await;
+        controller = controller.restart_with(with).await;
+        let admin = controller.admin().await;
+        let check = async || {
+            let warnings = admin.get("/cluster").await.expect(200).json()["warnings"].to_string();
+            let is_named =
+                warnings.contains(finding) && warnings.contains("update cvlan --ssh=false");
+            if is_named { Ok(()) } else { Err(warnings) }
+        };
+        until(finding, check).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_and_gateways_have_certificates_of_step_ca() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut ca) = StepCa::new(dir.path(), json!([])) else { return };
-    let settings = StepCaSettings {
-        url: ca.url(),
-        root_sha256: Sha256::digest(der(&ca.root_pem)).into(),
-        provisioner: "cvlan".to_owned(),
-    };
+    let settings = settings(&ca);
     let with = |data: &Path| Options { step_ca: Some(settings.clone()), ..options(data) };
 
     // A machine of before, with a certificate of the cluster's CA.
@@ -124,12 +161,18 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
 
     // Only voters may ask step-ca: not a gateway, though the cluster's CA signed its certificate.
     let csr = Csr::read(old.renewal("")["csr"].as_str().unwrap()).unwrap();
-    let holder = Holder::VRouter(VRouterId::of("0"));
-    let ott = token(&settings, holder, &csr, &[der(&early.certificate)], &early.key).unwrap();
-    let ask = http_client(&ca.root_pem).request(Method::POST, format!("{}/1.0/sign", ca.url()));
-    let answer = ask.json(&json!({"csr": csr.pem, "ott": ott})).send().await.unwrap();
-    assert!(!answer.status().is_success());
-    assert!(ca.log().contains("only voters of CVLAN may ask"), "{}", ca.log());
+    let assert_refused = async |certificate: &str, key| {
+        let holder = Holder::VRouter(VRouterId::of("0"));
+        let ott = token(&settings, holder, &csr, &[der(certificate)], key).unwrap();
+        let ask = http_client(&ca.root_pem).request(Method::POST, format!("{}/1.0/sign", ca.url()));
+        let count = || ca.log().matches("only voters of CVLAN may ask").count();
+        let before = count();
+        let answer = ask.json(&json!({"csr": csr.pem, "ott": ott})).send().await.unwrap();
+        assert!(!answer.status().is_success());
+        let is_logged = async || if count() > before { Ok(()) } else { Err(ca.log()) };
+        until("the template refuses", is_logged).await;
+    };
+    assert_refused(&early.certificate, &early.key).await;
 
     // After a restart without step-ca, and also without the setting, machines go on.
     ca.stop();
