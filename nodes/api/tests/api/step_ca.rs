@@ -173,6 +173,8 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
         until("the template refuses", is_logged).await;
     };
     assert_refused(&early.certificate, &early.key).await;
+    // The template runs only after Go's crypto/x509 has parsed and verified the machine's certificate.
+    assert_refused(&of_old.certificate, &old.key).await;
 
     // After a restart without step-ca, and also without the setting, machines go on.
     ca.stop();

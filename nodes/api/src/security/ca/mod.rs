@@ -50,9 +50,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The device binding in node certificates: SHA-256(mac ‖ nonce) as an OCTET STRING. Under 2.25,
-/// where a UUID's number is an arc of its own without registration (ITU-T X.667).
-pub const DEVICE_BINDING_OID: [u64; 3] = [2, 25, 12_088_771_487_262_095_430];
+/// The device binding in node certificates: SHA-256(mac ‖ nonce) as an OCTET STRING.
+///
+/// Microsoft's arc 1.2.840.113556.1.8000.2554 takes the parts of a random GUID without registration. The UUID arc 2.25
+/// does not work: Go's crypto/x509 rejects a certificate with an arc above 31 bits. CVLAN never reads this extension, so
+/// certificates with another OID for it stay valid.
+pub const DEVICE_BINDING_OID: [u64; 14] = [
+    1, 2, 840, 113_556, 1, 8000, 2554, 25_602, 23_848, 4_057, 16_661, 37_446, 1_833_406, 11_048_320,
+];
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Life of the CA's certificate.
@@ -320,7 +325,26 @@ mod tests {
             let oid = x509_parser::asn1_rs::Oid::from(&DEVICE_BINDING_OID).unwrap();
             let binding = cert.get_extension_unique(&oid).unwrap().unwrap();
             assert_eq!(binding.value[2..], [9; 32]);
+            let mut arcs = cert.extensions().iter().flat_map(|one| one.oid.iter().unwrap());
+            assert!(arcs.all(|arc| arc < 1 << 31), "Go parses no larger arc");
         }
+    }
+
+    #[test]
+    fn a_certificate_with_the_released_binding_oid_stays_valid() {
+        use rustls::pki_types::UnixTime;
+        use rustls::server::danger::ClientCertVerifier;
+        let (ca, node) = (ca(), NodeId(Uuid::from_u128(7)));
+        let mut params = params("released", NOW, NOW + NODE_MS).unwrap();
+        params.subject_alt_names = vec![SanType::URI(format!("node:{node}").try_into().unwrap())];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let (oid, content) =
+            ([2, 25, 12_088_771_487_262_095_430], [&[4, 32][..], &[9; 32]].concat());
+        params.custom_extensions = vec![CustomExtension::from_oid_content(&oid, content)];
+        let released = params.signed_by(&KeyPair::generate().unwrap(), &ca.issuer).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(NOW));
+        LiveCa::new(ca.ca().clone()).unwrap().verify_client_cert(released.der(), &[], now).unwrap();
+        assert_eq!(peer_read(released.der()).unwrap().node, node);
     }
 
     #[test]
