@@ -180,8 +180,13 @@ pub(crate) async fn ask(
     text
 }
 
-pub fn http_client(ca_pem: &str) -> Client {
+/// reqwest builds no client without it.
+pub fn install_tls_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+pub fn http_client(ca_pem: &str) -> Client {
+    install_tls_provider();
     let ca = reqwest::Certificate::from_pem(ca_pem.as_bytes()).unwrap();
     Client::builder().tls_certs_only([ca]).timeout(PATIENCE).build().unwrap()
 }

@@ -8,6 +8,7 @@ pub mod counters;
 pub mod disk;
 pub mod pem;
 pub mod problem;
+pub mod proxy;
 pub mod quota;
 pub(crate) mod random;
 pub mod rate_limits;

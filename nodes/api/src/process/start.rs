@@ -422,6 +422,7 @@ fn serve_all(
         agent: agent_router.clone(),
         relay: relay.clone(),
         app: app.clone(),
+        page: app.security.page.clone(),
     }));
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![

@@ -1,7 +1,7 @@
 //! The page's certificate from an ACME server (RFC 8555): what is asked for, by which account, and where it is kept.
 //!
 //! Each voter derives the same account key from the cluster key. The answer to an HTTP-01 challenge is the challenge's
-//! token and the fingerprint of that key. So every voter can answer for every other voter, and they share no state.
+//! token and the fingerprint of that key. So every voter can answer for every other voter.
 
 use crate::security::ca::{CaError, Host, Live, server_read};
 use crate::security::cluster_keys::purpose;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -66,6 +67,7 @@ pub struct PageCertificate {
     /// certificate.
     pub live: Arc<Live>,
     faults: Mutex<Faults>,
+    order: Mutex<OrderState>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,6 +75,40 @@ struct PageFile {
     directory: String,
     key: String,
     certificate: String,
+}
+
+/// The progress of a voter's order.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OrderState {
+    /// An order is in progress.
+    pub is_running: bool,
+    /// The last order failed.
+    pub has_failed: bool,
+    /// The end of the server's `Retry-After`, milliseconds since 1970. All voters share the account and its rate limits.
+    pub retry_at_ms: u64,
+}
+
+/// A voter's response to another voter with the same ACME settings. It contains the certificate's private key.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedCertificate {
+    /// The voter that responds.
+    pub member: u64,
+    /// The progress of its order.
+    pub order: OrderState,
+    file: Option<PageFile>,
+}
+
+impl SharedCertificate {
+    /// A response without a certificate.
+    pub fn new(member: u64, order: OrderState) -> Self {
+        Self { member, order, file: None }
+    }
+}
+
+fn hosts(names: &[String]) -> BTreeSet<Host> {
+    names.iter().map(|name| Host::of(name)).collect()
 }
 
 fn certified(
@@ -107,7 +143,12 @@ impl PageCertificate {
             Some(kept) => kept,
             None => no_certificate()?,
         };
-        Ok(Self { asked, live: Live::new(first), faults: Mutex::default() })
+        Ok(Self {
+            asked,
+            live: Live::new(first),
+            faults: Mutex::default(),
+            order: Mutex::default(),
+        })
     }
 
     /// Takes up an issued certificate, PEM with its chain, once it is on the disk. An error says what is wrong with it.
@@ -123,13 +164,59 @@ impl PageCertificate {
         Ok(())
     }
 
-    /// Milliseconds until the certificate has to be renewed, which is when a third of its life is left; 0 = now.
-    pub fn due_in_ms(&self, now_ms: u64) -> u64 {
-        let read = self.live.now().cert.first().and_then(|leaf| server_read(leaf));
-        read.map_or(0, |read| {
-            let life_ms = read.not_after_ms.saturating_sub(read.not_before_ms);
-            (read.not_after_ms - life_ms / 3).saturating_sub(now_ms)
+    /// The certificate's validity period, milliseconds since 1970; `None` before the first certificate.
+    pub fn validity_ms(&self) -> Option<Range<u64>> {
+        let read = server_read(self.live.now().cert.first()?)?;
+        Some(read.not_before_ms..read.not_after_ms)
+    }
+
+    /// Milliseconds until the renewal; 0 = now. It is due at the time that the server suggests, or else when a third of
+    /// the lifetime is left. A suggestion leaves at least 30 %, because warnings begin at a quarter.
+    pub fn due_in_ms(&self, now_ms: u64, suggested_ms: Option<u64>) -> u64 {
+        self.validity_ms().map_or(0, |Range { start, end }| {
+            let life_ms = end.saturating_sub(start);
+            let due_ms =
+                suggested_ms.map_or(end - life_ms / 3, |ms| ms.min(end - life_ms / 10 * 3));
+            due_ms.saturating_sub(now_ms)
         })
+    }
+
+    /// Publishes the progress of this voter's order to the other voters.
+    pub fn set_order(&self, order: OrderState) {
+        *self.order.lock().unwrap_or_else(PoisonError::into_inner) = order;
+    }
+
+    /// The response of `member` to another voter; `None` if that voter has other settings.
+    pub fn share(
+        &self,
+        keys: &Keys,
+        member: u64,
+        directory: &str,
+        names: &[String],
+    ) -> Option<SharedCertificate> {
+        if directory != self.asked.directory || hosts(names) != hosts(&self.asked.names) {
+            return None;
+        }
+        // Read first: an order ends only after its certificate is in the file.
+        let order = *self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = keys.json_read::<PageFile>(FILE).ok().flatten();
+        Some(SharedCertificate {
+            member,
+            order,
+            file: file.filter(|file| file.directory == directory),
+        })
+    }
+
+    /// Uses another voter's certificate if it is valid and newer. Returns true if it does.
+    pub fn adopt(&self, keys: &Keys, shared: &SharedCertificate, now_ms: u64) -> bool {
+        let Some(PageFile { key, certificate, .. }) = &shared.file else { return false };
+        let leaf = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
+        let is_newer = leaf.and_then(|leaf| server_read(&leaf)).is_some_and(|read| {
+            now_ms < read.not_after_ms
+                && self.validity_ms().is_none_or(|own| own.start < read.not_before_ms)
+        });
+        is_newer
+            && KeyPair::from_pem(key).is_ok_and(|key| self.take_up(keys, &key, certificate).is_ok())
     }
 
     /// Notes what has failed, or works again.
@@ -152,7 +239,6 @@ fn checked(names: &[String], key: &KeyPair, pem: &str) -> Result<Arc<CertifiedKe
     let chain = chain.map_err(|e| format!("the issued certificate cannot be read: {e}"))?;
     let read = chain.first().and_then(|leaf| server_read(leaf));
     let read = read.ok_or("the issued certificate has no names")?;
-    let hosts = |names: &[String]| names.iter().map(|name| Host::of(name)).collect::<BTreeSet<_>>();
     if !hosts(&read.names).is_superset(&hosts(names)) {
         return Err(format!("the issued certificate is for {} only", read.names.join(", ")));
     }
@@ -230,7 +316,7 @@ mod tests {
             PageCertificate::open(asked(names, directory), &keys).unwrap()
         };
         let page = open(&["page.example"], "https://ca.example/directory");
-        assert_eq!((page.due_in_ms(0), page.live.now().cert.len()), (0, 0));
+        assert_eq!((page.due_in_ms(0, None), page.live.now().cert.len()), (0, 0));
 
         let pair = KeyPair::generate().unwrap();
         let made = |name: &str, key: &KeyPair| {
@@ -265,7 +351,38 @@ mod tests {
         page.take_up(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
         let (day_ms, from_ms) = (86_400_000, 1_767_225_600_000);
         for (day, due_in_days) in [(0, 60), (59, 1), (60, 0), (100, 0)] {
-            assert_eq!(page.due_in_ms(from_ms + day * day_ms), due_in_days * day_ms, "{day}");
+            assert_eq!(page.due_in_ms(from_ms + day * day_ms, None), due_in_days * day_ms, "{day}");
         }
+        for (suggested_day, due_day) in [(0, 0), (10, 10), (62, 62), (200, 63)] {
+            let suggested_ms = Some(from_ms + suggested_day * day_ms);
+            assert_eq!(page.due_in_ms(from_ms, suggested_ms), due_day * day_ms, "{suggested_day}");
+        }
+    }
+
+    #[test]
+    fn a_voter_adopts_only_a_newer_certificate_of_the_same_settings() {
+        let voter = |month: u8| {
+            let folder = tempfile::tempdir().unwrap();
+            let keys = Keys::open(folder.path()).unwrap();
+            let page = PageCertificate::open(asked(&["a.example"], "https://ca"), &keys).unwrap();
+            let pair = KeyPair::generate().unwrap();
+            let mut params = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
+            params.not_before = rcgen::date_time_ymd(2026, month, 1);
+            params.not_after = rcgen::date_time_ymd(2026, month + 3, 1);
+            page.take_up(&keys, &pair, &params.self_signed(&pair).unwrap().pem()).unwrap();
+            (page, keys, folder)
+        };
+        let (old, new) = (voter(1), voter(2));
+        let share = |(page, keys, _): &(PageCertificate, Keys, _), directory: &str, name: &str| {
+            page.share(keys, 1, directory, &[name.to_owned()])
+        };
+        assert!(share(&new, "https://other", "a.example").is_none());
+        assert!(share(&new, "https://ca", "b.example").is_none());
+        let [of_old, of_new] =
+            [&old, &new].map(|one| share(one, "https://ca", "A.example").unwrap());
+        assert!(!new.0.adopt(&new.1, &of_old, 0), "older");
+        assert!(!old.0.adopt(&old.1, &of_new, u64::MAX), "expired");
+        assert!(old.0.adopt(&old.1, &of_new, 0) && !old.0.adopt(&old.1, &of_new, 0));
+        assert_eq!(old.0.live.now().cert, new.0.live.now().cert);
     }
 }

@@ -1,258 +1,226 @@
-//! Gets the page's certificate from an ACME server (RFC 8555) by HTTP-01, and renews it.
+//! Decides when the web UI's certificate is renewed, and which voter orders it.
 //!
 //! ```text
-//!  a third of its life is left ─► account ─► order ─► challenges ─► CSR of a new key ─► keys/page ─► shown to browsers
-//!                     └ a failure is logged, shown by `cvlanctl status`, and tried again after 1 minute to 6 hours
+//!  due ─► another voter has a newer certificate? ─► adopt it
+//!           └ no ─► another voter orders, or is next? ─► wait
+//!                     └ no ─► order ─► keys/page      a failure: again after 1 minute to 6 hours, or after Retry-After
 //! ```
-//! Each voter gets a certificate of its own. `http::challenge` answers the challenges.
+//! A voter that reaches no other voter orders by itself. `http::challenge` answers the challenges.
 
-use crate::base::causes::with_causes;
 use crate::base::clock::{now_ms, rfc3339};
-use crate::security::acme::{AcmeAccount, AcmeSettings, PageCertificate};
-use crate::security::ca::certificates_read;
+use crate::base::random::bytes;
+use crate::security::acme::{AcmeAccount, OrderState, PageCertificate, SharedCertificate};
 use crate::service::App;
-use bytes::Bytes;
-use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient,
-    Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy,
-};
-use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
-use reqwest::redirect::Policy;
-use reqwest::{Body, Certificate, Client};
-use rustls::pki_types::PrivateKeyDer;
-use std::pin::Pin;
+use crate::service::acme_client::{ARI_INTERVAL, AcmeClient};
+use cvlan_proto::v1::WebCertificateRequest;
+use cvlan_proto::v1::voter_question::Kind;
+use instant_acme::CertificateIdentifier;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The longest time between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Each wait after a failure is so many times as long as the previous one. Let's Encrypt allows five failures an hour.
 const WAIT_GROWS: u32 = 4;
-/// The certificate's age is looked at again after this time, because clocks are set and machines sleep.
-const LOOK: Duration = Duration::from_secs(3600);
-/// A controller without the cluster's keys looks again after this time.
-const KEYS_LOOK: Duration = Duration::from_secs(5);
-/// The ACME server answers a request within this time.
-const ANSWER_TIME: Duration = Duration::from_secs(30);
-/// The ACME server checks the names, and issues the certificate, within this time each.
-const ORDER_TIME: Duration = Duration::from_secs(90);
-/// The longest answer that is read, bytes.
-const ANSWER_MAX: usize = 1 << 20;
+/// The certificate's age is checked again after this time, because clocks are set and machines sleep.
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// A controller that does not vote checks again after this time.
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Between two requests to the other voters while a renewal is due: at first, and at last.
+const PEER_POLL_MIN: Duration = Duration::from_secs(1);
+const PEER_POLL_MAX: Duration = Duration::from_secs(300);
+/// How long a voter leaves a due renewal to a voter with a lower id, whose renewal may not be due yet.
+const DEFER_MAX: Duration = Duration::from_secs(600);
+/// The longest time between two requests for renewal information.
+const ARI_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Until it is dropped: keeps the page's certificate young.
+/// Renews the certificate until the task is dropped.
 pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
-    let mut wait = page.asked.first_wait;
+    let mut renewal = Renewal {
+        app: &app,
+        page: &page,
+        advice: None,
+        due_since: None,
+        next_order: Instant::now(),
+        backoff: page.asked.first_wait,
+    };
     loop {
-        let due_in_ms = page.due_in_ms(now_ms());
-        if due_in_ms > 0 {
-            sleep(Duration::from_millis(due_in_ms).min(LOOK)).await;
-            continue;
-        }
         // Learners have no keys. They show the cluster's own certificate.
-        let secrets = app.security.cluster_keys.get();
-        let Some(account) = secrets.and_then(|secrets| AcmeAccount::of(&secrets.cluster)) else {
-            sleep(KEYS_LOOK).await;
-            continue;
+        let secrets = app.security.cluster_keys.need_voting(&app.log).ok();
+        let wait = match secrets.and_then(|secrets| AcmeAccount::of(&secrets.cluster)) {
+            Some(account) => renewal.step(&account).await,
+            None => VOTER_CHECK_INTERVAL,
         };
-        let names = page.asked.names.join(", ");
-        match renew(&app, &page, &account).await {
+        sleep(wait).await;
+    }
+}
+
+struct Renewal<'a> {
+    app: &'a App,
+    page: &'a PageCertificate,
+    advice: Option<Advice>,
+    due_since: Option<Instant>,
+    /// This voter places no order before it.
+    next_order: Instant,
+    /// It also grows after a success, until a certificate is not due at once.
+    backoff: Duration,
+}
+
+/// The server's renewal information for one certificate.
+struct Advice {
+    certificate: CertificateIdentifier<'static>,
+    window: Option<Range<u64>>,
+    /// A random time in the window.
+    renew_at_ms: Option<u64>,
+    next_poll: Instant,
+}
+
+impl Renewal<'_> {
+    /// Does what is due, and returns the time until the next step.
+    async fn step(&mut self, account: &AcmeAccount) -> Duration {
+        self.poll_advice(account).await;
+        let suggested_ms = self.advice.as_ref().and_then(|advice| advice.renew_at_ms);
+        let due_in = Duration::from_millis(self.page.due_in_ms(now_ms(), suggested_ms));
+        if !due_in.is_zero() {
+            (self.due_since, self.backoff) = (None, self.page.asked.first_wait);
+            self.clear_failure();
+            let poll_in = self.advice.as_ref().map(|advice| advice.next_poll - Instant::now());
+            return due_in.min(poll_in.unwrap_or(due_in)).min(AGE_CHECK_INTERVAL);
+        }
+        let due_for = self.due_since.get_or_insert_with(Instant::now).elapsed();
+        let peers = self.ask_voters().await;
+        let keys = &self.app.security.keys;
+        if let Some(peer) = peers.iter().find(|peer| self.page.adopt(keys, peer, now_ms())) {
+            let names = self.page.asked.names.join(", ");
+            tracing::info!(
+                from_member = peer.member,
+                "browsers are shown a new certificate for {names}"
+            );
+            return Duration::ZERO;
+        }
+        let poll_interval = (due_for / 4).clamp(PEER_POLL_MIN, PEER_POLL_MAX);
+        if peers.iter().any(|peer| goes_first(peer, self.app.member.0, due_for, now_ms())) {
+            return poll_interval;
+        }
+        let order_in = self.next_order - Instant::now();
+        if order_in.is_zero() {
+            self.order(account).await;
+        }
+        order_in.min(poll_interval)
+    }
+
+    /// The ARI identifier of the certificate in use; `None` if there is none, or it has expired.
+    fn certificate(&self) -> Option<CertificateIdentifier<'static>> {
+        self.page.validity_ms().filter(|validity| now_ms() < validity.end)?;
+        let shown = self.page.live.now();
+        CertificateIdentifier::try_from(shown.cert.first()?)
+            .ok()
+            .map(CertificateIdentifier::into_owned)
+    }
+
+    async fn poll_advice(&mut self, account: &AcmeAccount) {
+        let before = self.advice.take();
+        let Some(certificate) = self.certificate() else { return };
+        let advice = self.advice.insert(
+            before.filter(|advice| advice.certificate == certificate).unwrap_or(Advice {
+                certificate,
+                window: None,
+                renew_at_ms: None,
+                next_poll: Instant::now(),
+            }),
+        );
+        if Instant::now() < advice.next_poll {
+            return;
+        }
+        let client = AcmeClient::new(&self.page.asked, account);
+        match client.renewal_window(&advice.certificate).await {
+            Ok(window) if advice.window.as_ref() == Some(&window) => {}
+            Ok(window) => {
+                let offset_ms = u64::from_le_bytes(bytes()) % (window.end - window.start);
+                (advice.renew_at_ms, advice.window) =
+                    (Some(window.start + offset_ms), Some(window));
+            }
+            Err(cause) => tracing::debug!("no renewal information: {cause}"),
+        }
+        let interval = match client.retry_at_ms() {
+            0 => ARI_INTERVAL,
+            at_ms => Duration::from_millis(at_ms.saturating_sub(now_ms())),
+        };
+        advice.next_poll =
+            Instant::now() + interval.min(ARI_INTERVAL_MAX).max(self.page.asked.first_wait);
+    }
+
+    /// The responses of voters with the same ACME settings. Voters of earlier versions refuse the request.
+    async fn ask_voters(&self) -> Vec<SharedCertificate> {
+        let (directory, names) = (self.page.asked.directory.clone(), self.page.asked.names.clone());
+        let request = Kind::WebCertificate(WebCertificateRequest { directory, names });
+        let responses = self.app.peers.voters.ask_each(request).await;
+        responses
+            .iter()
+            .filter_map(|response| serde_json::from_slice(&response.body).ok())
+            .collect()
+    }
+
+    async fn order(&mut self, account: &AcmeAccount) {
+        let (page, client) = (self.page, AcmeClient::new(&self.page.asked, account));
+        let (names, directory) = (page.asked.names.join(", "), &page.asked.directory);
+        page.set_order(OrderState { is_running: true, ..OrderState::default() });
+        let issued = client.order(self.certificate()).await;
+        let mut wait = self.backoff;
+        match issued.and_then(|(key, pem)| page.take_up(&self.app.security.keys, &key, &pem)) {
             Ok(()) => {
-                page.note(|faults| faults.order = None);
-                tracing::info!(
-                    directory = page.asked.directory,
-                    "browsers are shown a new certificate for {names}"
-                );
-                wait = page.asked.first_wait;
-                // A server whose certificates are due at once must not be asked without a pause.
-                sleep(wait).await;
+                self.clear_failure();
+                tracing::info!(directory, "browsers are shown a new certificate for {names}");
             }
             Err(cause) => {
+                let retry_at_ms = client.retry_at_ms();
+                wait = wait.max(Duration::from_millis(retry_at_ms.saturating_sub(now_ms())));
                 let next = rfc3339(now_ms() + wait.as_millis() as u64);
-                let said =
-                    format!("no certificate for {names} from {}: {cause}", page.asked.directory);
-                tracing::error!("{said}; the next attempt is at {next}");
-                page.note(|faults| faults.order = Some(said));
-                sleep(wait).await;
-                wait = (wait * WAIT_GROWS).min(WAIT_MAX);
+                let fault = format!(
+                    "no certificate for {names} from {directory}: {cause}; the next attempt is at {next}"
+                );
+                tracing::error!("{fault}");
+                page.note(|faults| faults.order = Some(fault));
+                page.set_order(OrderState { is_running: false, has_failed: true, retry_at_ms });
             }
         }
+        self.next_order = Instant::now() + wait;
+        self.backoff = (self.backoff * WAIT_GROWS).min(WAIT_MAX);
+    }
+
+    fn clear_failure(&self) {
+        self.page.note(|faults| faults.order = None);
+        self.page.set_order(OrderState::default());
     }
 }
 
-async fn renew(app: &App, page: &PageCertificate, account: &AcmeAccount) -> Result<(), String> {
-    let (key, certificate) = obtain(&page.asked, account).await?;
-    page.take_up(&app.security.keys, &key, &certificate)
-}
-
-/// A new certificate, PEM with its chain, and its key. An error names the cause and the remedy.
-async fn obtain(asked: &AcmeSettings, account: &AcmeAccount) -> Result<(KeyPair, String), String> {
-    let explained = |error: Error| explain(&error, asked);
-    let http = Https::open(asked)?;
-    let key = Key::from_pkcs8_der(account.key.clone_key()).map_err(explained)?;
-    let key = (key, PrivateKeyDer::Pkcs8(account.key.clone_key()));
-    let builder = Account::builder_with_http(Box::new(http));
-    let (account, _) =
-        builder.create_from_key(key, asked.directory.clone()).await.map_err(explained)?;
-    if let Some(contact) = &asked.contact {
-        account.update_contacts(&[contact]).await.map_err(explained)?;
-    }
-    let names: Vec<_> = asked.names.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(explained)?;
-    if order.state().status == OrderStatus::Pending {
-        names_prove(&mut order).await.map_err(explained)?;
-    }
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
-    let mut params = CertificateParams::new(asked.names.clone()).map_err(|e| e.to_string())?;
-    params.distinguished_name = DistinguishedName::new();
-    let csr = params.serialize_request(&key).map_err(|e| e.to_string())?;
-    order.finalize_csr(csr.der()).await.map_err(explained)?;
-    let patience = RetryPolicy::new().timeout(ORDER_TIME);
-    let certificate = order.poll_certificate(&patience).await.map_err(explained)?;
-    Ok((key, certificate))
-}
-
-/// Lets the ACME server check all names.
-async fn names_prove(order: &mut Order) -> Result<(), Error> {
-    let mut names = order.authorizations();
-    while let Some(name) = names.next().await {
-        let mut name = name?;
-        if name.status == AuthorizationStatus::Pending {
-            let challenge = name.challenge(ChallengeType::Http01);
-            challenge.ok_or(Error::Unsupported("HTTP-01"))?.set_ready().await?;
-        }
-    }
-    let status = order.poll_ready(&RetryPolicy::new().timeout(ORDER_TIME)).await;
-    if matches!(status, Ok(OrderStatus::Ready)) {
-        return Ok(());
-    }
-    // The order says that it failed, and its challenges say why.
-    let mut names = order.authorizations();
-    while let Some(name) = names.next().await {
-        let mut name = name?;
-        let challenges = &name.refresh().await?.challenges;
-        if let Some(cause) = challenges.iter().find_map(|challenge| challenge.error.clone()) {
-            return Err(cause.into());
-        }
-    }
-    status.and(Err(Error::Str("the server does not say why it refused the names")))
-}
-
-/// The cause and the remedy of a failure, on one line.
-fn explain(error: &Error, asked: &AcmeSettings) -> String {
-    let names = asked.names.join(", ");
-    let (cause, remedy) = match error {
-        Error::Api(problem) => {
-            let kind = problem.r#type.as_deref().unwrap_or_default();
-            let kind = kind.rsplit(':').next().unwrap_or_default();
-            let remedy = match kind {
-                "connection" | "dns" | "unauthorized" | "incorrectResponse" | "tls" => format!(
-                    "http://{}/ has to lead to --acme-listen of the controllers ({}), from where the ACME server is",
-                    asked.names.first().map_or("", String::as_str),
-                    asked.listen
-                ),
-                "rejectedIdentifier" | "caa" => {
-                    format!("check --acme-domain, and the CAA records of {names}")
-                }
-                "invalidContact" | "unsupportedContact" => "check --acme-contact".to_owned(),
-                "externalAccountRequired" => {
-                    "this server needs an account that is made by hand, which CVLAN does not support: use another --acme-directory".to_owned()
-                }
-                "rateLimited" => "wait until the server allows another attempt".to_owned(),
-                _ => "see the log of the ACME server".to_owned(),
-            };
-            (problem.detail.clone().unwrap_or_else(|| kind.to_owned()), remedy)
-        }
-        Error::Json(_) => {
-            ("its answer is none of an ACME server".to_owned(), "check --acme-directory".to_owned())
-        }
-        Error::Other(source) => {
-            let cause = with_causes(&**source);
-            let remedy = match cause.contains("certificate") {
-                true => "name the PEM file of the server's certificate authority in --acme-ca",
-                false => "check --acme-directory, and whether this controller can connect to it",
-            };
-            (cause, remedy.to_owned())
-        }
-        other => (other.to_string(), "see the log of the ACME server".to_owned()),
-    };
-    let cause = cause.split_whitespace().collect::<Vec<_>>().join(" ");
-    format!("{}; {remedy}", cause.trim_end_matches('.'))
-}
-
-/// The way to the ACME server.
-struct Https(Client);
-
-impl Https {
-    fn open(asked: &AcmeSettings) -> Result<Self, String> {
-        let mut builder = Client::builder().no_proxy().https_only(true).timeout(ANSWER_TIME);
-        if let Some(file) = &asked.ca {
-            let trusted = certificates_read(file).map_err(|e| format!("--acme-ca: {e}"))?;
-            let trusted = trusted.iter().map(|der| Certificate::from_der(der));
-            let trusted: Vec<_> = trusted.collect::<Result<_, _>>().map_err(|e| e.to_string())?;
-            builder = builder.tls_certs_only(trusted);
-        }
-        let client = builder.redirect(Policy::limited(3)).build();
-        Ok(Self(client.map_err(|e| with_causes(&e))?))
-    }
-}
-
-impl HttpClient for Https {
-    fn request(
-        &self,
-        request: http::Request<BodyWrapper<Bytes>>,
-    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let client = self.0.clone();
-        Box::pin(async move {
-            let failed = |error: reqwest::Error| Error::Other(Box::new(error));
-            let request = request.map(Body::wrap);
-            let request = reqwest::Request::try_from(request).map_err(failed)?;
-            let mut answer = client.execute(request).await.map_err(failed)?;
-            let mut body = Vec::new();
-            while let Some(piece) = answer.chunk().await.map_err(failed)? {
-                body.extend_from_slice(&piece);
-                if body.len() > ANSWER_MAX {
-                    return Err(Error::Str("an answer of at most 1 MiB"));
-                }
-            }
-            let (parts, _) = http::Response::from(answer).into_parts();
-            Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
-        })
-    }
+/// Returns true if voter `own`, whose renewal has been due for this time, has to wait because of `peer`.
+fn goes_first(peer: &SharedCertificate, own: u64, due_for: Duration, now_ms: u64) -> bool {
+    let is_next = peer.member < own && !peer.order.has_failed && due_for < DEFER_MAX;
+    peer.order.is_running || now_ms < peer.order.retry_at_ms || is_next
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::security::acme::FIRST_WAIT;
     use crate::service::acme::*;
 
     #[test]
-    fn a_failure_names_its_cause_and_its_remedy() {
-        let asked = AcmeSettings {
-            names: vec!["vpn.example".to_owned()],
-            directory: "https://ca.example/directory".to_owned(),
-            contact: None,
-            ca: None,
-            listen: ([0, 0, 0, 0], 80).into(),
-            first_wait: FIRST_WAIT,
-        };
-        let refusal = |kind: &str| {
-            let kind = format!("urn:ietf:params:acme:error:{kind}");
-            let problem = serde_json::json!({"type": kind, "detail": "no\nway.", "status": 400});
-            Error::Api(serde_json::from_value(problem).unwrap())
-        };
-        for (error, remedy) in [
-            (refusal("connection"), "http://vpn.example/ has to lead to --acme-listen"),
-            (refusal("caa"), "CAA records of vpn.example"),
-            (refusal("invalidContact"), "--acme-contact"),
-            (refusal("externalAccountRequired"), "another --acme-directory"),
-            (refusal("rateLimited"), "wait"),
-            (refusal("serverInternal"), "the log of the ACME server"),
+    fn one_voter_orders_at_a_time() {
+        let idle = OrderState::default();
+        let failed = |retry_at_ms| OrderState { has_failed: true, retry_at_ms, ..idle };
+        for (what, member, order, due_for, waits) in [
+            ("a lower id", 1, idle, Duration::ZERO, true),
+            ("a higher id", 3, idle, Duration::ZERO, false),
+            ("a lower id that does not order", 1, idle, DEFER_MAX, false),
+            ("a lower id that fails", 1, failed(0), Duration::ZERO, false),
+            ("an order in progress", 3, OrderState { is_running: true, ..idle }, DEFER_MAX, true),
+            ("a rate limit", 3, failed(1_001), DEFER_MAX, true),
+            ("a rate limit that has ended", 3, failed(1_000), Duration::ZERO, false),
         ] {
-            let said = explain(&error, &asked);
-            assert!(said.starts_with("no way; ") && said.contains(remedy), "{said}");
+            let peer = SharedCertificate::new(member, order);
+            assert_eq!(goes_first(&peer, 2, due_for, 1_000), waits, "{what}");
         }
-        let broken = serde_json::from_str::<u8>("<html>").unwrap_err();
-        assert!(explain(&Error::Json(broken), &asked).contains("check --acme-directory"));
     }
 }

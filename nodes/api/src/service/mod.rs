@@ -8,6 +8,7 @@
 //! The door has checked the route's permission; `decide` checks again, against the head.
 
 pub mod acme;
+mod acme_client;
 pub mod api_key;
 pub mod archive;
 pub mod backup;

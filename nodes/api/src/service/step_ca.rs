@@ -10,6 +10,7 @@
 use crate::base::causes::request_causes;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::base::proxy;
 use crate::base::random::bytes;
 use crate::security::ca::{Csr, VROUTER_MS, key_sha256_of, peer_read, vrouter_read};
 use crate::security::cluster_keys::Secrets;
@@ -249,7 +250,7 @@ impl StepCa {
     async fn learn(&self, app: &App) -> Result<Client, String> {
         let StepCaSettings { url, root_sha256, .. } = &self.asked;
         // What proves the root is its fingerprint.
-        let anyone = Client::builder().no_proxy().timeout(ANSWER_TIME);
+        let anyone = proxy::client_builder()?.timeout(ANSWER_TIME);
         let anyone =
             anyone.tls_danger_accept_invalid_certs(true).build().map_err(request_causes)?;
         let named = format!("{url}/root/{}", hex::encode(root_sha256));
@@ -259,7 +260,7 @@ impl StepCa {
             return Err("its root is not the one that --step-ca-root names; check both".to_owned());
         }
         let trusted = Certificate::from_der(&root).map_err(request_causes)?;
-        let client = Client::builder().no_proxy().timeout(ANSWER_TIME).tls_certs_only([trusted]);
+        let client = proxy::client_builder()?.timeout(ANSWER_TIME).tls_certs_only([trusted]);
         let client = client.build().map_err(request_causes)?;
         let answer = self::answer(client.get(format!("{url}/intermediates"))).await?;
         let found = answer.crts.iter().map(|pem| Ok(der(pem)?.to_vec()));
@@ -379,7 +380,10 @@ struct Claims {
 
 /// The JSON that step-ca answers with. An error has the cause and the remedy.
 async fn answer(request: RequestBuilder) -> Result<Answer, String> {
-    let remedy = "check --step-ca, and whether this controller can connect to it";
+    let remedy = format!(
+        "check --step-ca, and whether this controller can connect to it{}",
+        proxy::remedy()
+    );
     let away = |error| format!("{}; {remedy}", request_causes(error));
     let mut answer = request.send().await.map_err(away)?;
     let (status, mut body) = (answer.status(), Vec::new());

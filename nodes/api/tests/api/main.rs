@@ -10,6 +10,7 @@
 
 mod access;
 mod acme;
+mod acme_schedule;
 mod api_key;
 mod archive;
 mod bad_input;
@@ -23,6 +24,7 @@ mod install;
 mod nodes;
 mod policy;
 mod process;
+mod proxy;
 mod record;
 mod relay;
 mod rest;

@@ -1,4 +1,4 @@
-//! Each controller gets a certificate for browsers, and any of them answers the ACME server.
+//! The voters share one certificate for browsers, and any of them answers the ACME server.
 
 use crate::common::Cluster;
 use cvlan_testkit::{StepCa, page_certificate, until};
@@ -28,5 +28,5 @@ async fn one_controller_answers_the_acme_server_for_all() {
         seen.push(until("browsers trust the page", look).await);
     }
     seen.dedup();
-    assert_eq!(seen.len(), 3, "each has a certificate of its own");
+    assert_eq!(seen.len(), 1, "one order serves all voters");
 }

@@ -9,6 +9,7 @@
 //!  TreeHeadRequest    this one votes? ─► what its own log comes to there, signed
 //!  VRouterAlive  of one who votes? ─► this one leads? ─► its memory of vrouters
 //!  IdentityProbe     of any member ─► is the node's stream here alive?
+//!  WebCertificateRequest  of one who votes? ─► the same ACME settings? ─► the certificate with its key
 //! ```
 //! A forwarded request brings the caller's credentials, and nothing else counts: what the member
 //! that forwards it is allowed to do gives it no right. Only where it came from, for limits and
@@ -25,6 +26,7 @@ use crate::http::agent::relay::Relay;
 use crate::http::body::BODY_MAX;
 use crate::http::peer::{Standing, standing};
 use crate::http::server::Client;
+use crate::security::acme::PageCertificate;
 use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
@@ -37,7 +39,7 @@ use cvlan_core::id::{MemberId, VRouterId};
 use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{
     CertificateRequest, ClusterKeys, ForwardedHeader, ForwardedRequest, VRouterAlive, VoterAnswer,
-    VoterQuestion,
+    VoterQuestion, WebCertificateRequest,
 };
 use cvlan_raft::Head;
 use cvlan_raft::liveness;
@@ -71,6 +73,8 @@ pub struct Routers {
     pub relay: Option<Arc<Relay>>,
     /// For probes of the streams at this member.
     pub app: Arc<App>,
+    /// For other voters: the web UI's certificate, if it is from an ACME server.
+    pub page: Option<Arc<PageCertificate>>,
 }
 
 /// Serves one question.
@@ -142,6 +146,7 @@ impl Answers<'_> {
                 };
                 Ok(VoterAnswer { body: vec![holder as u8], ..VoterAnswer::default() })
             }
+            Some(Kind::WebCertificate(wanted)) => Ok(self.web_certificate(peer, &wanted)?),
             None => {
                 Err(Problem::invalid("question_unknown", "this member does not know that question")
                     .into())
@@ -209,6 +214,22 @@ impl Answers<'_> {
         let certificate = made.map_err(Problem::internal)?.to_vec();
         tracing::info!(member = peer.member, names = ?wanted.names, "a certificate for a member that follows");
         Ok(VoterAnswer { certificate, ..VoterAnswer::default() })
+    }
+
+    fn web_certificate(
+        &self,
+        peer: &MemberPeer,
+        wanted: &WebCertificateRequest,
+    ) -> Result<VoterAnswer, Problem> {
+        let PeerContext { log, keys, .. } = self.context;
+        voter_check(&log.head(), peer)?;
+        let page = self.routers.borrow().as_ref().and_then(|routers| routers.page.clone());
+        let shared = page.and_then(|page| {
+            page.share(keys, log.status().member, &wanted.directory, &wanted.names)
+        });
+        let body =
+            shared.as_ref().map(serde_json::to_vec).transpose().map_err(Problem::internal)?;
+        Ok(VoterAnswer { body: body.unwrap_or_default(), ..VoterAnswer::default() })
     }
 
     /// A member that votes has proven the vrouter.

@@ -1,6 +1,7 @@
 //! Sinks that are reached by HTTP, which take a POST of NDJSON; and TLS for all sinks.
 
 use crate::base::causes::request_causes;
+use crate::base::proxy;
 use crate::security::ca::{CertificateFiles, Live, certificates_read};
 use cvlan_core::id::{Checkpoint, Seq};
 use reqwest::{Client, Url, header};
@@ -49,7 +50,7 @@ pub(super) struct Http {
 
 impl Http {
     pub(super) fn open(url: &Url, tls: &TlsFiles) -> Result<Self, String> {
-        let client = Client::builder().tls_backend_preconfigured(tls.config()?).no_proxy();
+        let client = proxy::client_builder()?.tls_backend_preconfigured(tls.config()?);
         let client = client.redirect(reqwest::redirect::Policy::none()).build();
         Ok(Self { client: client.map_err(request_causes)?, url: url.clone() })
     }

@@ -194,6 +194,10 @@ export interface VoterQuestion {
   nextKey?:
     | ClusterKeys
     | undefined;
+  /** Between voters: the web UI's certificate, and the state of the ACME order. */
+  webCertificate?:
+    | WebCertificateRequest
+    | undefined;
   /** From any member to the member at which a node is online: is that node's stream alive? */
   identityProbe?: IdentityProbe | undefined;
 }
@@ -212,6 +216,17 @@ export interface IdentityProbe {
   ageMs: string;
   /** False if the agent has no checkpoint, as after a refusal. */
   hasMap: boolean;
+}
+
+/**
+ * WebCertificateRequest asks a voter for its ACME certificate. The response body is JSON, and empty if the voter has other
+ * ACME settings.
+ */
+export interface WebCertificateRequest {
+  /** URL of the ACME server's directory. */
+  directory: string;
+  /** DNS names of the certificate. */
+  names: string[];
 }
 
 /**
