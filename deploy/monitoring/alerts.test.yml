@@ -16,6 +16,20 @@ tests:
       - {series: 'cvlan_clock_offset_ms{job="c", instance="m1"}', values: '0x120'}
       - {series: 'cvlan_log_ahead_seconds{job="c", instance="m1"}', values: '0x120'}
       - {series: 'cvlan_certificate_expiry_timestamp_seconds{job="c", instance="m1", for="machines"}', values: '7000000x120'}
+      - {series: 'cvlan_certificate_lifetime_seconds{job="c", instance="m1", for="machines"}', values: '7776000x120'}
+      # A certificate for 24 hours, of which 8 are left at the end.
+      - {series: 'cvlan_certificate_expiry_timestamp_seconds{job="c", instance="m1", for="browsers"}', values: '36000x120'}
+      - {series: 'cvlan_certificate_lifetime_seconds{job="c", instance="m1", for="browsers"}', values: '86400x120'}
+      # A quarter of the CA's 20 years would be too early.
+      - {series: 'cvlan_certificate_expiry_timestamp_seconds{job="c", instance="m1", for="ca"}', values: '31536000x120'}
+      - {series: 'cvlan_certificate_lifetime_seconds{job="c", instance="m1", for="ca"}', values: '630720000x120'}
+      # The file is old, but the log has not changed since. One current backup is enough for a cluster.
+      - {series: 'cvlan_backup_timestamp_seconds{job="c", instance="m1"}', values: '-900000x120'}
+      - {series: 'cvlan_backup_age_seconds{job="c", instance="m1"}', values: '79000+60x120'}
+      - {series: 'cvlan_backup_interval_seconds{job="c", instance="m1"}', values: '86400x120'}
+      - {series: 'cvlan_backup_age_seconds{job="c", instance="m2"}', values: '900000x120'}
+      - {series: 'cvlan_backup_interval_seconds{job="c", instance="m2"}', values: '86400x120'}
+      - {series: 'cvlan_backup_timestamp_seconds{job="by-hand", instance="m1"}', values: '-500000x120'}
       - {series: 'cvlan_disk_free_bytes{job="c", instance="m1"}', values: '50x120'}
       - {series: 'cvlan_disk_size_bytes{job="c", instance="m1"}', values: '100x120'}
       - {series: 'cvlan_disk_full{job="c", instance="m1"}', values: '0x120'}
@@ -50,6 +64,12 @@ tests:
       - {series: 'cvlan_clock_offset_ms{job="c", instance="m1"}', values: '-400000x120'}
       - {series: 'cvlan_log_ahead_seconds{job="c", instance="m1"}', values: '3600x120'}
       - {series: 'cvlan_certificate_expiry_timestamp_seconds{job="c", instance="m1", for="browsers"}', values: '180000x120'}
+      # The controller above reports no lifetime. This certificate has 5 of its 24 hours left at the end.
+      - {series: 'cvlan_certificate_expiry_timestamp_seconds{job="c", instance="m2", for="browsers"}', values: '25200x120'}
+      - {series: 'cvlan_certificate_lifetime_seconds{job="c", instance="m2", for="browsers"}', values: '86400x120'}
+      - {series: 'cvlan_backup_age_seconds{job="c", instance="m1"}', values: '172800+60x120'}
+      - {series: 'cvlan_backup_interval_seconds{job="c", instance="m1"}', values: '86400x120'}
+      - {series: 'cvlan_backup_timestamp_seconds{job="by-hand", instance="m1"}', values: '-700000x120'}
       - {series: 'cvlan_disk_free_bytes{job="c", instance="m1"}', values: '5x120'}
       - {series: 'cvlan_disk_size_bytes{job="c", instance="m1"}', values: '100x120'}
       - {series: 'cvlan_disk_full{job="c", instance="m1"}', values: '0x120'}
@@ -78,7 +98,7 @@ tests:
           - {labels: '{alertname="CvlanDiverged"}', value: 1}
           - {labels: '{alertname="CvlanClockWrong"}', value: 1}
           - {labels: '{alertname="CvlanLogAhead"}', value: 1}
-          - {labels: '{alertname="CvlanCertificateEndsSoon"}', value: 1}
+          - {labels: '{alertname="CvlanCertificateEndsSoon"}', value: 2}
           - {labels: '{alertname="CvlanDiskNearlyFull"}', value: 1}
           - {labels: '{alertname="CvlanDiskFull"}', value: 1}
           - {labels: '{alertname="CvlanDiskStalled"}', value: 1}
@@ -87,6 +107,7 @@ tests:
           - {labels: '{alertname="CvlanNetworkUnreached"}', value: 1}
           - {labels: '{alertname="CvlanSiteDown"}', value: 1}
           - {labels: '{alertname="CvlanBackupFails"}', value: 1}
+          - {labels: '{alertname="CvlanBackupOld"}', value: 2}
           - {labels: '{alertname="CvlanHistoryExportFails"}', value: 1}
           - {labels: '{alertname="CvlanSinkLate"}', value: 2}
           - {labels: '{alertname="CvlanSinkLostEvents"}', value: 1}

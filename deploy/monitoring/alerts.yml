@@ -51,14 +51,18 @@ groups:
           summary: 'The log''s time is {{ humanizeDuration $value }} ahead of the clock of {{ $labels.instance }}'
           remedy: Make sure that the clock is right (timedatectl), then run `cvlanctl log repair-time`.
       - alert: CvlanCertificateEndsSoon
-        expr: cvlan_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        # Renewal begins when a third of the lifetime is left. The last term is for controllers that report no lifetime.
+        expr: >-
+          cvlan_certificate_expiry_timestamp_seconds - time()
+          < (clamp_max(cvlan_certificate_lifetime_seconds / 4, 14 * 86400)
+          or cvlan_certificate_expiry_timestamp_seconds * 0 + 7 * 86400)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: 'The certificate for {{ $labels.for }} of {{ $labels.instance }} ends in {{ humanizeDuration $value }}'
           remedy: >-
-            If it is for browsers, renew the file that --tls-cert names. The others renew themselves: the log of this
-            controller says what keeps them from that.
+            If it comes from --tls-cert, renew that file. All others renew themselves, and this controller's log names
+            the cause of the failure.
 
   - name: cvlan-disk
     rules:
@@ -126,6 +130,19 @@ groups:
         annotations:
           summary: 'Controller {{ $labels.instance }} cannot make backups'
           remedy: Its log says why. Usually --backup-dir has no room, or cannot be written.
+      - alert: CvlanBackupOld
+        # With --backup-dir, two intervals. Otherwise a week since the last `cvlanctl cluster backup`.
+        expr: >-
+          min by (job) (cvlan_backup_age_seconds) > 2 * min by (job) (cvlan_backup_interval_seconds)
+          or (time() - max by (job) (cvlan_backup_timestamp_seconds) > 7 * 86400
+          unless on (job) cvlan_backup_interval_seconds)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The newest backup is {{ humanizeDuration $value }} old'
+          remedy: >-
+            Run `cvlanctl cluster backup`. With --backup-dir, check the controller's log, and whether that directory's
+            file system responds.
       - alert: CvlanHistoryExportFails
         expr: cvlan_history_export_failing == 1
         for: 1h

@@ -1,5 +1,6 @@
 //! The numbers of one moment as Prometheus text (exposition format 0.0.4).
 
+use crate::base::clock::now_ms;
 use crate::base::counters::{CLASSES, Metrics, OTHERS, OUTCOMES, Requests, SENT};
 use crate::base::disk::Room;
 use crate::http::admin::routes::ROUTES;
@@ -39,6 +40,8 @@ pub struct Snapshot {
     backup_fails: bool,
     history_export_fails: bool,
     last_backup_ms: Option<u64>,
+    backup_interval_s: Option<u64>,
+    backup_age_s: u64,
     uptime_s: u64,
     sinks: Vec<SinkNumbers>,
     gateways: Vec<GatewayNumbers>,
@@ -75,6 +78,9 @@ impl Snapshot {
                 .backups
                 .last()
                 .and_then(|last| Some(timestamp_ms(&last.time?))),
+            backup_interval_s: app.copies.backup_interval_s,
+            backup_age_s: now_ms().saturating_sub(app.copies.backup_current_ms.load(Relaxed))
+                / 1000,
             uptime_s: app.lifecycle.started.elapsed().as_secs(),
             sinks: app.copies.sinks.iter().map(sink).collect(),
             gateways: GatewayNumbers::of(app),
@@ -201,6 +207,12 @@ pub fn render(now: &Snapshot) -> String {
     if let Some(ms) = now.last_backup_ms {
         let help = "When this member made its newest backup.";
         gauge(&mut out, "cvlan_backup_timestamp_seconds", help, ms / 1000);
+    }
+    if let Some(interval_s) = now.backup_interval_s {
+        let help = "Time between two backups for --backup-dir.";
+        gauge(&mut out, "cvlan_backup_interval_seconds", help, interval_s);
+        let help = "Time since the newest backup in --backup-dir last contained the whole log.";
+        gauge(&mut out, "cvlan_backup_age_seconds", help, now.backup_age_s);
     }
     clock(&mut out, now.raft.clock_offset_ms);
     certificates(&mut out, &now.certificates);
@@ -356,6 +368,12 @@ fn certificates(out: &mut String, certificates: &[(&'static str, Validity)]) {
     header(out, name, "When the certificate ends, by whom it is for.", "gauge");
     for (purpose, validity) in certificates {
         let _ = writeln!(out, "{name}{{for=\"{purpose}\"}} {}", validity.to_ms / 1000);
+    }
+    let name = "cvlan_certificate_lifetime_seconds";
+    header(out, name, "Length of the certificate's validity period.", "gauge");
+    for (purpose, validity) in certificates {
+        let lifetime_s = validity.to_ms.saturating_sub(validity.from_ms) / 1000;
+        let _ = writeln!(out, "{name}{{for=\"{purpose}\"}} {lifetime_s}");
     }
 }
 

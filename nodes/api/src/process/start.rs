@@ -12,6 +12,7 @@
 pub use crate::process::config::Options;
 pub use crate::process::start_error::StartError;
 
+use crate::base::clock::now_ms;
 use crate::base::counters::Metrics;
 use crate::base::disk::{Room, is_full};
 use crate::base::problem::Problem;
@@ -363,6 +364,8 @@ async fn application(
         copies: Copies {
             sinks: sinks.map(|(n, target)| Arc::new(Sink::new(n, target))).collect(),
             backups: Default::default(),
+            backup_interval_s: options.backup.as_ref().map(|backup| backup.every.as_secs()),
+            backup_current_ms: now_ms().into(),
             backup_fails: false.into(),
             history_export_fails: false.into(),
         },

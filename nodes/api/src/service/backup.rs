@@ -212,8 +212,9 @@ pub async fn keep(app: Arc<App>, schedule: Schedule) {
     loop {
         sleep(wait).await;
         wait = schedule.every;
-        let head = app.log.head().checkpoint();
+        let (began_ms, head) = (now_ms(), app.log.head().checkpoint());
         if last == Some(head) {
+            app.copies.backup_current_ms.store(began_ms, Relaxed);
             continue;
         }
         let made = once(&app, &schedule).await;
@@ -227,6 +228,7 @@ pub async fn keep(app: Arc<App>, schedule: Schedule) {
                     file: file_name(&path),
                 });
                 tracing::info!(path = %path.display(), "a backup was made, and read back");
+                app.copies.backup_current_ms.store(began_ms, Relaxed);
                 last = Some(head);
             }
             Err(why) => {
@@ -255,6 +257,7 @@ async fn first(app: &App, schedule: &Schedule) -> Duration {
     let seq = last_event(&file);
     let time_ms = at.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as u64);
     app.copies.backups.set(LogBackup { seq, time: Some(timestamp(time_ms)), file });
+    app.copies.backup_current_ms.store(time_ms, Relaxed);
     at.elapsed().map_or(Duration::ZERO, |age| schedule.every.saturating_sub(age))
 }
 

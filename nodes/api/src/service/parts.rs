@@ -16,7 +16,7 @@ use crate::security::key_files::Keys;
 use crate::service::sinks::Sink;
 use crate::service::step_ca::StepCa;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 use tokio::sync::{Semaphore, watch};
@@ -101,6 +101,10 @@ pub struct Copies {
     pub sinks: Vec<Arc<Sink>>,
     /// The newest backup that this member made.
     pub backups: LastBackup,
+    /// Seconds between two backups for `--backup-dir`; `None` without that setting.
+    pub backup_interval_s: Option<u64>,
+    /// When the newest backup in `--backup-dir` last contained the whole log; the start, before the first backup.
+    pub backup_current_ms: AtomicU64,
     /// The last attempt to make a backup for `--backup-dir` failed.
     pub backup_fails: AtomicBool,
     /// The last attempt to write history into `--history-export` failed.

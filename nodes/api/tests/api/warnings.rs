@@ -96,6 +96,7 @@ async fn a_certificate_for_browsers_that_ends_is_told_of() {
     for line in [
         "cvlan_certificate_expiry_timestamp_seconds{for=\"browsers\"} 1585699200\n",
         "cvlan_certificate_expiry_timestamp_seconds{for=\"machines\"} ",
+        "cvlan_certificate_lifetime_seconds{for=\"browsers\"} 7862400\n",
         "cvlan_clock_offset_ms 0\n",
     ] {
         assert!(metrics.contains(line), "{line}: {metrics}");
@@ -114,4 +115,31 @@ async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
     until_true("the backup fails", || has("cvlan_backup_failing 1\n")).await;
     until_true("the disk is looked at", || has("\ncvlan_disk_free_bytes ")).await;
     assert!(has("cvlan_history_export_failing 0\n"), "{}", controller.metrics());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_age_of_a_backup_survives_a_restart() {
+    const HOUR_S: u64 = 3600;
+    let folder = tempfile::tempdir().unwrap();
+    let every = std::time::Duration::from_secs(24 * HOUR_S);
+    let backup = Schedule { folder: folder.path().to_owned(), every, keep: 2 };
+    let with = |dir: &std::path::Path| Options { backup: Some(backup.clone()), ..options(dir) };
+    let gauge = |controller: &Controller, name: &str| {
+        let metrics = controller.metrics();
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+    };
+    let controller = Controller::with(with).await;
+    let is_made = || gauge(&controller, "cvlan_backup_timestamp_seconds").is_some();
+    until_true("a backup is made", is_made).await;
+    assert_eq!(gauge(&controller, "cvlan_backup_interval_seconds"), Some(24 * HOUR_S));
+    let age_h = |controller: &Controller| {
+        gauge(controller, "cvlan_backup_age_seconds").map(|age| age / HOUR_S)
+    };
+    assert_eq!(age_h(&controller), Some(0));
+
+    let file = std::fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path();
+    let earlier = std::time::SystemTime::now() - every / 2;
+    std::fs::File::open(file).unwrap().set_modified(earlier).unwrap();
+    let controller = controller.restart_with(with).await;
+    until_true("the age is that of the file", || age_h(&controller) == Some(12)).await;
 }
