@@ -266,9 +266,12 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-/// Restores a backup from before `changes`.
-async fn check(changes: &[Change], keys: Keys) {
+/// Restores a backup that has the `earlier` changes, and lacks `changes`.
+async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
     let mut network = Network::start().await;
+    for change in earlier {
+        network.apply(*change).await;
+    }
     let (ports, ids) = (network.controller.ports, network.identities().map(|one| one.node_id));
     let first_ca = network.trusted();
     network.back_up().await;
@@ -278,7 +281,9 @@ async fn check(changes: &[Change], keys: Keys) {
     let (later_ca, later_identities) = (network.trusted(), network.identities());
     network.restore(keys, ports).await;
 
-    if changes.contains(&Change::CaRetired) && keys == Keys::OfBackup {
+    let is_ca_lost = keys == Keys::OfBackup && changes.contains(&Change::CaReplaced);
+    let needs_tokens = is_ca_lost && changes.contains(&Change::CaRetired);
+    if needs_tokens {
         let machine = DaemonLocation { state_dir: network.path("ctrl"), socket: None };
         let is_refusal = |error: &str| error.contains("CA that is pinned");
         let check = async || match machine.status().await.unwrap() {
@@ -303,13 +308,11 @@ async fn check(changes: &[Change], keys: Keys) {
     assert_eq!(network.identities().map(|one| one.node_id), ids);
 
     // A CA that the restore lost goes at once, or with the next retirement if a token brought back the first CA.
-    match keys {
-        Keys::Latest => assert_eq!(network.trusted(), later_ca),
-        Keys::OfBackup if changes.contains(&Change::CaRetired) => {
-            network.apply(Change::CaReplaced).await;
-            network.apply(Change::CaRetired).await;
-        }
-        Keys::OfBackup => assert_eq!(network.trusted(), first_ca),
+    if needs_tokens {
+        network.apply(Change::CaReplaced).await;
+        network.apply(Change::CaRetired).await;
+    } else {
+        assert_eq!(network.trusted(), if is_ca_lost { first_ca } else { later_ca });
     }
     for (identity, (_, path)) in later_identities.iter().zip(AGENTS) {
         let (status, body) = network.renew(path, &identity.certificate, &identity.device_key).await;
@@ -322,21 +325,23 @@ async fn check(changes: &[Change], keys: Keys) {
 
 /// Each row is a test of its own, so that the rows run in parallel.
 macro_rules! restores {
-    ($($name:ident: [$($change:ident),+], $keys:ident;)+) => {$(
+    ($($name:ident: [$($earlier:ident),*] backup [$($change:ident),+], $keys:ident;)+) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
-            check(&[$(Change::$change),+], Keys::$keys).await;
+            check(&[$(Change::$earlier),*], &[$(Change::$change),+], Keys::$keys).await;
         }
     )+};
 }
 
 restores! {
-    before_a_new_ca: [CaReplaced], OfBackup;
-    before_a_new_ca_with_the_latest_keys: [CaReplaced], Latest;
-    before_a_retirement: [CaReplaced, CaRetired], OfBackup;
-    before_a_retirement_and_a_new_cluster_key_with_the_latest_keys: [ClusterKey, CaReplaced, CaRetired], Latest;
-    before_a_new_cluster_key: [ClusterKey], OfBackup;
-    before_a_new_address: [ControllerAddress], OfBackup;
-    before_a_new_gateway_key: [GatewayKey], OfBackup;
-    before_new_tokens: [Tokens], OfBackup;
+    before_a_new_ca: [] backup [CaReplaced], OfBackup;
+    before_a_new_ca_with_the_latest_keys: [] backup [CaReplaced], Latest;
+    before_a_retirement: [] backup [CaReplaced, CaRetired], OfBackup;
+    before_a_retirement_and_a_new_cluster_key_with_the_latest_keys: [] backup [ClusterKey, CaReplaced, CaRetired], Latest;
+    between_a_new_ca_and_the_retirement: [CaReplaced] backup [CaRetired], OfBackup;
+    before_a_second_rotation_with_the_latest_keys: [CaReplaced] backup [CaRetired, CaReplaced], Latest;
+    before_a_new_cluster_key: [] backup [ClusterKey], OfBackup;
+    before_a_new_address: [] backup [ControllerAddress], OfBackup;
+    before_a_new_gateway_key: [] backup [GatewayKey], OfBackup;
+    before_new_tokens: [] backup [Tokens], OfBackup;
 }
