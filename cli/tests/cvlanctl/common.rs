@@ -43,7 +43,7 @@ impl Controller {
 
     /// A machine with this name wants to register, and does it wrongly.
     pub async fn refuse_machine(&self, hostname: &str, token: &str) {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = cvlan_testkit::crypto_provider().install_default();
         let ca = std::fs::read(self.data().join("ca.pem")).unwrap();
         let ca = reqwest::Certificate::from_pem(&ca).unwrap();
         let http = reqwest::Client::builder().tls_certs_only([ca]).no_proxy().build().unwrap();

@@ -137,7 +137,7 @@ async fn browsers_are_shown_a_certificate_that_they_know_and_cvlanctl_the_pinned
         vec!["--tls-cert".into(), file("page.pem"), "--tls-key".into(), file("page.key")];
     controller.again();
 
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = cvlan_testkit::crypto_provider().install_default();
     let own = std::fs::read_to_string(controller.data().join("ca.pem")).unwrap();
     let by_name = controller.url.replace("127.0.0.1", "localhost");
     // Under its name the page is the browsers'; by its address, which is not in their certificate,

@@ -16,7 +16,7 @@ pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
         IpAddr::V4(_) | IpAddr::V6(_) => {}
     }
     // The client wants one, although it speaks plain HTTP here.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = cvlan_api::base::tls::crypto_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().timeout(ANSWER_TIME).build()?;
     let asked = async {
         let answer = client.get(format!("http://{metrics}/readyz")).send().await?;

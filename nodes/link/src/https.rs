@@ -446,7 +446,7 @@ pub(crate) mod tests {
     ) -> (SocketAddr, tokio::task::JoinHandle<()>) {
         let (leaf, key) = tls::tests::issued(ca, name);
         let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::tls::crypto_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -66,12 +66,21 @@ pub fn client_config(
     client_config_of(vec![pin], identity)
 }
 
-/// The same for any of several CAs.
+/// The cryptography of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
+)]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// [`client_config`] for any of several CAs.
 pub fn client_config_of(
     pins: Vec<[u8; 32]>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = Arc::new(PinnedCa::new(pins, provider.clone()));
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -195,7 +204,7 @@ pub(crate) mod tests {
     #[test]
     fn only_a_chain_to_the_pinned_key_with_the_right_name_is_trusted() {
         let (ours, theirs) = (ca(), ca());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = PinnedCa::new(vec![spki_sha256(&ours.der).unwrap()], provider);
         let check =
             |end_entity: &CertificateDer, chain: &[CertificateDer], name: &str, trusted: bool| {
@@ -240,7 +249,7 @@ pub(crate) mod tests {
             ("another one", vec![&stranger], &leaf_of_new, &joined[..], false),
         ] {
             let pins = pins.into_iter().map(|ca| spki_sha256(&ca.der).unwrap()).collect();
-            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let provider = Arc::new(crypto_provider());
             let name = ServerName::try_from("10.0.0.1").unwrap();
             let verifier = PinnedCa::new(pins, provider);
             let got = verifier.verify_server_cert(leaf, chain, &name, &[], UnixTime::now());
@@ -257,7 +266,7 @@ pub(crate) mod tests {
     #[test]
     fn a_clock_of_the_past_keeps_no_machine_from_its_controllers() {
         let ours = ca();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = PinnedCa::new(vec![spki_sha256(&ours.der).unwrap()], provider);
         let (leaf, chain) = (leaf(&ours, "10.0.0.1"), [ours.der.clone()]);
         let name = ServerName::try_from("10.0.0.1").unwrap();

@@ -23,8 +23,8 @@ mod vrouter;
 mod wait;
 
 pub use machine::{
-    AgentListener, Machine, Sync, http_client, install_tls_provider, is_transient, random,
-    tls_connect, wg_key, wg_key_of,
+    AgentListener, Machine, Sync, crypto_provider, http_client, install_tls_provider, is_transient,
+    random, tls_connect, wg_key, wg_key_of,
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
 pub use process::{Process, free_ports, program};

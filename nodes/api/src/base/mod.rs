@@ -13,4 +13,5 @@ pub mod quota;
 pub(crate) mod random;
 pub mod rate_limits;
 pub mod recent_log;
+pub mod tls;
 pub mod urls;

@@ -208,7 +208,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
         return Err(no_member());
     }
     // A second call in one process finds it installed: fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crate::base::tls::crypto_provider().install_default();
     let _lock = FileDisk::open(asked.data)?;
     let keys = Keys::open(asked.data)?;
     let (Some(identity), Some(ca)) = (keys.identity()?, ca_kept(&keys)?) else {

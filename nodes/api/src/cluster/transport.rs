@@ -176,7 +176,7 @@ pub fn client_config(
     own: Arc<Live>,
     alpn: &[u8],
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::base::tls::crypto_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
     let builder = builder.dangerous().with_custom_certificate_verifier(ca.clone());
@@ -198,7 +198,7 @@ impl TlsTransport {
         let client = client_config(ca, own.clone(), MEMBER)?;
         let asker = client_config(ca, own.clone(), VOTER)?;
         let relayer = client_config(ca, own.clone(), RELAY)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::base::tls::crypto_provider());
         let builder =
             ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         let mut server = builder.with_client_cert_verifier(ca.clone()).with_cert_resolver(own);

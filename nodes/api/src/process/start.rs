@@ -151,7 +151,7 @@ pub async fn start_with(
 
 async fn begin(options: Options) -> Result<Running, StartError> {
     // A second call in one process finds it installed: fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crate::base::tls::crypto_provider().install_default();
     let public = match &options.certificate {
         None => None,
         Some(files) => match files.read() {
@@ -446,7 +446,7 @@ fn tls(
     machines: bool,
 ) -> Result<Arc<ServerConfig>, StartError> {
     let setup = |e: &dyn std::fmt::Display| StartError::Setup(format!("TLS: {e}"));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::base::tls::crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().map_err(|e| setup(&e))?;
     let mut config = if machines {

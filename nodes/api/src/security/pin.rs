@@ -26,7 +26,7 @@ pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
 
 /// Shows no certificate, trusts the CA with this key alone, speaks `cvlan-join/1`.
 pub fn joiner_config(pin: [u8; 32]) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::base::tls::crypto_provider());
     let verifier = Arc::new(PinnedCa { pin, provider: provider.clone() });
     let builder =
         ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;

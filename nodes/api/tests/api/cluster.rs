@@ -266,7 +266,9 @@ async fn greeted(
 ) -> Result<u8, String> {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone()).unwrap();
-    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let builder = ClientConfig::builder_with_provider(cvlan_testkit::crypto_provider().into());
+    let builder =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let mut config = match (shown.certificate, shown.key) {
         (Some(certificate), Some(key)) => {
             let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));

@@ -318,12 +318,17 @@ async fn syslog_over_tls_needs_certificates_on_both_sides() {
     let dir = tempfile::tempdir().unwrap();
     let [collector, sender, stranger] =
         ["collector", "sender", "stranger"].map(|name| Identity::new(dir.path(), name));
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let provider = Arc::new(cvlan_testkit::crypto_provider());
     let mut senders = rustls::RootCertStore::empty();
     senders.add(sender.certificate.der().clone()).unwrap();
-    let verifier = WebPkiClientVerifier::builder(Arc::new(senders)).build().unwrap();
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(senders), provider.clone())
+        .build()
+        .unwrap();
     let private = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(collector.key.serialize_der()));
-    let config = rustls::ServerConfig::builder().with_client_cert_verifier(verifier);
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(verifier);
     let config = config.with_single_cert(vec![collector.certificate.der().clone()], private);
     let (at, got, hang_up) = syslog(Some(TlsAcceptor::from(Arc::new(config.unwrap())))).await;
     let with = |ca: &Identity, shown: Option<&Identity>| {

@@ -102,7 +102,7 @@ impl Controller {
         let leaf = leaf.signed_by(&key, &self.ca).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(self.ca_der.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(cvlan_testkit::crypto_provider());
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
         let chain = vec![leaf.der().clone(), self.ca_der.clone()];

@@ -173,11 +173,14 @@ pub fn floor_serve(folder: &Path) -> anyhow::Result<()> {
         )?;
         let (key, der) = ca_make(now_ms)?;
         let ca = Arc::new(Ca::read(&der)?);
-        let (signer, own) = (Signer::open(&key, ca.clone())?, rcgen::KeyPair::generate()?);
+        let (signer, own) = (
+            Signer::open(&key, ca.clone())?,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         std::fs::write(folder.join("ca.pem"), ca.pem())?;
         let certificate =
             ca.chain(signer.server(&["localhost".to_owned()], &own, now_ms)?, &own)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(cvlan_testkit::crypto_provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()

@@ -283,7 +283,7 @@ impl Fleet {
             .map_err(|error| anyhow!("{error}"))?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.ca.clone())?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(cvlan_testkit::crypto_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);

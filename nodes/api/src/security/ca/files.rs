@@ -109,7 +109,7 @@ impl CertificateFiles {
     pub fn read(&self) -> Result<Loaded, CertificateError> {
         let certificates = certificates_read(&self.certificate)?;
         let key = key_read(&self.key)?;
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crate::base::tls::crypto_provider();
         let key = provider.key_provider.load_private_key(key).map_err(|_| {
             let what = "this kind of key cannot be used here; RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519 can";
             wrong(&self.key)(&what)

@@ -27,7 +27,7 @@ struct Trust {
 impl Trust {
     fn new(ca: Arc<Ca>) -> Result<Arc<Self>, CaError> {
         let broken = |e: &dyn std::fmt::Display| CaError::Broken(e.to_string());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::base::tls::crypto_provider());
         let roots = Arc::new(ca.roots()?);
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let clients = clients.allow_unauthenticated().build().map_err(|e| broken(&e))?;

@@ -62,7 +62,7 @@ impl Trust {
         }
         let mut store = RootCertStore::empty();
         roots.into_iter().try_for_each(|root| store.add(root))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::base::tls::crypto_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider);
         let clients = clients.build().map_err(|e| broken(&e))?;
         Ok(Self { outside, issuers, clients: Some(clients) })

@@ -27,7 +27,7 @@ impl TlsFiles {
                 roots.add(certificate).map_err(|e| format!("{}: {e}", path.display()))?;
             }
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::base::tls::crypto_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| e.to_string())?
