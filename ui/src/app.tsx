@@ -10,9 +10,9 @@
  * A phone has the names of the pages below. React Query holds the lists, and live/live keeps them up to date.
  */
 import { useQueryClient } from "@tanstack/react-query";
-import { useEffect, useState } from "react";
+import { useEffect, useLayoutEffect, useState } from "react";
 import { problemOf } from "./api/problem";
-import { renew, useSession } from "./api/session";
+import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
@@ -26,6 +26,7 @@ import { Header } from "./features/system/header";
 import { useTenants } from "./features/tenant/api";
 import { lastTenant, lastTenantSet } from "./features/tenant/home";
 import { Login } from "./features/user/login";
+import { useIsHeld } from "./kit/hold";
 import { dialogClose, dialogOpen, OpenDialog } from "./kit/open";
 import { ProblemBox } from "./kit/problem";
 import { useShortcut } from "./lib/hooks";
@@ -33,7 +34,28 @@ import { useRoute } from "./lib/route";
 import { liveStart } from "./live/live";
 
 export function App() {
+  const client = useQueryClient();
   const session = useSession();
+  const isHeld = useIsHeld();
+  // The session that the open dialog and the cached lists belong to.
+  const [owner, setOwner] = useState(session);
+  useLayoutEffect(() => {
+    // A dialog with a secret keeps the lists that it is drawn from. The next session is shown after it has closed.
+    if (owner === session || isHeld) return;
+    dialogClose();
+    // The next user may see less than this one.
+    client.clear();
+    setOwner(session);
+  }, [client, owner, session, isHeld]);
+  return (
+    <>
+      {owner === session && <Screen session={session} />}
+      <OpenDialog />
+    </>
+  );
+}
+
+function Screen({ session }: { session: Session }) {
   if (session.state === "restoring") return <Restoring />;
   if (session.state === "out") return <Login why={session.why} />;
   return <Page key={session.user.id} user={session.user} />;
@@ -64,15 +86,7 @@ function Restoring() {
 function Page({ user }: { user: User }) {
   const client = useQueryClient();
   const route = useRoute();
-  useEffect(() => {
-    const stop = liveStart(client, FOLDS);
-    return () => {
-      stop();
-      dialogClose();
-      // The next user may see less than this one.
-      client.clear();
-    };
-  }, [client]);
+  useEffect(() => liveStart(client, FOLDS), [client]);
   const help = () => dialogOpen((close) => <Help onClose={close} />);
 
   const tenants = useTenants().data?.items;
@@ -98,7 +112,6 @@ function Page({ user }: { user: User }) {
         </main>
       </div>
       <News />
-      <OpenDialog />
     </div>
   );
 }

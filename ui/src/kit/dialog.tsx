@@ -1,6 +1,8 @@
 import { type FormEvent, type ReactNode, useEffect, useId, useRef, useState } from "react";
+import { useSession } from "../api/session";
 import { Button, IconButton } from "./button";
 import { Field } from "./field";
+import { useHold } from "./hold";
 import { ProblemBox } from "./problem";
 
 /** Characters. The log keeps the reason for ever. */
@@ -12,7 +14,7 @@ interface DialogProps {
   wide?: boolean;
   /** It waits for an answer that it has to show, and cannot be closed. */
   busy?: boolean;
-  /** It shows a secret a single time: a key that is pressed twice must not close it. */
+  /** It has the only copy of a secret. It outlives the session, and only its own "Done" closes it without a question. */
   once?: boolean;
   children: ReactNode;
 }
@@ -31,24 +33,82 @@ export function Dialog({ title, onClose, wide = false, busy = false, once = fals
     (once ? dialog : first)?.focus({ preventScroll: true });
     return () => dialog?.close();
   }, [once]);
+  useHold(once || busy);
+  const [isAsking, setAsking] = useState(false);
+  const dismiss = () => {
+    if (once) setAsking(true);
+    else if (!busy) onClose();
+  };
+  const keep = () => {
+    setAsking(false);
+    element.current?.focus({ preventScroll: true });
+  };
   return (
     <dialog
       ref={element}
       tabIndex={-1}
       aria-labelledby={titleId}
       // After several presses of Escape a browser closes the dialog even if that was prevented.
-      onClose={() => (busy ? element.current?.showModal() : onClose())}
-      onCancel={(event) => (busy ? event.preventDefault() : onClose())}
+      onClose={({ currentTarget }) => {
+        if (currentTarget.open) return;
+        if (once || busy) currentTarget.showModal();
+        dismiss();
+      }}
+      onCancel={(event) => {
+        if (once || busy) event.preventDefault();
+        dismiss();
+      }}
+      // The second click of a double click on the form's button may land on "Done".
+      onClickCapture={(event) => {
+        if (once && event.detail > 1) event.stopPropagation();
+      }}
       className={`m-auto outline-none max-h-[92dvh] w-[calc(100%-2rem)] rounded-xl border bg-panel p-0 text-text shadow-2xl ${wide ? "max-w-2xl" : "max-w-md"}`}
     >
       <header className="flex items-center justify-between border-b py-2.5 pr-2.5 pl-5">
         <h2 id={titleId} className="text-base font-semibold">
           {title}
         </h2>
-        <IconButton icon="close" label="Close" onClick={onClose} disabled={busy} />
+        <IconButton icon="close" label="Close" onClick={dismiss} disabled={busy} />
       </header>
+      {once && <SessionEnded />}
+      {once && isAsking && <DiscardQuestion onKeep={keep} onDiscard={onClose} />}
       {children}
     </dialog>
+  );
+}
+
+function SessionEnded() {
+  if (useSession().state === "in") return null;
+  return (
+    <p role="status" className="border-b bg-wash px-5 py-2.5">
+      Your session has ended. Save the secret below, then close this dialog to log in again.
+    </p>
+  );
+}
+
+/** The focus is on the button that keeps the secret, so no sequence of Escape and Enter discards it. */
+function DiscardQuestion({ onKeep, onDiscard }: { onKeep: () => void; onDiscard: () => void }) {
+  const id = useId();
+  return (
+    <div
+      role="alertdialog"
+      aria-labelledby={id}
+      aria-describedby={`${id}-effect`}
+      className="sticky top-0 z-10 flex flex-wrap items-center gap-x-4 gap-y-2 border-b bg-bad-wash px-5 py-3"
+    >
+      <div className="min-w-0 flex-1 basis-56">
+        <p id={id} className="font-semibold">
+          Have you saved the secret?
+        </p>
+        <p id={`${id}-effect`}>It cannot be shown again.</p>
+      </div>
+      <span className="flex gap-2">
+        <Button onClick={onDiscard}>Close anyway</Button>
+        <Button look="solid" autoFocus onClick={onKeep}>
+          Keep open
+        </Button>
+      </span>
+    </div>
   );
 }
 
@@ -136,13 +196,21 @@ export function DialogDone({ label = "Done", onClose }: { label?: string; onClos
   );
 }
 
-/** A token was made, but the answer with its secret was lost. `todo` says how to delete it. */
-export function SecretLost({ title, todo, onClose }: { title: string; todo: string; onClose: () => void }) {
+interface SecretLostProps {
+  title: string;
+  what?: "token" | "key";
+  /** How to delete it. */
+  todo: string;
+  onClose: () => void;
+}
+
+/** A token or a key was created, but the response with its secret was lost. */
+export function SecretLost({ title, what = "token", todo, onClose }: SecretLostProps) {
   return (
     <Dialog title={title} onClose={onClose}>
       <p role="alert" className="px-5 py-4">
-        The token exists, but the answer that contained it was lost, and the controller does not show it again. {todo},
-        then make a new token.
+        The {what} exists, but the answer that contained it was lost, and the controller does not show it again. {todo},
+        then make a new {what}.
       </p>
       <DialogDone onClose={onClose} />
     </Dialog>
