@@ -43,6 +43,8 @@ const OFFLINE: &str = "node_offline";
 const NOWHERE: &str = "255.255.255.255/32";
 /// Machines that a sentence names.
 const NAMED_MAX: usize = 5;
+/// Precedes the number in the text of a `std::io::Error`.
+const ERRNO: &str = " (os error ";
 
 /// Faults within their limits, whatever a machine sent, and in one order.
 pub fn faults_read(said: &[v1::Fault]) -> Vec<v1::Fault> {
@@ -54,6 +56,19 @@ pub fn faults_read(said: &[v1::Fault]) -> Vec<v1::Fault> {
     faults
 }
 
+/// Removes each ` (os error N)`, which Rust appends to the description of a system error.
+pub fn errno_strip(text: &str) -> String {
+    let mut parts = text.split(ERRNO);
+    let mut stripped = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once(')').filter(|(number, _)| number.parse::<u32>().is_ok()) {
+            Some((_, rest)) => stripped.push_str(rest),
+            None => stripped.extend([ERRNO, part]),
+        }
+    }
+    stripped
+}
+
 /// `None` if it says nothing.
 fn clean(said: &v1::Fault, room: &mut usize) -> Option<v1::Fault> {
     let is_named = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
@@ -61,7 +76,7 @@ fn clean(said: &v1::Fault, room: &mut usize) -> Option<v1::Fault> {
     if code.is_empty() || code.len() > CODE_MAX || !code.chars().all(is_named) {
         return None;
     }
-    let mut detail = text_shown(&said.detail);
+    let mut detail = errno_strip(&text_shown(&said.detail));
     detail.truncate(detail.floor_char_boundary(DETAIL_MAX));
     let networks = said.networks.iter().filter_map(|net| net.parse::<IpNet>().ok());
     let mut networks: BTreeSet<IpNet> = networks.map(|net| net.trunc()).collect();
@@ -367,6 +382,19 @@ mod tests {
         assert!(home.faults_shown(node(1)).is_empty() && home.fault_of(node(1)).is_none());
         let new = faults_of_agent(&features(&[GATEWAYS, POLICY]));
         assert!(new.is_empty() && tells(&mut w, A, &new));
+    }
+
+    #[test]
+    fn a_fault_has_no_error_number() {
+        for (reported, shown) in [
+            ("no socket (os error 2); start it", "no socket; start it"),
+            ("a (os error 13), b (os error 111)", "a, b"),
+            ("a (os error none) (b)", "a (os error none) (b)"),
+        ] {
+            let (code, detail) = ("tunnel_down".to_owned(), reported.to_owned());
+            let read = faults_read(&[v1::Fault { code, detail, networks: Vec::new() }]);
+            assert_eq!(read[0].detail, shown);
+        }
     }
 
     #[test]

@@ -99,6 +99,20 @@ impl Failure {
             "checkpoint_beyond" => {
                 "this controller has lost what it told you; look why, then `cvlanctl login` forgets what you knew"
             }
+            // The web UI shows the same details, so the flags are named here.
+            "login_failed" => "a user of a tenant logs in with -t TENANT",
+            "role_place" => "-t TENANT names a tenant, and --global the whole cluster",
+            "policy_on_trial" => {
+                "`cvlanctl policy confirm`, `cvlanctl policy confirm --take-back`, or add --confirm-within 5m"
+            }
+            "gateway_not_found" => "cvlanctl gateway set --cvlan CVLAN VROUTER",
+            "gateway_exists" => "cvlanctl gateway set --cvlan CVLAN OLD NEW",
+            "gateway_key_missing" => "`cvlanctl gateway list` shows when it is ready",
+            "node_is_gateway" => "cvlanctl gateway unset --cvlan CVLAN",
+            "node_no_exit" => "cvlanctl route add 0.0.0.0/0 --via NODE",
+            "inbound_invalid" => "leave out --inbound",
+            "masquerade_invalid" => "leave out --masquerade",
+            "vrouter_draining" => "cvlanctl vrouter drain VROUTER --off",
             _ => failure.hint.as_str(),
         }
         .to_owned();
@@ -177,6 +191,11 @@ mod tests {
             r#"{"code":"session_invalid","detail":"over"}"#,
             "over (session_invalid)",
             "cvlanctl login",
+        );
+        check(
+            r#"{"code":"login_failed","detail":"wrong"}"#,
+            "wrong (login_failed)",
+            "a user of a tenant logs in with -t TENANT",
         );
         let not_ours =
             "https://c answered 409 Conflict, not as a CVLAN controller does (not_a_controller)";

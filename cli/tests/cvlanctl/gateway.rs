@@ -45,7 +45,7 @@ fn a_phone_has_one_peer() {
         assert!(said.out.contains(peer) && said.err.contains('█'), "{}{}", said.out, said.err);
     }
     shell.run("node config gateway").fails(2, "its vrouter has its key");
-    shell.run("node delete gateway --yes").fails(1, "cvlanctl gateway unset --cvlan office");
+    shell.run("node delete gateway --yes").fails(1, "hint: cvlanctl gateway unset");
     assert!(shell.run("gateway get").ok().out.contains("phone, tv"));
     assert!(shell.run("gateway list --no-headers").ok().out.starts_with("office"));
 

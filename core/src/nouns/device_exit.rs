@@ -41,8 +41,7 @@ fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<No
     }
     let name = &exit.name;
     let detail = format!(
-        "{name} has no route to the internet, so it cannot be an exit; `cvlanctl route add 0.0.0.0/0 --via {name}` adds \
-         one"
+        "{name} has no route to the internet, so it cannot be an exit; add a route to 0.0.0.0/0 via {name}"
     );
     Err(Rejection::conflict("node_no_exit", detail))
 }

@@ -264,9 +264,7 @@ pub fn speaks_for(state: &State, vrouter: VRouterId, node: NodeId) -> bool {
 
 /// This CVLAN has no gateway.
 pub fn no_gateway(cvlan: &str) -> Rejection {
-    let detail = format!(
-        "CVLAN {cvlan} has no gateway; `cvlanctl gateway set --cvlan {cvlan} VROUTER` gives it one"
-    );
+    let detail = format!("CVLAN {cvlan} has no gateway; set one first");
     Rejection::not_found("gateway_not_found", detail)
 }
 
@@ -303,7 +301,7 @@ fn key(
         let name = &cvlan.record.name;
         let detail = format!(
             "the gateway of CVLAN {name} has another key, which devices have in their files: restore the vrouter's \
-             state folder, or `cvlanctl gateway unset --cvlan {name}`, set it again and give each device a new file"
+             state folder, or remove the gateway, set it again and give each device a new file"
         );
         return Err(Rejection::conflict("gateway_other_key", detail));
     }

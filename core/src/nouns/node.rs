@@ -476,7 +476,7 @@ fn deletion(home: &TenantState, meta: &Meta, node: &Node) -> Result<Vec<Kind>, R
 fn gateway_stays(home: &TenantState, node: &Node) -> Rejection {
     let cvlan = home.cvlans.get(&node.cvlan).map_or("", |cvlan| &cvlan.record.name);
     let detail = format!(
-        "{} is the gateway of CVLAN {cvlan}; `cvlanctl gateway unset --cvlan {cvlan}` removes it",
+        "{} is the gateway of CVLAN {cvlan}; remove the gateway from the CVLAN instead",
         node.name
     );
     Rejection::conflict("node_is_gateway", detail)

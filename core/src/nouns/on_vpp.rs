@@ -70,12 +70,12 @@ pub(super) fn network_check(
 /// VPP passes packets on as they are, in both directions.
 pub(super) fn passage_check(passage: Passage) -> Result<(), Rejection> {
     if passage.masquerade == Some(true) {
-        let detail = "VPP's operator translates addresses, if at all; leave out --masquerade";
+        let detail = "VPP's operator translates addresses, if at all; switch masquerading off for this route";
         return Err(Rejection::invalid("masquerade_invalid", detail));
     }
     if passage.inbound == Some(false) {
         let detail = "VPP lets both sides open connections; to hinder hosts of this network, set rules in VPP, and \
-                      leave out --inbound";
+                      allow inbound connections for this route";
         return Err(Rejection::invalid("inbound_invalid", detail));
     }
     Ok(())

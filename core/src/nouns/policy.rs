@@ -172,8 +172,8 @@ fn no_trial() -> Rejection {
 
 /// Without this refusal, an edit by another user would end the trial, or be taken back with it.
 fn on_trial() -> Rejection {
-    let detail = "another change of the access rules is on trial; keep it (`cvlanctl policy confirm`), take it back \
-                  (`cvlanctl policy confirm --take-back`), or put this change on trial as well (`--confirm-within 5m`)";
+    let detail = "another change of the access rules awaits confirmation; confirm it or roll it back, \
+                  or give this change a rollback timer too";
     Rejection::conflict("policy_on_trial", detail)
 }
 

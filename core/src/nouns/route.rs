@@ -734,7 +734,7 @@ mod tests {
         let wide = approve(offer(&w, "10.0.0.0/8"));
         assert_eq!(w.code(wide), "cidr_overlap", "the administrator is told");
         let refused = w.when(Actor::System, create(3, LAN, 1)).unwrap_err();
-        assert!(refused.detail.contains("route approve"), "{refused}");
+        assert!(refused.detail.contains("approve that route"), "{refused}");
         let id = offer(&w, LAN);
         let machine = Actor::Node(node(1), "web".into());
         assert_eq!(w.when(machine, approve(id)).unwrap_err().code, "forbidden");

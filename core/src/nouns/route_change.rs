@@ -68,9 +68,7 @@ impl Here<'_> {
         let Some(route) = routes.find(|route| route.via == node.id) else { return Ok(()) };
         let name = &node.name;
         let detail = if route.waits {
-            format!(
-                "{name} offers {prefix}; approve it: `cvlanctl route approve {prefix} --via {name}`"
-            )
+            format!("{name} offers {prefix} already; approve that route")
         } else {
             format!("there is a route to {prefix} via {name} already")
         };
@@ -88,7 +86,7 @@ fn passage_check(
         return on_vpp::passage_check(passage);
     }
     if passage.inbound == Some(true) && is_internet(prefix) {
-        let detail = "an exit lets no connections in from the internet; leave out --inbound, or name the network whose \
+        let detail = "an exit lets no connections in from the internet; switch inbound connections off, or name the network whose \
                       hosts may open them";
         return Err(Rejection::invalid("inbound_invalid", detail));
     }
@@ -177,8 +175,8 @@ fn move_check(here: &Here<'_>, route: &Route, node: &Arc<Node>) -> Result<(), Re
     }
     if route.offered {
         let detail = format!(
-            "this route ends with the offer of its machine, and cannot go through another; add one: \
-             `cvlanctl route add {prefix} --via {name}`"
+            "this route ends with the offer of its machine, and cannot go through another; \
+             add a route to {prefix} via {name} instead"
         );
         return Err(Rejection::conflict("route_offered", detail));
     }

@@ -85,9 +85,9 @@ impl Gateway {
         let code = if vrouter.is_draining { DRAINING } else { &*self.standby_fault };
         let detail = match code {
             "" => return None,
-            DRAINING => format!(
-                "vrouter {name} is draining, and takes over no gateway; `cvlanctl vrouter drain {name} --off` ends that"
-            ),
+            DRAINING => {
+                format!("vrouter {name} is draining, and takes over no gateway; end its draining")
+            }
             OFFLINE => format!(
                 "vrouter {name} is not connected to a controller; see that it is switched on and runs vrouterd"
             ),

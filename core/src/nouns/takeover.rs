@@ -225,14 +225,14 @@ pub(super) fn set(
         let now = now.map_or("", |vrouter| &vrouter.name);
         let other = added.first().map_or("", |vrouter| &vrouter.name);
         let detail = format!(
-            "vrouter {now} plays the gateway of CVLAN {name}, and has its key. To replace it, run `cvlanctl gateway \
-             set --cvlan {name} {now} {other}`, and name {other} alone once `cvlanctl gateway list` says \"ready\""
+            "vrouter {now} plays the gateway of CVLAN {name}, and has its key. To replace it, add {other} as the \
+             second vrouter, and remove {now} once {other} is ready"
         );
         return Err(Rejection::conflict("gateway_exists", detail));
     };
     if !gateway.is_playable_by(stays.id) {
         let detail = format!(
-            "vrouter {} does not have the gateway's private key yet; `cvlanctl gateway list` says \"ready\" once it has",
+            "vrouter {} does not have the gateway's private key yet; wait until it is ready",
             stays.name
         );
         return Err(Rejection::conflict("gateway_key_missing", detail));
@@ -297,9 +297,8 @@ fn number_free(state: &State, vrouters: &[&Arc<VRouter>]) -> u32 {
 fn room_check(state: &State, vrouter: &VRouter, number: u32) -> Result<(), Rejection> {
     let name = &vrouter.name;
     if vrouter.is_draining {
-        let detail = format!(
-            "vrouter {name} is draining and gets no new gateway; `cvlanctl vrouter drain {name} --off` ends that"
-        );
+        let detail =
+            format!("vrouter {name} is draining and gets no new gateway; end its draining first");
         return Err(Rejection::conflict("vrouter_draining", detail));
     }
     check_limit("gateways", "vrouter", played(state, vrouter.id).count() + 1, GATEWAYS_MAX)?;

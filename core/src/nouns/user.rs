@@ -426,11 +426,7 @@ pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> 
     if fits {
         return Ok(());
     }
-    let place = if tenant.is_nil() {
-        "needs a tenant (-t TENANT)"
-    } else {
-        "is global; leave the tenant out (cvlanctl: --global)"
-    };
+    let place = if tenant.is_nil() { "needs a tenant" } else { "is global; leave the tenant out" };
     Err(Rejection::invalid("role_place", format!("a {} {place}", role.as_str())))
 }
 

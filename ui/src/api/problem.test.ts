@@ -15,6 +15,15 @@ describe("problemRead", () => {
     expect(problem.message).toBe("taken");
   });
 
+  it.each([
+    ["there is no such node; `cvlanctl node list` shows them", "there is no such node"],
+    ["rules name it; change them first, then delete it", "rules name it; change them first, then delete it"],
+    ["the disk is full (os error 28); free some space", "the disk is full; free some space"],
+  ])("shows %j as %j", async (detail, shown) => {
+    const problem = await answer(409, JSON.stringify({ detail }), { "Content-Type": "application/problem+json" });
+    expect(problem.detail).toBe(shown);
+  });
+
   it("keeps Retry-After", async () => {
     const problem = await answer(429, JSON.stringify({ code: "rate_limited", title: "Too many" }), {
       "Content-Type": "application/problem+json",

@@ -27,7 +27,7 @@ export async function problemRead(response: Response): Promise<Problem> {
     const body: unknown = await response.json().catch(() => undefined);
     if (isObject(body) && (body.code || body.title || body.detail)) {
       const title = body.title || `HTTP ${response.status}`;
-      return new Problem(response.status, body.code || "unknown", title, body.detail || "", retryAfter);
+      return new Problem(response.status, body.code || "unknown", title, detailShown(body.detail || ""), retryAfter);
     }
   }
   return new Problem(
@@ -38,6 +38,12 @@ export async function problemRead(response: Response): Promise<Problem> {
     retryAfter,
   );
 }
+
+/** A clause that only says which command lists things. The web UI shows those lists itself. */
+const LOOKUP = /; `cvlanctl [a-z -]+` (shows|lists) [^;]*$/;
+
+/** The detail for a user of the web UI. Controllers of earlier versions include error numbers. */
+export const detailShown = (detail: string) => detail.replace(LOOKUP, "").replace(/ \(os error \d+\)/g, "");
 
 /** Anything that was thrown, as a Problem. */
 export function problemOf(error: unknown): Problem {

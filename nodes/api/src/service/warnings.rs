@@ -6,6 +6,7 @@ use crate::base::problem::Problem;
 use crate::security::ca::{InUse, Validity};
 use crate::service::{App, Caller, Output};
 use cvlan_core::Command;
+use cvlan_core::fault::errno_strip;
 use cvlan_core::machine::CLOCK_FAR_MS;
 use cvlan_core::system::SystemCommand;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ pub fn warnings(app: &App) -> Vec<String> {
     // The log has these already.
     let page = app.security.page.iter().flat_map(|page| page.faults());
     let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
-    found.chain(page).chain(step_ca).collect()
+    found.chain(page).chain(step_ca).map(|sentence| errno_strip(&sentence)).collect()
 }
 
 /// Until it is dropped: says what there is to mend, and says it again each day.

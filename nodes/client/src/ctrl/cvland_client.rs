@@ -9,6 +9,7 @@ use cvlan_link::local::{
 };
 use cvlan_link::store::{Identity, Position, StoreError};
 use cvlan_proto::v1::{self, Fault};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -164,6 +165,12 @@ fn failed(error: LocalError) -> FeedError {
         LocalError::Refused { code, .. } if code == "out_of_step" => FeedError::OutOfStep,
         LocalError::Refused { code, detail } => {
             FeedError::Failed { detail: format!("{detail} ({code})"), again: RETRY_REFUSED }
+        }
+        LocalError::Unreachable { path, source }
+            if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
+        {
+            let detail = format!("it is not running at {path}; start it, and see its log");
+            FeedError::Failed { detail, again: RETRY }
         }
         error => FeedError::Failed { detail: error.to_string(), again: RETRY },
     }

@@ -6,7 +6,7 @@ use crate::cluster::agent_streams::Stream;
 use crate::service::App;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::fault::faults_read;
+use cvlan_core::fault::{errno_strip, faults_read};
 use cvlan_core::id::NodeId;
 use cvlan_core::name::text_shown;
 use cvlan_core::node::NodeCommand;
@@ -54,7 +54,7 @@ pub fn health_of(headers: &HeaderMap) -> v1::Health {
 /// Within its limits, whatever the machine sent. The log has limits of its own for faults.
 fn shown(health: v1::Health) -> v1::Health {
     let texts = |all: &[String], most: usize| {
-        let shown = all.iter().take(most).map(|text| text_shown(text));
+        let shown = all.iter().take(most).map(|text| errno_strip(&text_shown(text)));
         shown.map(|text| text.chars().take(TEXT_MAX).collect()).collect()
     };
     v1::Health {

@@ -101,7 +101,7 @@ pub struct Auth {
 fn login_failed() -> Problem {
     Problem::unproven(
         "login_failed",
-        "no user with this name and password in this tenant; mind -t TENANT for a tenant's user",
+        "the name, the password or the tenant is wrong; a user of a tenant has to name that tenant",
     )
 }
 
