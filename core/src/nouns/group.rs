@@ -14,7 +14,7 @@ use crate::nouns::policy::{check_unnamed, relabel};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::saved_row::{self, Rows, id, raw};
-use crate::state::{State, TenantState};
+use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, group_event::Kind, saved_row::Row};
 use cvlan_proto::v1::{node_event, user_event};
 use imbl::OrdSet;
@@ -79,6 +79,11 @@ impl Group {
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
         }
+    }
+
+    /// Returns true if the node or its owner is a member.
+    pub fn contains(&self, node: &Node) -> bool {
+        self.nodes.contains(&node.id) || node.owner.is_some_and(|owner| self.users.contains(&owner))
     }
 
     /// Nodes first, then users, each by name.

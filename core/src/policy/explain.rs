@@ -20,10 +20,7 @@ pub struct Subject<'s> {
 impl<'s> Subject<'s> {
     /// With its groups, and those of its owner.
     pub fn new(home: &TenantState, node: &'s Node) -> Self {
-        let is_in = |group: &&Arc<Group>| {
-            let owner = node.owner.is_some_and(|owner| group.users.contains(&owner));
-            owner || group.nodes.contains(&node.id)
-        };
+        let is_in = |group: &&Arc<Group>| group.contains(node);
         Self { node, groups: home.groups.values().filter(is_in).map(|group| group.id).collect() }
     }
 

@@ -46,6 +46,19 @@ pub fn get(
     Ok(Output::read(head, group.to_proto()).revision(group.revision.0))
 }
 
+/// The groups that contain a node, directly or through its owner, sorted by name.
+pub fn of_node(
+    head: &Head<State>,
+    home: &TenantState,
+    name: &str,
+) -> Result<Output<v1::GroupList>, Problem> {
+    let node = node::find(home, name)?;
+    let groups = home.groups.values().filter(|group| group.contains(node));
+    let mut items: Vec<_> = groups.map(|group| group.to_proto()).collect();
+    items.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(Output::read(head, v1::GroupList { items, next_cursor: String::new() }))
+}
+
 /// Its nodes and users, by name; without users for a caller who may not list them.
 pub fn members(
     caller: &Caller,

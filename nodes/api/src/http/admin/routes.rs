@@ -219,6 +219,7 @@ pub static ROUTES: &[Route] = routes! {
     GET "/tenants/{t}/api-keys/{api_key}" May(P::PeopleRead, Tenant), &[], "" => "ApiKey" "" c reply::ok(service::api_key::get(&c.app, &c.head, c.home()?.record.id, c.param("api_key"))?);
     DELETE "/tenants/{t}/api-keys/{api_key}" May(P::PeopleWrite, Tenant), &[], "" => "" "api_key.deleted" c reply::none(service::api_key::delete(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("api_key")).await?);
 
+    GET "/tenants/{t}/nodes/{node}/groups" May(P::NetworkRead, Tenant), &[], "" => "GroupList" "" c reply::ok(service::group::of_node(&c.head, c.home()?, c.param("node"))?);
     GET "/tenants/{t}/groups" May(P::NetworkRead, Tenant), LIST, "" => "GroupList" "" c reply::ok(service::group::list(&c.app, c.home()?, &c.wanted()).await?);
     POST "/tenants/{t}/groups" May(P::NetworkWrite, Tenant), &[], "GroupCreateRequest" => "Group" "group.created" c {
         let made = service::group::create(&c.app, c.caller()?, &c.head, c.home()?, c.json()?).await?;
