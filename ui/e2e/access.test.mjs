@@ -81,6 +81,10 @@ step("the controller says who loses before the rule is saved, and the answer cha
   const trial = page.getByRole("region", { name: "Change on trial" });
   await trial.getByText("unless somebody confirms it").waitFor();
   await axeCheck(page, "access-trial", shot);
+  await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~people`);
+  await page.getByRole("heading", { name: "People", level: 1 }).waitFor();
+  assert.match(await trial.getByRole("timer").textContent(), /^[0-5]:\d\d$/, "on every page");
+  await trial.getByRole("link", { name: `access rules of ${slug}` }).click();
   await trial.getByRole("button", { name: "Keep it" }).click();
   await trial.waitFor({ state: "detached" });
   await live(said("confirmed the access rules"));

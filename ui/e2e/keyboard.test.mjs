@@ -16,7 +16,17 @@ import {
 } from "./stage.mjs";
 
 const slug = `keys-${run}`;
-const PAGES = ["", "/prod", "/prod/db", "/~networks", "/~access", "/~access?show=groups", "/~people", "/~changes"];
+const PAGES = [
+  "",
+  "/prod",
+  "/prod/db",
+  "/~networks",
+  "/~access",
+  "/~access?show=groups",
+  "/~people",
+  "/~api-keys",
+  "/~changes",
+];
 const STOPS_MAX = 150;
 
 /** Opens a page anew, without a focus. */

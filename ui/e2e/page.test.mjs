@@ -130,7 +130,7 @@ step("a token's text is shown once, with the machine's command", async () => {
   await page.getByRole("dialog", { name: "Let machines in" }).getByLabel("Note").fill("end to end");
   await page.getByRole("button", { name: "Make token" }).click();
   const dialog = page.getByRole("dialog", { name: "A machine for prod" });
-  await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} \| cvlan-ctrl --token-file/).waitFor();
+  await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} >\/etc\/cvlan\/token/).waitFor();
   await shot("token");
   await dialog.getByRole("button", { name: "Done" }).click();
   await live(said("made a token for one machine in prod (end to end)"));
@@ -196,7 +196,6 @@ step("a node made elsewhere appears by itself", async () => {
   await live(said("added device printer to prod"));
   // It has no agent, so nothing is said of its state.
   await row.getByText("Not known: no agent").waitFor();
-  await live(menu("Machines").getByText("1", { exact: true }));
 });
 
 step(
@@ -272,7 +271,6 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   await live(page.getByRole("row").filter({ hasText: "printer" }), { state: "detached" });
   await live(said("deleted machine printer"));
   await live(said("“retired: e2e – ä”"));
-  await live(menu("Machines").getByText("1", { exact: true }), { state: "detached" });
 });
 
 /** A member's row in the table of the cluster's page. */
@@ -469,7 +467,9 @@ step("in a small window all details of a node are in sight, however long they ar
       .filter((element) => {
         const box = element.getBoundingClientRect();
         const wide = element.clientWidth > 0 && element.scrollWidth > element.clientWidth;
-        return wide || box.top < top - 1 || box.bottom > bottom + 1;
+        // The lists below the facts have no bound, and scroll.
+        const isDetail = element.closest("dl, [role=status]") || region.querySelector("header").contains(element);
+        return wide || (isDetail && (box.top < top - 1 || box.bottom > bottom + 1));
       })
       .map(({ textContent }) => textContent);
   });

@@ -40,6 +40,7 @@ for (const [kind, ...form] of [
   ["a private key", `${slug}/lab`, "Add device", "phone"],
   ["a machine's token", `${slug}/lab`, "Add machine"],
   ["a password", `${slug}/~people`, "New user", "bob"],
+  ["an API key", `${slug}/~api-keys`, "New API key", "ci"],
   ["a vrouter's token", "~vrouters", /^Add.* vrouter/, `edge-${run}`],
   ["a controller's token", "~cluster", "Add member", `m-${run}`],
 ]) {

@@ -189,7 +189,8 @@ before(async () => {
   const context = await contextNew({ colorScheme: "dark" });
   page = await context.newPage();
   watch(page);
-  changes = await context.newPage();
+  // Tabs of one context share their session.
+  changes = await (await contextNew({ colorScheme: "dark" })).newPage();
   changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));
   await changes.goto(`${controller.url}#/~changes`);
   await logIn(changes, controller.user, controller.password);

@@ -14,6 +14,7 @@ import { useEffect, useLayoutEffect, useState } from "react";
 import { problemOf } from "./api/problem";
 import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
+import { Trial } from "./features/access/trial";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
 import { News } from "./features/log/news";
@@ -26,6 +27,7 @@ import { Header } from "./features/system/header";
 import { useTenants } from "./features/tenant/api";
 import { lastTenant, lastTenantSet } from "./features/tenant/home";
 import { Login } from "./features/user/login";
+import { mayManageNetworks } from "./features/user/model";
 import { useIsHeld } from "./kit/hold";
 import { dialogClose, dialogOpen, OpenDialog } from "./kit/open";
 import { ProblemBox } from "./kit/problem";
@@ -56,6 +58,7 @@ export function App() {
 }
 
 function Screen({ session }: { session: Session }) {
+  if (session.state === "asking") return null;
   if (session.state === "restoring") return <Restoring />;
   if (session.state === "out") return <Login why={session.why} />;
   return <Page key={session.user.id} user={session.user} />;
@@ -105,6 +108,7 @@ function Page({ user }: { user: User }) {
       <Header {...{ user, tenant }} onGoTo={goTo} />
       <Elsewhere user={user} />
       {pageOf(route) !== "controllers" && <ClusterTrouble user={user} home={pageOf(route) === "machines"} />}
+      {tenant && <Trial tenant={tenant} mayWrite={mayManageNetworks(user)} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />
         <main className="flex min-h-0 min-w-0 flex-1 flex-col bg-panel">

@@ -2,6 +2,7 @@ import { QueryClient, QueryClientProvider } from "@tanstack/react-query";
 import { StrictMode } from "react";
 import { createRoot } from "react-dom/client";
 import { problemOf } from "./api/problem";
+import { sessionShare } from "./api/session";
 import { App } from "./app";
 import "./app.css";
 
@@ -24,6 +25,8 @@ const client = new QueryClient({
     mutations: { networkMode: "always" },
   },
 });
+
+sessionShare();
 
 const root = document.getElementById("root");
 if (root) {

@@ -2,11 +2,20 @@
  * The session of the user, and the request that all others are made with.
  *
  * The access token is in memory alone. The refresh token is in the session storage: a reload of the tab keeps the
- * session, and closing the tab ends it. A refused access token is renewed by a single request, for which others wait.
+ * session, and other tabs get a copy (tabs.ts). A refused access token is renewed by a single request, for which others wait.
  */
 import { storeCreate, useStore } from "../lib/store";
 import { checkpointForget, checkpointNewest, checkpointParse, checkpointSeen } from "./checkpoint";
 import { Problem, problemOf, problemRead } from "./problem";
+import {
+  refreshTokenDrop,
+  refreshTokenRead,
+  refreshTokenStore,
+  type TabMessage,
+  tabsListen,
+  tabsLogOut,
+  tabsSend,
+} from "./tabs";
 import {
   filled,
   type LoginRequest,
@@ -18,25 +27,30 @@ import {
   type Wire,
 } from "./types";
 
-/** `restoring`: the page was reloaded, and tries the refresh token that it found. */
-export type Session = { state: "out"; why?: string } | { state: "restoring" } | { state: "in"; user: User };
+/** `asking`: a new tab waits for the token of another one. `restoring`: the tab tries the refresh token that it has. */
+export type Session =
+  | { state: "out"; why?: string }
+  | { state: "asking" }
+  | { state: "restoring" }
+  | { state: "in"; user: User };
 
 const BASE = "/api/v1";
-const REFRESH_KEY = "cvlan.refresh";
+/** A new tab shows the login form after this time. It still accepts a later offer. */
+const OFFER_TIMEOUT_MS = 200;
 /** The access token is renewed so long before it expires. */
 const RENEW_BEFORE_S = 30;
 /** Codes of the refusal of a checkpoint that belongs to another log. */
 const OTHER_LOG = new Set(["epoch_other", "checkpoint_beyond"]);
 
-export const session = storeCreate<Session>(
-  sessionStorage.getItem(REFRESH_KEY) ? { state: "restoring" } : { state: "out" },
-);
+export const session = storeCreate<Session>(refreshTokenRead() ? { state: "restoring" } : { state: "out" });
 /** The version of the controller that answered last. */
 export const controllerVersion = storeCreate("");
 export const useSession = () => useStore(session, (value) => value);
 
 let access: { token: string; renewAt: number } | undefined;
 let renewing: Promise<void> | undefined;
+/** Counts logouts. A token that was requested before a logout is discarded. */
+let logouts = 0;
 
 /** An `Idempotency-Key` for a body. */
 export type Keys = (body: unknown) => string;
@@ -129,7 +143,7 @@ function enter(answer: Wire<LoginResponse>): void {
   const seconds = Number(answer.expiresInSeconds ?? "0");
   const renewAt = seconds > 0 ? Date.now() + Math.max(seconds - RENEW_BEFORE_S, seconds / 2) * 1000 : Infinity;
   access = { token: answer.accessToken, renewAt };
-  if (answer.refreshToken) sessionStorage.setItem(REFRESH_KEY, answer.refreshToken);
+  if (answer.refreshToken) refreshTokenStore(answer.refreshToken);
   const before = session.get();
   if (before.state !== "in" || answer.user?.id !== before.user.id) {
     session.set({ state: "in", user: filled(USER, answer.user ?? {}) });
@@ -138,32 +152,38 @@ function enter(answer: Wire<LoginResponse>): void {
 
 function leave(why?: string): void {
   access = undefined;
-  sessionStorage.removeItem(REFRESH_KEY);
+  refreshTokenDrop();
   checkpointForget();
   session.set(why ? { state: "out", why } : { state: "out" });
 }
 
 async function authPost(path: string, body: LoginRequest | RefreshRequest): Promise<void> {
+  const before = logouts;
   const response = await send("POST", path, { body });
   if (!response.ok) throw await problemRead(response);
-  enter((await response.json()) as Wire<LoginResponse>);
+  const answer = (await response.json()) as Wire<LoginResponse>;
+  if (before === logouts) enter(answer);
 }
 
 export async function login(name: string, password: string, tenant: string): Promise<void> {
   access = undefined;
   await authPost("/auth/login", { name, password, tenant });
+  const refreshToken = refreshTokenRead();
+  if (refreshToken) tabsSend({ kind: "login", refreshToken });
 }
 
 /** Gets a new access token. A refusal ends the session; without an answer the session goes on, and the next call tries again. */
 export function renew(): Promise<void> {
   renewing ??= (async () => {
-    const refreshToken = sessionStorage.getItem(REFRESH_KEY);
+    const refreshToken = refreshTokenRead();
     try {
-      if (!refreshToken) throw new Problem(401, "session_expired", "Logged out", "");
-      await authPost("/auth/refresh", { refreshToken });
+      // Both branches await: `renewing` has to be assigned before the `finally` below resets it.
+      await (refreshToken
+        ? authPost("/auth/refresh", { refreshToken })
+        : Promise.reject(new Problem(401, "session_expired", "Logged out", "")));
     } catch (error) {
       const problem = problemOf(error);
-      if (problem.status === 400 || problem.status === 401 || problem.status === 403) {
+      if ([400, 401, 403].includes(problem.status) && session.get().state !== "out") {
         leave("Your session has ended. Log in again.");
       }
       throw problem;
@@ -207,9 +227,43 @@ export async function passwordChange(oldPassword: string, newPassword: string): 
 }
 
 export async function logout(): Promise<void> {
-  const refreshToken = sessionStorage.getItem(REFRESH_KEY) ?? "";
+  const refreshToken = refreshTokenRead() ?? "";
   // The session ends here even if the controller does not answer.
   const told = send("POST", "/auth/logout", { body: { refreshToken } }).catch(() => undefined);
+  logouts += 1;
   leave();
+  tabsLogOut();
   await told;
+}
+
+/** Continues with the session of another tab. */
+async function adopt({ kind, refreshToken }: Extract<TabMessage, { refreshToken: string }>): Promise<void> {
+  const before = logouts;
+  // The refusal of an earlier token must not end this session.
+  await renewing?.catch(() => undefined);
+  if (before !== logouts || (kind === "offer" && refreshTokenRead())) return;
+  refreshTokenStore(refreshToken);
+  if (session.get().state !== "in") session.set({ state: "restoring" });
+  await renew().catch(() => undefined);
+}
+
+function receive(message: TabMessage): void {
+  if (message.kind === "request") {
+    const refreshToken = refreshTokenRead();
+    if (refreshToken) tabsSend({ kind: "offer", refreshToken });
+  } else if (message.kind === "logout") {
+    logouts += 1;
+    leave("You have logged out in another tab.");
+  } else {
+    void adopt(message);
+  }
+}
+
+/** Shares the session with the other tabs of this browser. Call it once, before the first render. */
+export function sessionShare(): void {
+  tabsListen(receive);
+  if (session.get().state !== "out") return;
+  session.set({ state: "asking" });
+  tabsSend({ kind: "request" });
+  setTimeout(() => session.get().state === "asking" && session.set({ state: "out" }), OFFER_TIMEOUT_MS);
 }

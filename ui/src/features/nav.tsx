@@ -7,6 +7,7 @@ import { count } from "../lib/format";
 import { useNow } from "../lib/hooks";
 import {
   ROUTE_ACCESS,
+  ROUTE_API_KEYS,
   ROUTE_CHANGES,
   ROUTE_CLUSTER,
   ROUTE_NETWORKS,
@@ -24,13 +25,22 @@ import { useCluster } from "./system/api";
 import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadPeople } from "./user/model";
 import { useVrouters } from "./vrouter/api";
 
-export type PageName = "machines" | "networks" | "access" | "people" | "changes" | "controllers" | "vrouters";
+export type PageName =
+  | "machines"
+  | "networks"
+  | "access"
+  | "people"
+  | "api-keys"
+  | "changes"
+  | "controllers"
+  | "vrouters";
 
 /** The page that an address belongs to: a machine belongs to the machines, and a network to the networks. */
 export function pageOf({ tenant, cvlan, node }: Route): PageName {
   const named: Readonly<Record<string, PageName>> = {
     ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_PEOPLE]: "people" },
     ...{ [ROUTE_CHANGES]: "changes", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
+    [ROUTE_API_KEYS]: "api-keys",
   };
   return named[cvlan] ?? named[tenant] ?? (cvlan && !node ? "networks" : "machines");
 }
@@ -39,6 +49,8 @@ interface Mark {
   tone: Tone;
   /** For a pointer that rests on it, and for screen readers. */
   label: string;
+  /** The number of things that need attention. */
+  total?: number;
 }
 
 interface Item {
@@ -46,6 +58,7 @@ interface Item {
   title: string;
   icon: IconName;
   href: string;
+  /** The number of things on the page. A mark hides it, because it would read as the number of faults. */
   figure?: string;
   mark?: Mark | undefined;
 }
@@ -66,7 +79,10 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
     {
       ...{ name: "machines", title: "Machines", icon: "machines", href: routeHref(slug) },
       ...figure(tenant?.nodeCount ?? 0),
-      mark: needs.length > 0 ? { tone: isBad ? "bad" : "warn", label: `${count(needs.length)} need you` } : undefined,
+      mark:
+        needs.length > 0
+          ? { tone: isBad ? "bad" : "warn", label: `${count(needs.length)} need you`, total: needs.length }
+          : undefined,
     },
     {
       ...{ name: "networks", title: "Networks", icon: "networks", href: routeHref(slug, ROUTE_NETWORKS) },
@@ -75,15 +91,16 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
     },
     {
       ...{ name: "access", title: "Access", icon: "shield", href: routeHref(slug, ROUTE_ACCESS) },
-      mark: onTrial ? { tone: "wait", label: "a change waits to be confirmed" } : undefined,
+      mark: onTrial ? { tone: "warn", label: "a change awaits confirmation" } : undefined,
     },
   ];
   const place = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
   const people: Item = { name: "people", title: "People", icon: "people", href: place(ROUTE_PEOPLE) };
+  const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: place(ROUTE_API_KEYS) };
   const changes: Item = { name: "changes", title: "Changes", icon: "changes", href: place(ROUTE_CHANGES) };
   return [
     ...(tenant ? ofTenant : []),
-    ...(mayReadPeople(user, tenant?.id ?? "") ? [people] : []),
+    ...(mayReadPeople(user, tenant?.id ?? "") ? [people, apiKeys] : []),
     ...(mayReadLog(user) ? [changes] : []),
   ];
 }
@@ -107,7 +124,8 @@ function useClusterPages(user: User): Item[] {
     {
       ...{ name: "vrouters", title: "Vrouters", icon: "vrouters", href: routeHref(ROUTE_VROUTERS) },
       ...(vrouters.length > 0 && { figure: count(vrouters.length) }),
-      mark: silent.length > 0 ? { tone: "bad", label: `${silent.join(", ")} offline` } : undefined,
+      mark:
+        silent.length > 0 ? { tone: "bad", label: `${silent.join(", ")} offline`, total: silent.length } : undefined,
     },
   ];
 }
@@ -163,7 +181,12 @@ function Line({ item: { title, icon, href, figure, mark }, current }: { item: It
       {title}
       <span className="ml-auto flex items-center gap-1.5 text-xs font-normal text-muted">
         <Marked mark={mark} />
-        <span className="num">{figure}</span>
+        {!mark && <span className="num">{figure}</span>}
+        {mark?.total && (
+          <span aria-hidden="true" className="num font-semibold text-text">
+            {count(mark.total)}
+          </span>
+        )}
       </span>
     </a>
   );

@@ -6,6 +6,7 @@ import { ProblemBox } from "../kit/problem";
 import {
   ROUTE_ACCESS,
   ROUTE_ANY,
+  ROUTE_API_KEYS,
   ROUTE_CHANGES,
   ROUTE_CLUSTER,
   ROUTE_NETWORKS,
@@ -16,6 +17,7 @@ import {
   routeHref,
 } from "../lib/route";
 import { AccessView } from "./access/view";
+import { ApiKeysView } from "./api-key/view";
 import { useCvlans } from "./cvlan/api";
 import { ChangesView } from "./log/view";
 import { MachinesView } from "./machines/view";
@@ -35,6 +37,7 @@ const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_NETWORKS]: "Networks",
   [ROUTE_ACCESS]: "Access",
   [ROUTE_PEOPLE]: "People",
+  [ROUTE_API_KEYS]: "API keys",
   [ROUTE_CHANGES]: "Changes",
 };
 
@@ -63,6 +66,7 @@ export function Place({ user, route }: PlaceProps) {
   if (route.tenant === ROUTE_CLUSTER) return <ClusterView user={user} />;
   if (route.tenant === ROUTE_VROUTERS) return <VRoutersView user={user} />;
   if (route.tenant === ROUTE_PEOPLE) return <PeopleView user={user} />;
+  if (route.tenant === ROUTE_API_KEYS) return <ApiKeysView user={user} />;
   if (route.tenant === ROUTE_CHANGES) return <ChangesView user={user} route={route} />;
   if (tenants.isPending) return <Waiting />;
   if (!tenants.data) return <Failed error={tenants.error} onRetry={() => void tenants.refetch()} />;
@@ -84,6 +88,8 @@ function TenantPlace({ user, tenant, route }: PlaceProps & { tenant: Tenant }) {
       return <AccessView {...{ user, tenant, route }} />;
     case ROUTE_PEOPLE:
       return <PeopleView {...{ user, tenant }} />;
+    case ROUTE_API_KEYS:
+      return <ApiKeysView {...{ user, tenant }} />;
     case ROUTE_CHANGES:
       return <ChangesView {...{ user, tenant, route }} />;
     case ROUTE_ANY:

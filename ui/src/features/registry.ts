@@ -1,13 +1,14 @@
 /** The nouns of the log, one line each. The page Networks shows their sections in this order. */
 import type { LogEvent } from "../api/types";
 import type { Folds } from "../live/fold";
-import { apiKeyDescribe } from "./api-key";
+import { apiKeyDescribe, apiKeyFold } from "./api-key/model";
 import { cvlanDescribe, cvlanFold } from "./cvlan/model";
 import { CvlanSection } from "./cvlan/section";
 import { gatewayDescribe, gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
 import { memberDescribe } from "./member/model";
 import { nodeDescribe, nodeFold } from "./node/model";
+import { nodeGroupsFold, nodeHistoryFold } from "./node/related";
 import type { Noun } from "./noun";
 import { POLICY_NOUN } from "./policy";
 import { ROUTE_NOUN } from "./route";
@@ -24,14 +25,17 @@ const NOUNS = {
   system: { describe: systemDescribe },
   tenant: { describe: tenantDescribe, folds: { tenants: tenantFold } },
   cvlan: { describe: cvlanDescribe, folds: { cvlans: cvlanFold }, section: CvlanSection },
-  node: { describe: nodeDescribe, folds: { nodes: nodeFold } },
+  node: {
+    describe: nodeDescribe,
+    folds: { nodes: nodeFold, "node-groups": nodeGroupsFold, "node-history": nodeHistoryFold },
+  },
   route: ROUTE_NOUN,
   site: SITE_NOUN,
   token: { describe: tokenDescribe, folds: { tokens: tokenFold }, section: TokenSection },
   group: GROUP_NOUN,
   policy: POLICY_NOUN,
   user: { describe: userDescribe, folds: { users: userFold } },
-  apiKey: { describe: apiKeyDescribe },
+  apiKey: { describe: apiKeyDescribe, folds: { "api-keys": apiKeyFold } },
   member: { describe: memberDescribe },
   vrouter: { describe: vrouterDescribe, folds: { vrouters: vrouterFold, "vrouter-gateways": vrouterGatewayFold } },
   gateway: { describe: gatewayDescribe, folds: { gateway: gatewayFold, gateways: gatewaysFold } },

@@ -268,7 +268,7 @@ function RouteSection({ user, tenant }: SectionProps) {
   );
 }
 
-function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: Route; mayWrite: boolean }) {
+export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: Route; mayWrite: boolean }) {
   const { prefix, cvlan, viaId, via, description, state, masquerade, inbound, fault } = route;
   const remove = () => dialogOpen((close) => <RouteDeleteDialog route={route} onClose={close} />);
   const approve = () => dialogOpen((close) => <RouteApproveDialog route={route} onClose={close} />);

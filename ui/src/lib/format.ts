@@ -34,6 +34,12 @@ export const age = (time: string | undefined, now: number) => (time ? seconds((n
 export const remaining = (time: string | undefined, now: number) =>
   time ? seconds((Date.parse(time) - now) / 1000) : "–";
 
+/** The time until a deadline: 4:07 in the last hour, and 3h before. */
+export function countdown(time: string, now: number): string {
+  const left = Math.max(0, Math.floor((Date.parse(time) - now) / 1000));
+  return left >= 3_600 ? seconds(left) : `${Math.floor(left / 60)}:${String(left % 60).padStart(2, "0")}`;
+}
+
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const DAY = new Intl.DateTimeFormat("en", { weekday: "short", day: "numeric", month: "short", year: "numeric" });
 const FULL = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "long" });

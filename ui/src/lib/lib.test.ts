@@ -2,6 +2,7 @@ import { describe, expect, it } from "vitest";
 import { jsonPieces } from "../features/log/json";
 import {
   age,
+  countdown,
   cutMiddle,
   hexOf,
   ipv4Capacity,
@@ -142,4 +143,13 @@ describe("jsonPieces", () => {
     ]);
     expect(pieces.filter(({ kind }) => kind === "other").map(({ text }) => text)).toEqual(["-1500", "true", "null"]);
   });
+});
+
+it.each([
+  [299.5, "4:59"],
+  [61, "1:01"],
+  [-3, "0:00"],
+  [7_300, "2h"],
+])("counts down from %d s as %s", (left, text) => {
+  expect(countdown(new Date(left * 1000).toISOString(), 0)).toBe(text);
 });

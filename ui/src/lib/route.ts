@@ -16,10 +16,11 @@ export interface Route {
 export const ROUTE_CLUSTER = "~cluster";
 export const ROUTE_VROUTERS = "~vrouters";
 
-/** These stand for the CVLAN. The last two stand for the tenant, too: then they are about the whole cluster. */
+/** These stand for the CVLAN. The last three stand for the tenant, too: then they are about the whole cluster. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_ACCESS = "~access";
 export const ROUTE_PEOPLE = "~people";
+export const ROUTE_API_KEYS = "~api-keys";
 export const ROUTE_CHANGES = "~changes";
 
 /** Stands for the CVLAN in a link to a node whose CVLAN is not known: then the node goes by its id. */

@@ -118,7 +118,7 @@ export function EditBox(props: EditBoxProps) {
                 checked={isTried}
                 onChange={(event) => setTried(event.target.checked)}
               />
-              Take it back after {TRIAL_S / 60} minutes, unless I confirm
+              Roll it back after {TRIAL_S / 60} minutes, unless I confirm
             </label>
           )}
           <Button look="quiet" aria-keyshortcuts="Escape" onClick={onClose} disabled={busy}>

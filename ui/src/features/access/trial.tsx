@@ -1,22 +1,33 @@
-/** The last change of the rules is on trial: the earlier ones come back, unless somebody confirms it. */
+/** A change of the rules awaits confirmation. Every page shows the time until its rollback. */
 import { useState } from "react";
+import type { Tenant } from "../../api/types";
 import type { Policy } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
-import { remaining } from "../../lib/format";
+import { countdown, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
-import { usePolicyConfirm } from "./api";
+import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+import { usePolicy, usePolicyConfirm } from "./api";
 
 /** How long a change that is made here waits to be confirmed. */
 export const TRIAL_S = 300;
 
-export function Trial({ tenantId, policy, mayWrite }: { tenantId: string; policy: Policy; mayWrite: boolean }) {
+interface TrialProps {
+  tenant: Tenant;
+  mayWrite: boolean;
+}
+
+export function Trial(props: TrialProps) {
+  const policy = usePolicy(props.tenant.id).data?.items[0];
+  return policy?.confirmBy ? <Banner key={props.tenant.id} {...props} policy={policy} /> : null;
+}
+
+function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
   const now = useNow();
-  const confirm = usePolicyConfirm(tenantId);
+  const confirm = usePolicyConfirm(tenant.id);
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
-  if (!policy.confirmBy) return null;
   const end = (takeBack: boolean) => async () => {
     setBusy(true);
     setError(undefined);
@@ -24,19 +35,29 @@ export function Trial({ tenantId, policy, mayWrite }: { tenantId: string; policy
     setBusy(false);
   };
   return (
-    <section aria-label="Change on trial" className="border-b bg-wash px-4 py-2.5">
+    <section aria-label="Change on trial" className="grid gap-2 border-b bg-warn-wash px-4 py-2.5">
       <div className="flex flex-wrap items-center gap-x-3 gap-y-2">
         <div className="flex min-w-0 flex-1 basis-64 items-start gap-2.5">
-          <StateMark tone="wait" className="mt-0.75" />
-          <p>
-            <strong className="font-semibold">The last change is on trial.</strong> The earlier rules come back in{" "}
-            <span className="num">{remaining(policy.confirmBy, now)}</span>, unless somebody confirms it.
+          <StateMark tone="warn" className="mt-0.75" />
+          <p className="min-w-0 wrap-anywhere">
+            <strong role="status" className="font-semibold">
+              A change of the{" "}
+              <a href={routeHref(tenant.slug, ROUTE_ACCESS)} className="underline">
+                access rules of {tenant.slug}
+              </a>{" "}
+              awaits confirmation.
+            </strong>{" "}
+            It is rolled back in{" "}
+            <span role="timer" title={timeFull(policy.confirmBy)} className="num font-semibold">
+              {countdown(policy.confirmBy ?? "", now)}
+            </span>
+            , unless somebody confirms it.
           </p>
         </div>
         {mayWrite && (
           <span className="flex gap-2">
             <Button onClick={end(true)} disabled={busy}>
-              Take it back
+              Roll back
             </Button>
             <Button look="solid" onClick={end(false)} disabled={busy}>
               Keep it

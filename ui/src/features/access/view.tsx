@@ -16,7 +16,6 @@ import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
 import { ServiceList } from "./services";
 import { TestList } from "./tests";
-import { Trial } from "./trial";
 
 const TABS = { rules: "Rules", groups: "Groups", services: "Services", tests: "Tests" } as const;
 type Tab = keyof typeof TABS;
@@ -88,7 +87,6 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         ))}
       </nav>
       <div className="min-h-0 flex-1 overflow-auto">
-        {rules && <Trial tenantId={tenant.id} policy={rules} mayWrite={mayWrite} />}
         {tab !== "groups" && tenant.nodeCount > 0 && <Warnings all={check?.warnings ?? []} />}
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
         {tab !== "groups" && !lists && (policy.error ? <Failed {...policy} /> : <Waiting rows={6} />)}

@@ -222,7 +222,7 @@ const EventLine = memo(function EventLine({ event, seq, sentence, open, onToggle
 });
 
 /** A link to the thing, if it has a place. The rest of the line opens the record. */
-function Named({ part, event }: { part: Exclude<Part, string>; event: LogEvent }) {
+export function Named({ part, event }: { part: Exclude<Part, string>; event: LogEvent }) {
   if ("quote" in part) return <bdi>{part.quote}</bdi>;
   const href = thingHref(part, event);
   if (!href) return <bdi className="font-semibold">{part.name}</bdi>;

@@ -9,9 +9,10 @@ import { NodeChain } from "../chain/view";
 import { useCvlans } from "../cvlan/api";
 import { useMachines } from "../machines/api";
 import { listHref } from "../machines/views";
-import { mayManageNetworks } from "../user/model";
+import { mayManageNetworks, mayReadLog } from "../user/model";
 import { useNode } from "./api";
 import { NodeActions, NodeFacts, NodeState } from "./details";
+import { NodeHistory, NodeRoutesAndGroups } from "./sections";
 
 interface ViewProps {
   user: User;
@@ -42,7 +43,9 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
         <NodeState node={node} condition={machine?.condition} />
         <NodeChain {...{ tenant, cvlan, node }} />
         <NodeFacts {...{ tenant, cvlan, node, mayWrite }} />
+        <NodeRoutesAndGroups {...{ tenant, node, mayWrite }} />
         <NodeAccess key={node.id} {...{ tenant, node }} />
+        {mayReadLog(user) && <NodeHistory node={node} />}
       </div>
     </section>
   );

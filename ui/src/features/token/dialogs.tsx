@@ -4,9 +4,10 @@ import type { Tenant, Token, TokenCreateResponse, Wire } from "../../api/types";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Choice, Field, Select } from "../../kit/field";
-import { isolate, plural, shellWord, short, timeFull, words } from "../../lib/format";
+import { isolate, plural, short, timeFull, words } from "../../lib/format";
 import { useCvlans } from "../cvlan/api";
 import { tokenCreate, tokenDelete } from "./api";
+import { enrolCommands } from "./model";
 
 const LIFETIMES = [
   ["3600", "1 hour"],
@@ -102,17 +103,13 @@ function TokenSecret({
           Run this on the machine as root. The token lets in {plural(token?.maxUses ?? 1, "machine")}
           {token?.expiresAt && ` until ${timeFull(token.expiresAt)}`}. The page does not show it again.
         </p>
-        {installLine && (
-          <>
-            <Commands label="Copy the line that installs CVLAN" tall lines={[installLine]} />
-            <p>This line installs CVLAN, too. If the machine has it already:</p>
-          </>
-        )}
-        <Commands
-          label="Copy the commands"
-          tall
-          lines={["cvland &", `echo ${shellWord(secret)} | cvlan-ctrl --token-file /dev/stdin`]}
-        />
+        {installLine && <Commands label="Copy the line that installs CVLAN" tall lines={[installLine]} />}
+        <p>
+          {installLine
+            ? "This line also installs CVLAN. If the package cvlan is installed already, these commands are enough:"
+            : "This controller has no packages to offer. Install the package cvlan on the machine first, then run:"}
+        </p>
+        <Commands label="Copy the commands" tall lines={enrolCommands(secret)} />
         <p className="text-muted">
           It appears in the list and in the timeline as soon as it has joined. Its keys are made on the machine and stay
           there.

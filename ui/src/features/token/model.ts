@@ -1,8 +1,16 @@
 /** Registration tokens: how events change the list, and how they read. */
 import type { Refusal, Token } from "../../api/types";
-import { plural } from "../../lib/format";
+import { plural, shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 import { type Describe, thing, who } from "../sentence";
+
+/** Enrols a machine that has the package. The token is in no process's arguments, and only root can read its file. */
+export const enrolCommands = (secret: string) => [
+  "install -D -m 600 /dev/null /etc/cvlan/token",
+  `echo ${shellWord(secret)} >/etc/cvlan/token`,
+  "systemctl enable cvland cvlan-ctrl && systemctl restart cvland cvlan-ctrl",
+  "cvlancli status",
+];
 
 export const TOKEN: Token = {
   id: "",

@@ -6,6 +6,7 @@ import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { Fact } from "../../kit/panel";
 import { useTenants } from "../tenant/api";
+import { loginHref } from "./account";
 import { userCreate, userDelete, userPassword, userRole, useUsers } from "./api";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
 import { isLastSuperadmin } from "./model";
@@ -88,6 +89,7 @@ interface HandOverProps extends Made {
 /** Shows a password that was made here. The page does not show it again. */
 function HandOver({ name, tenantId, password, onClose }: HandOverProps) {
   const tenant = useTenants().data?.items.find(({ id }) => id === tenantId);
+  const link = `${location.origin}${location.pathname}${loginHref(tenant?.slug ?? tenantId, name)}`;
   return (
     <Dialog title={`${name} can log in`} once onClose={onClose}>
       <div className="grid gap-3 px-5 py-4">
@@ -95,8 +97,11 @@ function HandOver({ name, tenantId, password, onClose }: HandOverProps) {
           Give this to {name}. The page does not show the password again. {name} can change it after logging in.
         </p>
         <dl className="rounded-lg border bg-ground px-3 py-1.5">
-          <Fact term="Page">
-            <span className="wrap-anywhere">{location.origin}</span>
+          <Fact term="Login link">
+            <span className="flex items-center gap-1">
+              <span className="min-w-0 wrap-anywhere select-all">{link}</span>
+              <CopyIcon text={link} label="Copy the login link" />
+            </span>
           </Fact>
           <Fact term="Name">{name}</Fact>
           <Fact term="Password">

@@ -4,12 +4,16 @@ import { Button } from "../../kit/button";
 import { Field } from "../../kit/field";
 import { Mark } from "../../kit/icon";
 import { ProblemBox } from "../../kit/problem";
+import { routeGo, routeHref, useRoute } from "../../lib/route";
+import { type Account, accountLogin, accountPropose, lastLoginTenant, lastLoginTenantSet, linkedUser } from "./account";
 
 /** `why` says what ended the session before. */
 export function Login({ why }: { why: string | undefined }) {
-  const [name, setName] = useState("admin");
+  const route = useRoute();
+  const [typed, setTyped] = useState<Partial<Account>>({});
+  const account = { ...accountPropose(route, lastLoginTenant()), ...typed };
+  const { name, tenant } = account;
   const [password, setPassword] = useState("");
-  const [tenant, setTenant] = useState("");
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
   const submit = async (event: FormEvent) => {
@@ -18,7 +22,9 @@ export function Login({ why }: { why: string | undefined }) {
     setBusy(true);
     setError(undefined);
     try {
-      await login(name.trim(), password, tenant.trim());
+      const attempt = (each: string) => login(name.trim(), password, each.trim().toLowerCase());
+      lastLoginTenantSet(await accountLogin(account, attempt));
+      if (linkedUser(route)) routeGo(routeHref(route.tenant), true);
     } catch (problem) {
       setError(problem);
       setBusy(false);
@@ -27,44 +33,60 @@ export function Login({ why }: { why: string | undefined }) {
   return (
     <main className="grid h-full place-items-center overflow-auto p-6">
       <form onSubmit={submit} className="grid w-full max-w-88 gap-5" noValidate>
-        <div className="grid justify-items-center gap-3 pb-1">
-          <Mark className="size-11" />
-          <h1 className="text-xl font-semibold">Log in to CVLAN</h1>
-        </div>
+        <Title />
         <div className="grid gap-4 rounded-xl border bg-panel p-5 shadow-sm">
           {why && !error && (
             <p role="status" className="text-muted">
               {why}
             </p>
           )}
-          <Field label="Name" value={name} onChange={setName} autoComplete="username" autoCapitalize="none" required />
+          <Field
+            label="Name"
+            value={name}
+            onChange={(name) => setTyped({ ...typed, name })}
+            autoComplete="username"
+            autoCapitalize="none"
+            autoFocus={!name}
+            required
+          />
           <Field
             label="Password"
             type="password"
             value={password}
             onChange={setPassword}
             autoComplete="current-password"
-            autoFocus
+            autoFocus={name !== ""}
             required
           />
           <Field
             label="Tenant"
             value={tenant}
-            onChange={setTenant}
+            onChange={(tenant) => setTyped({ ...typed, tenant, isGuess: false })}
             autoComplete="organization"
             autoCapitalize="none"
-            placeholder="empty for the whole cluster"
+            hint="Your administrator gives it to you. Users of the whole cluster leave it empty."
           />
           <ProblemBox error={error} />
           <Button type="submit" look="solid" className="h-9 justify-center" disabled={busy || !name || !password}>
             {busy ? "Logging in…" : "Log in"}
           </Button>
         </div>
-        <p className="text-center text-xs text-muted">
-          The first password was printed at the controller's first start, and is in{" "}
-          <code className="mono">keys/bootstrap</code> of its data folder.
-        </p>
+        {!tenant && <FirstPassword />}
       </form>
     </main>
   );
 }
+
+const FirstPassword = () => (
+  <p className="text-center text-xs text-muted">
+    The controller printed the password of admin at its first start. It is also in{" "}
+    <code className="mono">keys/bootstrap</code> in its data directory.
+  </p>
+);
+
+const Title = () => (
+  <div className="grid justify-items-center gap-3 pb-1">
+    <Mark className="size-11" />
+    <h1 className="text-xl font-semibold">Log in to CVLAN</h1>
+  </div>
+);

@@ -1,0 +1,105 @@
+/** The page of a machine whose cvland has stopped: its fault, routes, groups and history. */
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after } from "node:test";
+import { axeCheck } from "./axe.mjs";
+import { freePort, programPath } from "./controller.mjs";
+import { contextNew, controller, elsewhere, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
+
+const slug = `machine-${run}`;
+const tenant = `/tenants/${slug}`;
+const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-machine-"));
+const programs = new Map();
+
+const section = (name, of = page) => of.getByRole("region", { name, exact: true });
+const lines = (name) => section(name).getByRole("listitem");
+
+async function agentStart(token) {
+  const env = {
+    ...process.env,
+    CVLAN_HOSTS_FILE: "none",
+    CVLAN_HOSTNAME: "nas",
+    CVLAN_TOKEN: token,
+    CVLAN_STATE_DIR: join(directory, "ctrl"),
+    CVLAN_CVLAND_SOCKET: join(directory, "cvland.sock"),
+    CVLAN_CVLAND_STATE_DIR: join(directory, "cvland"),
+    CVLAN_USERSPACE: "1",
+    CVLAN_LISTEN_PORT: String(await freePort()),
+    CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
+  };
+  for (const name of ["cvland", "cvlan-ctrl"]) programs.set(name, spawn(programPath(name), { stdio: "ignore", env }));
+}
+
+async function stop(name) {
+  if (programs.get(name).kill("SIGTERM")) await once(programs.get(name), "exit");
+}
+
+after(async () => {
+  for (const name of programs.keys()) await stop(name);
+  rmSync(directory, { recursive: true, force: true });
+});
+
+step("the menu counts the machines, until it has to count faults", async () => {
+  await elsewhere("POST", "/tenants", { slug });
+  await elsewhere("POST", `${tenant}/cvlans`, { name: "lab", ipv4Cidr: "10.77.0.0/24" });
+  await page.goto(`${controller.url}#/${slug}`);
+  await logIn(page, controller.user, controller.password);
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
+  const items = ["a", "b", "c", "d"].map((name) => ({ cvlan: "lab", name, wgPublicKey: wgKey() }));
+  await elsewhere("POST", `${tenant}/nodes:bulk`, { items });
+  await live(menu("Machines").getByText("4", { exact: true }));
+  await elsewhere("DELETE", `${tenant}/nodes/d`);
+  await live(menu("Machines").getByText("3", { exact: true }));
+  const { secret } = await elsewhere("POST", `${tenant}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
+  await agentStart(secret);
+  await page.getByRole("row").filter({ hasText: "nas" }).getByText("Works", { exact: true }).waitFor();
+  await stop("cvland");
+  await menu("Machines").getByRole("img", { name: "1 need you" }).waitFor();
+  assert.equal(await menu("Machines").textContent(), "Machines1");
+});
+
+step("its fault names the remedy, and no error number", async () => {
+  await page.getByRole("link", { name: "nas" }).click();
+  const state = section("Machine nas").getByRole("status").filter({ hasText: "no packets pass" });
+  await state.getByText(/is not running at \S+; start it/).waitFor();
+  assert.doesNotMatch(await page.getByRole("main").textContent(), /os error/);
+});
+
+step("its own routes, groups and history follow the log", async () => {
+  await section("Routes").getByText("It routes no subnet.").waitFor();
+  await section("Groups").getByText("It is in no group.").waitFor();
+  await lines("History").first().waitFor();
+  await elsewhere("POST", `${tenant}/groups`, { name: "others", nodes: ["a"] });
+  await elsewhere("POST", `${tenant}/groups`, { name: "storage", description: "File servers", nodes: ["nas"] });
+  await elsewhere("POST", `${tenant}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
+  await elsewhere("PUT", `${tenant}/nodes/a/tags`, { tags: ["foreign"] });
+  await elsewhere("PUT", `${tenant}/nodes/nas/tags`, { tags: ["backup"] });
+  await live(lines("Routes").getByText("192.168.7.0/24", { exact: true }));
+  await live(lines("Groups").getByText("storage"));
+  await live(lines("History").filter({ hasText: "backup" }));
+  assert.deepEqual(await lines("Groups").allTextContents(), ["storage File servers"]);
+  await page.reload();
+  await lines("History").filter({ hasText: "backup" }).waitFor();
+  assert.match(await lines("History").last().textContent(), /nas joined/);
+  assert.doesNotMatch(await section("History").textContent(), /foreign/);
+  await section("History").scrollIntoViewIfNeeded();
+  await axeCheck(page, "machine", shot);
+  await elsewhere("PATCH", `${tenant}/groups/storage`, { removeNodes: ["nas"] });
+  await live(section("Groups").getByText("It is in no group."));
+});
+
+step("a role that may not read the log sees routes and groups, and no history", async () => {
+  const rita = { name: "rita", role: "readonly", password: "correct horse battery" };
+  await elsewhere("POST", `${tenant}/users`, rita);
+  const tab = await (await contextNew()).newPage();
+  await tab.goto(`${controller.url}#/${slug}/lab/a`);
+  await logIn(tab, rita.name, rita.password, slug);
+  await title("a", tab).waitFor();
+  await section("Groups", tab).getByText("others").waitFor();
+  await section("Routes", tab).getByText("It routes no subnet.").waitFor();
+  assert.equal(await section("History", tab).count(), 0);
+});

@@ -1,0 +1,114 @@
+import { useState } from "react";
+import type { Tenant, User } from "../../api/types";
+import type { ApiKey } from "../../gen/cvlan/v1/api_key";
+import { Button, IconButton } from "../../kit/button";
+import { dialogOpen } from "../../kit/open";
+import { Empty, PageHead, Pill, Waiting } from "../../kit/panel";
+import { ProblemBox } from "../../kit/problem";
+import { count, moment, naturalCompare, timeFull } from "../../lib/format";
+import { useMinute } from "../../lib/hooks";
+import { mayManagePeople, mayReadPeople } from "../user/model";
+import { useApiKeys } from "./api";
+import { ApiKeyCreateDialog } from "./create";
+import { ApiKeyDeleteDialog } from "./delete";
+import { apiKeyExpiry } from "./model";
+
+/** A longer list has a search field. */
+const SEARCH_ABOVE = 10;
+
+interface ViewProps {
+  user: User;
+  /** Undefined: the keys of the whole cluster. */
+  tenant?: Tenant;
+}
+
+/** The API keys of a tenant, and those of the whole cluster for users who may see them. */
+export function ApiKeysView({ user, tenant }: ViewProps) {
+  const mayRead = mayReadPeople(user, tenant?.id ?? "");
+  return (
+    <>
+      <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." lined />
+      {!mayRead && (
+        <Empty title="Your role may not see API keys">
+          <p className="text-muted">Administrators and auditors may.</p>
+        </Empty>
+      )}
+      <div className="min-h-0 flex-1 overflow-auto">
+        <div className="grid max-w-2xl grid-cols-1 gap-7 px-4 py-4">
+          {tenant && mayRead && <KeyList {...{ user, tenant }} />}
+          {mayReadPeople(user, "") && <KeyList user={user} />}
+        </div>
+      </div>
+    </>
+  );
+}
+
+function KeyList({ user, tenant }: ViewProps) {
+  const tenantId = tenant?.id ?? "";
+  const mayWrite = mayManagePeople(user, tenantId);
+  const { data, error, refetch } = useApiKeys(tenantId);
+  const [text, setText] = useState("");
+  const all = data?.items ?? [];
+  const found = all
+    .filter(({ name, role, createdBy }) =>
+      `${name} ${role} ${createdBy?.name ?? ""}`.includes(text.trim().toLowerCase()),
+    )
+    .toSorted((a, b) => naturalCompare(a.name, b.name));
+  const title = `Keys of ${tenant?.slug ?? "the whole cluster"}`;
+  const create = () => dialogOpen((close) => <ApiKeyCreateDialog tenant={tenant} onClose={close} />);
+  return (
+    <section aria-label={title}>
+      <div className="flex min-h-7.5 items-center gap-2 border-b">
+        <h2 className="label">{title}</h2>
+        <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
+        {mayWrite && (
+          <Button look="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
+            New API key
+          </Button>
+        )}
+      </div>
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {data && all.length === 0 && (
+        <p className="py-2 text-muted">No key yet. Give each script its own key, so that you can revoke it alone.</p>
+      )}
+      {(all.length > SEARCH_ABOVE || text) && (
+        <input
+          type="search"
+          aria-label="Find a key"
+          placeholder="Find by name, role or creator…"
+          className="input my-1.5 h-7.5"
+          value={text}
+          onChange={(event) => setText(event.target.value)}
+        />
+      )}
+      <ul className="divide-y divide-line/60">
+        {found.map((apiKey) => (
+          <KeyLine key={apiKey.id} {...{ apiKey, mayWrite }} />
+        ))}
+      </ul>
+      {text && found.length === 0 && <p className="py-2 text-muted">No key matches.</p>}
+    </section>
+  );
+}
+
+function KeyLine({ apiKey, mayWrite }: { apiKey: ApiKey; mayWrite: boolean }) {
+  const now = useMinute();
+  const { name, role, createdBy, lastUsedAt, expiresAt } = apiKey;
+  const { tone, text } = apiKeyExpiry(apiKey, now);
+  const remove = () => dialogOpen((close) => <ApiKeyDeleteDialog apiKey={apiKey} onClose={close} />);
+  return (
+    <li className="flex items-center gap-2.5 py-1.5">
+      <span className="min-w-0 flex-1 wrap-anywhere">
+        <span className="font-medium">{name}</span> <span className="ml-1 text-muted">{role}</span>
+        <span className="block text-xs text-muted">
+          <span title={timeFull(lastUsedAt)}>{lastUsedAt ? `Last used ${moment(lastUsedAt, now)}` : "Never used"}</span>
+          {createdBy && ` · created by ${createdBy.name}${createdBy.deleted ? " (deleted)" : ""}`}
+        </span>
+      </span>
+      <span className="shrink-0" title={timeFull(expiresAt)}>
+        <Pill tone={tone}>{text}</Pill>
+      </span>
+      {mayWrite && <IconButton icon="trash" label={`Delete API key ${name}`} onClick={remove} />}
+    </li>
+  );
+}

@@ -1,0 +1,60 @@
+/**
+ * The account that the login form proposes. It comes from the address and from this browser alone: before a login the
+ * controller reveals nothing about tenants or users.
+ */
+import { problemOf } from "../../api/problem";
+import { type Route, routeHref } from "../../lib/route";
+
+const TENANT_KEY = "cvlan.login.tenant";
+const USER_PARAMETER = "user";
+
+export interface Account {
+  name: string;
+  /** Empty for a user of the whole cluster. */
+  tenant: string;
+  /** The tenant is only that of the page in the address. Users of the whole cluster follow such links too. */
+  isGuess: boolean;
+}
+
+/** The link with which a user logs in for the first time. */
+export const loginHref = (tenant: string, name: string) => routeHref(tenant, "", "", { [USER_PARAMETER]: name });
+
+/** The user that a login link names. */
+export const linkedUser = ({ query }: Route) => new URLSearchParams(query).get(USER_PARAMETER) ?? "";
+
+/** `last` is the tenant of the last login in this browser, if there was one. */
+export function accountPropose(route: Route, last: string | undefined): Account {
+  const shown = route.tenant.startsWith("~") ? "" : route.tenant;
+  const name = linkedUser(route);
+  if (name) return { name, tenant: shown, isGuess: false };
+  const tenant = last ?? shown;
+  return { name: tenant ? "" : "admin", tenant, isGuess: last === undefined && tenant !== "" };
+}
+
+/** Calls `login` with the account's tenant, and after a wrong guess without one. Returns the tenant that was accepted. */
+export async function accountLogin({ tenant, isGuess }: Account, login: (tenant: string) => Promise<void>) {
+  try {
+    await login(tenant);
+    return tenant;
+  } catch (error) {
+    if (!isGuess || problemOf(error).code !== "login_failed") throw error;
+    await login("");
+    return "";
+  }
+}
+
+export function lastLoginTenant(): string | undefined {
+  try {
+    return localStorage.getItem(TENANT_KEY) ?? undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+export function lastLoginTenantSet(tenant: string): void {
+  try {
+    localStorage.setItem(TENANT_KEY, tenant);
+  } catch {
+    // The browser refuses to store it, so the next login starts from the address.
+  }
+}
