@@ -127,7 +127,7 @@ question("How do I cut off a stolen laptop?", 3, async () => {
   await machine("laptop").click();
   await page.getByRole("region", { name: "Machine laptop" }).getByRole("button", { name: "Disable" }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Disable", exact: false }).click();
-  await live(page.getByRole("region", { name: "Machine laptop" }).getByText("Disabled"));
+  await live(page.getByRole("region", { name: "Machine laptop" }).getByText("Disabled", { exact: true }));
 });
 
 question("Would the second gateway take over?", 1, async () => {
