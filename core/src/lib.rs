@@ -50,6 +50,7 @@ mod noun;
 mod nouns;
 pub mod policy;
 mod proto_serde;
+pub mod public_key;
 pub mod reach;
 pub mod redact;
 pub mod rejection;

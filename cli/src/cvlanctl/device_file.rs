@@ -13,6 +13,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::name::{
     description_check, endpoints_check, hidden_characters, name_check, secret_pasted, tags_check,
 };
+use cvlan_core::node::wg_key_parse;
+use cvlan_core::public_key::{check_wg_key, masked};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -99,7 +101,7 @@ impl Device {
                 shown(key)
             )));
         }
-        Ok(())
+        wg_key_parse(key).and_then(|key| check_wg_key(&key)).map_err(refused)
     }
 }
 
@@ -145,9 +147,10 @@ fn check_distinct(devices: &[Device]) -> Result<(), String> {
     let (mut names, mut keys) = (BTreeMap::new(), BTreeMap::new());
     for device in devices {
         let name = (device.text("cvlan"), device.text("name"));
+        let key = device.text("wgPublicKey").and_then(|key| wg_key_parse(key).ok());
         for (what, before) in [
             ("name", names.insert(name, device)),
-            ("WireGuard key", keys.insert(device.text("wgPublicKey"), device)),
+            ("WireGuard key", keys.insert(key.as_ref().map(masked), device)),
         ] {
             if let Some(before) = before {
                 return Err(format!(
@@ -555,6 +558,14 @@ mod tests {
             (
                 "name,wgPublicKey\na,KEY1\nb,KEY1\n",
                 &["line 3", "line 2, device \"a\" has the same WireGuard key"],
+            ),
+            (
+                "name,wgPublicKey\na,KEY1\nb,hSDwCYkwp1R0i33ctD73Wg2/Og0mOBr066SpjqqbTuo=\n",
+                &["line 3", "has the same WireGuard key"],
+            ),
+            (
+                "name,wgPublicKey\na,AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n",
+                &["line 2", "authenticates no peer"],
             ),
             ("name,wgPublicKey\na,KEY1\na,KEY2\n", &["line 3", "same name"]),
             ("name,wgPublicKey,tags\na,KEY1,Ger\u{fffd}t\n", &["line 2", "CSV UTF-8"]),

@@ -9,6 +9,7 @@ use crate::machine::Context;
 use crate::name::{endpoints_check, name_check, tags_check, text_check};
 use crate::node_details::NodeDetails;
 use crate::nouns::device_exit;
+use crate::public_key::{check_wg_key, masked, other_encoding};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::{CvlanState, State, TenantState, WgKey};
 use base64::Engine as _;
@@ -72,7 +73,7 @@ pub const TENANT_NODES_MAX: usize = 1_000_000;
 struct Taken<'d> {
     ids: HashSet<NodeId>,
     names: HashSet<(CvlanId, &'d str)>,
-    keys: HashSet<&'d WgKey>,
+    keys: HashSet<WgKey>,
     pools: BTreeMap<CvlanId, (Pool, Pool)>,
     /// The state has nothing of what they bring: one look for all of them.
     all_new: bool,
@@ -99,7 +100,9 @@ fn all_new(state: &State, home: &TenantState, devices: &[Device]) -> bool {
     });
     cvlan.is_some()
         && state.node_tenants.has_none(devices.iter().map(|d| d.id))
-        && state.wg_keys.has_none(devices.iter().map(|d| d.wg_key))
+        && state
+            .wg_keys
+            .has_none(devices.iter().flat_map(|d| [d.wg_key, other_encoding(&d.wg_key)]))
 }
 
 /// Each device against the state and against those before it; nothing is folded for that. Nothing
@@ -211,7 +214,7 @@ fn device_created<'d>(
         ));
     }
     let key_known =
-        many && !taken.keys.insert(wg_key) || !taken.all_new && state.node_by_key(wg_key).is_some();
+        many && !taken.keys.insert(masked(wg_key)) || !taken.all_new && state.has_wg_key(wg_key);
     let machine = Machine { endpoints: endpoints.clone(), ..Machine::default() };
     // Its file is to have one peer, which stays the same when machines come.
     let through_gateway = home.gateways.contains_key(cvlan_id).then_some(true);
@@ -267,12 +270,7 @@ pub(crate) fn created(
     ] {
         text_check(what, text)?;
     }
-    if *wg_key == [0; 32] {
-        return Err(Rejection::invalid(
-            "wg_key_invalid",
-            "an all-zero WireGuard key is no key; run `wg genkey | wg pubkey`",
-        ));
-    }
+    check_wg_key(wg_key)?;
     let full = |cidr: String| {
         Rejection::conflict(
             "addresses_exhausted",

@@ -25,6 +25,7 @@ use crate::nouns::node::deleted;
 use crate::nouns::standby::standby_changed;
 use crate::nouns::takeover;
 use crate::nouns::vrouter::itself;
+use crate::public_key::check_wg_key;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::saved_row::{self, Rows, array, id, raw};
@@ -309,10 +310,8 @@ fn key(
         let detail = "the other vrouter of this gateway is the active one, and makes the key";
         return Err(Rejection::conflict("gateway_standby", detail));
     }
-    if *wg_key == [0; 32] {
-        return Err(Rejection::invalid("wg_key_invalid", "an all-zero WireGuard key is no key"));
-    }
-    if state.node_by_key(wg_key).is_some() || state.node_find(id).is_some() {
+    check_wg_key(wg_key)?;
+    if state.has_wg_key(wg_key) || state.node_find(id).is_some() {
         return Err(key_taken());
     }
     check_limit("nodes", "tenant", home.nodes.len() + 1, TENANT_NODES_MAX)?;

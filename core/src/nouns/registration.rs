@@ -62,7 +62,7 @@ pub(crate) fn register(
     if same.is_some() {
         return Ok(None);
     }
-    if known.is_some() {
+    if state.has_wg_key(&r.wg_key) {
         return Err(key_taken());
     }
     if token.uses >= token.max_uses {

@@ -18,6 +18,7 @@ use crate::name::{name_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::gateway;
 use crate::nouns::takeover::leave;
+use crate::public_key::is_weak_x25519;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::saved_row::{Rows, array, id, raw};
@@ -543,10 +544,10 @@ fn about(vrouter: &VRouter, request: &v1::VRouterAboutRequest) -> Result<Option<
 
 fn box_key_read(text: &str) -> Result<[u8; 32], Rejection> {
     let key: Option<[u8; 32]> = BASE64.decode(text).ok().and_then(|key| key.try_into().ok());
-    key.filter(|key| *key != [0; 32]).ok_or_else(|| {
+    key.filter(|key| !is_weak_x25519(key)).ok_or_else(|| {
         Rejection::invalid(
             "box_key_invalid",
-            "a box key is an X25519 public key: 32 bytes, in base64",
+            "a box key is an X25519 public key: 32 bytes in base64, and not a low-order point",
         )
     })
 }

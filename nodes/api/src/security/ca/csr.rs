@@ -2,6 +2,7 @@
 //! certified.
 
 use crate::base::problem::Problem;
+use cvlan_core::public_key::is_weak_ed25519;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateSigningRequestDer;
 use rustls::pki_types::pem::PemObject;
@@ -51,6 +52,10 @@ impl Csr {
         if key.algorithm() != &PKCS_ECDSA_P256_SHA256 && key.algorithm() != &PKCS_ED25519 {
             return Err(invalid("has a key of another kind"));
         }
+        // The signature check accepts a small-order key, for which any client can sign.
+        if key.algorithm() == &PKCS_ED25519 && is_weak_ed25519(key.der_bytes()) {
+            return Err(invalid("has a weak Ed25519 key"));
+        }
         csr.verify_signature().map_err(|_| invalid("is not signed by its own key"))?;
         let (key_sha256, sha256) = (Sha256::digest(spki).into(), Sha256::digest(&der).into());
         let name = csr.certification_request_info.subject.iter_common_name().next();
@@ -95,5 +100,21 @@ mod tests {
             assert_eq!(problem.code, "csr_invalid");
             assert!(problem.detail.contains(what), "{what}: {}", problem.detail);
         }
+    }
+
+    #[test]
+    fn a_small_order_ed25519_key_is_refused() {
+        let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+        let mut der = CertificateParams::default().serialize_request(&key).unwrap().der().to_vec();
+        assert!(Csr::read(&encode("CERTIFICATE REQUEST", &der)).is_ok());
+        // With the neutral element as the key, R = neutral and S = 0 sign every message.
+        let mut signature = [0; 64];
+        signature[0] = 1;
+        let key_at = der.windows(32).position(|bytes| bytes == key.der_bytes()).unwrap();
+        der[key_at..key_at + 32].copy_from_slice(&signature[..32]);
+        let signature_at = der.len() - 64;
+        der[signature_at..].copy_from_slice(&signature);
+        let problem = Csr::read(&encode("CERTIFICATE REQUEST", &der)).err().unwrap();
+        assert!(problem.detail.contains("weak Ed25519 key"), "{}", problem.detail);
     }
 }
