@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // entry.
     let large = [
         "CvlanEvent.kind.created",
+        "NodeEvent.kind.config_issued",
         "NodeEvent.kind.created",
         "SystemEvent.kind.bootstrapped",
         "SystemEvent.kind.ca_replaced",

@@ -35,13 +35,14 @@ impl State {
         let Some(gateway) = home.gateways.get(&device.cvlan).filter(|_| through) else {
             return DevicePresence { heard_ms, ..DevicePresence::default() };
         };
-        let is_online = last.is_some_and(|last| last.online);
+        let is_online =
+            last.is_some_and(|last| last.online && last.heard_ms >= keyed_ms(home, gateway));
         let connection = gateway.node.and_then(|node| home.presence.get(&node));
         if let Some(lost) = connection.filter(|gateway| is_online && !gateway.online) {
             heard_ms = heard_ms.max(Some(lost.since_ms));
         }
-        let is_known =
-            connection.is_some_and(|gateway| gateway.online) && self.reports_devices(gateway);
+        let forwards = gateway.node.is_some_and(|node| home.fault_of(node).is_none());
+        let is_known = forwards && self.reports_devices(gateway);
         DevicePresence { is_known, online: is_known && is_online, heard_ms }
     }
 
@@ -65,6 +66,11 @@ impl State {
     }
 }
 
+/// When the gateway got its key. Earlier reports came from a previous gateway, whose sessions are gone.
+fn keyed_ms(home: &TenantState, gateway: &Gateway) -> u64 {
+    gateway.node.and_then(|node| home.nodes.get(&node)).map_or(0, |node| node.created_ms)
+}
+
 /// What is new in a vrouter's report; `None` if nothing is, or if another vrouter plays the gateway.
 pub(crate) fn devices_heard(
     state: &State,
@@ -76,16 +82,18 @@ pub(crate) fn devices_heard(
     let gateway = home.gateways.get(&cvlan).filter(|it| it.active() == Some(vrouter))?;
     let said: BTreeMap<NodeId, &v1::DeviceNews> =
         said.iter().take(DEVICES_MAX).map(|news| (NodeId::of(&news.node_id), news)).collect();
+    let keyed_ms = keyed_ms(home, gateway);
     let changed = said.into_iter().filter_map(|(id, news)| {
         let device = home.nodes.get(&id)?;
         if device.cvlan != cvlan || device.reached != Reached::ThroughGateway {
             return None;
         }
         let last = home.devices.get(&id);
-        let was_online = last.is_some_and(|last| last.online);
+        let was_online = last.is_some_and(|last| last.online && last.heard_ms >= keyed_ms);
         let silent_ms = u64::from(news.silent_s) * 1_000;
         let heard_ms = now_ms.saturating_sub(silent_ms).max(last.map_or(0, |last| last.heard_ms));
         let (node_id, online) = (id.text(), news.online);
+        let heard_ms = if online { heard_ms.max(keyed_ms) } else { heard_ms };
         (was_online != online).then_some(v1::DeviceHeard { node_id, online, heard_ms })
     });
     let devices: Vec<_> = changed.collect();
@@ -191,6 +199,30 @@ mod tests {
         crate::generator::check_invariants(&w.state).unwrap();
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(7) }));
         assert!(w.state.tenants[&tenant(1)].devices.is_empty());
+    }
+
+    #[test]
+    fn a_new_gateway_does_not_inherit_the_sessions_of_a_lost_one() {
+        let mut w = with_phone();
+        says(&mut w, 1, &[(7, true, 0)]);
+        let heard = w.now_ms;
+        w.now_ms += 60_000;
+        let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
+        w.ok(Command::Gateway(GatewayCommand::Unset { tenant, cvlan }));
+        assert_eq!(phone(&w), (false, false, Some(heard)));
+        let request = v1::GatewaySetRequest { vrouters: vec!["edge1".into()] };
+        w.ok(Command::Gateway(GatewayCommand::Set { tenant, cvlan, request }));
+        let key = GatewayCommand::Key { tenant, cvlan, vrouter, node: node(900), wg_key: [98; 32] };
+        w.ok(Command::Gateway(key));
+        gateway_is(&mut w, true);
+        assert_eq!(phone(&w), (true, false, Some(heard)));
+        assert_eq!(says(&mut w, 1, &[(7, true, 1)]), 1, "the phone has its new file");
+        assert!(phone(&w).1);
+        let fault = v1::Fault { code: "port_taken".into(), ..v1::Fault::default() };
+        let nodes = vec![v1::NodeFaults { node_id: node(900).text(), faults: vec![fault] }];
+        let nodes = v1::PresenceFaultsChanged { nodes };
+        w.ok(Command::Presence(PresenceCommand::Faults { tenant, member: MemberId(1), nodes }));
+        assert!(!phone(&w).1, "the gateway is connected, and forwards nothing");
     }
 
     #[test]

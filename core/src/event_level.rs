@@ -86,6 +86,7 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
             }
         }
         Some(node_event::Kind::TagsChanged(_)) => EDITS_LEVEL,
+        Some(node_event::Kind::ConfigIssued(_)) => LEVEL_8,
         Some(node_event::Kind::Deleted(_) | node_event::Kind::EndpointsChanged(_)) | None => {
             FIRST_LEVEL
         }

@@ -24,6 +24,7 @@ mod api_key_record;
 pub mod ca;
 pub mod change_index;
 pub mod cluster_key;
+pub mod device_config;
 pub mod device_presence;
 mod event;
 mod event_level;

@@ -12,14 +12,15 @@ use cvlan_proto::v1;
 use std::sync::Arc;
 
 /// Details of a node. Most nodes have none, which takes no memory.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeDetails(Option<Arc<Given>>);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct Given {
     description: Box<str>,
     exit: Option<NodeId>,
     upgrade: Option<Upgrade>,
+    config: Option<Arc<IssuedConfig>>,
 }
 
 /// A version that a machine does not run yet.
@@ -29,6 +30,15 @@ pub struct Upgrade {
     pub version: Box<str>,
     /// The event that asks for it.
     pub request: Seq,
+}
+
+/// The last WireGuard file that was issued for a device.
+#[derive(Clone, Debug, PartialEq)]
+pub struct IssuedConfig {
+    /// Its content, without the private key.
+    pub config: v1::DeviceConfig,
+    /// Time of the event that recorded it.
+    pub issued_ms: u64,
 }
 
 impl NodeDetails {
@@ -53,6 +63,15 @@ impl NodeDetails {
     /// The version that a machine is to have; `None` if it runs what it should.
     pub fn upgrade(&self) -> Option<&Upgrade> {
         self.0.as_ref().and_then(|given| given.upgrade.as_ref())
+    }
+
+    /// The last WireGuard file that was issued for a device, if one is on record.
+    pub fn config(&self) -> Option<&IssuedConfig> {
+        self.0.as_ref().and_then(|given| given.config.as_deref())
+    }
+
+    pub(crate) fn set_config(&mut self, config: IssuedConfig) {
+        *self = Self::new(Given { config: Some(Arc::new(config)), ..self.given() });
     }
 
     /// True if a request for a new node has any.
@@ -97,7 +116,7 @@ impl NodeDetails {
     /// Those of a new node.
     pub(crate) fn created(event: &v1::NodeCreated) -> Self {
         let (description, exit) = (event.description().into(), exit_of(event.exit_id()));
-        Self::new(Given { description, exit, upgrade: None })
+        Self::new(Given { description, exit, upgrade: None, config: None })
     }
 
     /// Folds a change.
@@ -132,13 +151,17 @@ impl NodeDetails {
         let upgrade = self.upgrade();
         upgrade.map_or("", |upgrade| &upgrade.version).clone_into(&mut row.upgrade_to);
         row.upgrade_request = upgrade.map_or(0, |upgrade| upgrade.request.0);
+        row.config = self.config().map(|issued| issued.config.clone());
+        row.config_issued_ms = self.config().map_or(0, |issued| issued.issued_ms);
     }
 
     /// Out of a snapshot's row, whose exit is this one.
     pub(crate) fn load(row: &v1::SavedNode, exit: Option<NodeId>) -> Self {
         let (description, upgrade) = (row.description.as_str().into(), &row.upgrade_to);
         let upgrade = upgrade_of(upgrade, Seq(row.upgrade_request));
-        Self::new(Given { description, exit, upgrade })
+        let issued_ms = row.config_issued_ms;
+        let config = row.config.clone().map(|config| Arc::new(IssuedConfig { config, issued_ms }));
+        Self::new(Given { description, exit, upgrade, config })
     }
 
     /// Into what the API answers.

@@ -12,6 +12,7 @@ pub mod api_key;
 pub mod cvlan;
 mod device;
 mod device_exit;
+mod device_issue;
 pub mod gateway;
 pub mod group;
 pub mod member;

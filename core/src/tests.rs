@@ -137,7 +137,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
     }
 }
 
-const ALL_EVENTS: [&str; 51] = [
+const ALL_EVENTS: [&str; 52] = [
     "advertisementChanged",
     "apiKeyCreated",
     "apiKeyDeleted",
@@ -158,6 +158,7 @@ const ALL_EVENTS: [&str; 51] = [
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "nodeConfigIssued",
     "nodeCreated",
     "nodeDeleted",
     "nodeEndpointsChanged",

@@ -196,6 +196,30 @@ step("a device's settings are there again later, without its key", async () => {
   await page.keyboard.press("Escape");
 });
 
+step("a new peer outdates the file of a phone, and a new key gives it a current one", async () => {
+  const read = () => elsewhere("GET", `/tenants/${slug}/nodes/phone`);
+  await details("phone").getByText("Current", { exact: true }).waitFor();
+  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "scanner", wgPublicKey: wgKey() });
+  await details("phone").getByRole("status").getByText("Config outdated").waitFor();
+  await details("phone").getByRole("button", { name: "New key" }).click();
+  await dialog("Issue a new key for phone?").getByRole("button", { name: "Replace the key" }).click();
+  const settings = dialog("Settings of phone");
+  await settings.getByRole("img", { name: "QR code with the settings of phone" }).waitFor();
+  const text = await settings.locator("code").textContent();
+  assert.match(text, /^# scanner$/m);
+  assert.equal(publicHalf(/^PrivateKey = (\S+)$/m.exec(text)[1]), (await read()).wgPublicKey);
+  await settings.getByRole("button", { name: "Done" }).click();
+  await details("phone").getByText("Current", { exact: true }).waitFor();
+
+  await elsewhere("DELETE", `/tenants/${slug}/nodes/scanner`);
+  await details("phone").getByText("Outdated: peers", { exact: true }).waitFor();
+  await details("phone").getByRole("button", { name: "Show for WireGuard" }).click();
+  await settings.getByRole("button", { name: "Mark as current" }).click();
+  await settings.getByRole("button", { name: "Marked as current" }).waitFor();
+  await settings.getByRole("button", { name: "Done" }).click();
+  await details("phone").getByText("Current", { exact: true }).waitFor();
+});
+
 /** A user with this role in the tenant, in another browser. */
 async function somebody(role) {
   const password = "correct horse battery";
@@ -221,7 +245,7 @@ step("a user who may only look is offered no change", async () => {
   const theirs = await somebody("readonly");
   await theirs.getByRole("row").getByRole("link", { name: "plotter" }).click();
   await details("plotter", theirs).waitFor();
-  assert.equal(await theirs.getByRole("button", { name: /Edit|Disable|Enable|Delete|Add/ }).count(), 0);
+  assert.equal(await theirs.getByRole("button", { name: /Edit|Disable|Enable|Delete|Add|New key/ }).count(), 0);
   await theirs.context().close();
 });
 

@@ -6,18 +6,19 @@ use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::cvlan;
 use crate::cvlan_routes;
+use crate::device_config::{gateway_remedy, is_unsupported, record, unusable_reason};
 use crate::failure::Failure;
 use crate::file::io;
 use crate::node_columns::NOUN;
-use crate::print::{Format, document, lines, plain, talk, text};
+use crate::print::{Format, Names, document, lines, plain, talk, text};
 use crate::qr::SettingsCode;
-use crate::target::{find, only};
+use crate::target::{Target, find, find_whole, only};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
+use cvlan_core::device_config::preferred_endpoint;
 use cvlan_core::name::secret_pasted;
-use cvlan_core::reach::Reach;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -72,9 +73,26 @@ impl Form {
         settings.lines().filter_map(line).map(|line| format!("{line}\n")).collect()
     }
 
-    fn qr_write(&self, code: Option<&SettingsCode>) -> Result<(), Failure> {
+    /// Records a file of this form, and returns the device. The file also works without a record, so errors only warn.
+    async fn record(&self, client: &mut Client, home: &str, node: Value) -> Value {
+        match record(client, home, &node, self.request(None)).await {
+            Ok(recorded) => return recorded,
+            Err(failure) if is_unsupported(&failure) => {}
+            Err(failure) => talk(&format!(
+                "warning: the controller has not recorded this file: {}",
+                failure.detail
+            )),
+        }
+        node
+    }
+
+    fn request(&self, new_key: Option<&str>) -> Value {
+        json!({"wgPublicKey": new_key, "noDns": self.no_dns, "ipv4Only": self.ipv4_only})
+    }
+
+    fn qr_write(&self, name: &str, code: Option<&SettingsCode>) -> Result<(), Failure> {
         let Some(path) = &self.qr_file else { return Ok(()) };
-        let code = code.ok_or_else(too_long)?;
+        let code = code.ok_or_else(|| too_long(name))?;
         private_new(path)?.write_all(&code.png()).map_err(io(path))?;
         talk(&format!("{} has the QR code, with the private key", path.display()));
         Ok(())
@@ -145,11 +163,7 @@ pub async fn create(
         // Before anything is made.
         return Err(failure);
     }
-    // The file first: a key that cannot be saved is not used.
-    let mut file = match &path {
-        Some(path) => Some(private_new(path)?),
-        None => None,
-    };
+    let file = KeyFile::create(path)?;
     if let Value::Object(fields) = &mut body {
         fields.insert("cvlan".to_owned(), cvlan.clone().into());
         fields.insert("wgPublicKey".to_owned(), secret_pasted(&public).into());
@@ -157,8 +171,8 @@ pub async fn create(
     let node = match client.post(&format!("{home}/nodes"), Some(body)).await {
         Ok(node) => node,
         Err(failure) => {
-            if let Some(path) = path.filter(|_| !failure.is_uncertain()) {
-                let _ = std::fs::remove_file(path);
+            if let Some(file) = file.filter(|_| !failure.is_uncertain()) {
+                file.remove();
             }
             return Err(cvlan::explained(&mut client, home, &cvlan, failure).await);
         }
@@ -167,27 +181,67 @@ pub async fn create(
     let Some(secret) = secret else {
         return NOUN.row(global, &cvlan::named_one(node, &names), &names);
     };
-    let settings = match settings(&mut client, global, home, &node, (&secret, &form)).await {
+    let node = form.record(&mut client, home, node).await;
+    deliver(client, global, home, (node, &names), (&secret, file, &form)).await
+}
+
+/// The file for settings with a new private key. It is created first, so that a key that cannot be saved is never used.
+struct KeyFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl KeyFile {
+    fn create(path: Option<PathBuf>) -> Result<Option<Self>, Failure> {
+        path.map(|path| Ok(Self { file: private_new(&path)?, path })).transpose()
+    }
+
+    fn remove(self) {
+        let _ = std::fs::remove_file(self.path);
+    }
+}
+
+/// Prints the private key of a device that has no file yet, because the key would otherwise be lost.
+fn rescue_key(name: &str, secret: &str, failure: Failure) -> Result<(), Failure> {
+    lines([format!("PrivateKey = {secret}")])?;
+    Err(failure.hint(format!(
+        "save the key above, then run `cvlanctl node config {name} --private-key FILE`"
+    )))
+}
+
+/// Writes or prints the settings of a device whose key the controller has just accepted.
+async fn deliver(
+    mut client: Client,
+    global: &Global,
+    home: &str,
+    (node, names): (Value, &Names),
+    (secret, file, form): (&str, Option<KeyFile>, &Form),
+) -> Result<(), Failure> {
+    let name = NOUN.name_of(&node);
+    let settings = match settings(&mut client, global, home, &node, (secret, form)).await {
         Ok(settings) => settings,
-        Err(failure) => {
-            // The node is there. Its key is printed, or it would be lost.
-            lines([format!("PrivateKey = {secret}")])?;
-            let name = NOUN.name_of(&node);
-            return Err(failure.hint(format!(
-                "the node was created: save its key above, then `cvlanctl node config {name} --private-key FILE`"
-            )));
-        }
+        Err(failure) => return rescue_key(&name, secret, failure),
     };
-    match (&mut file, path) {
-        (Some(file), Some(path)) => {
-            file.write_all(settings.as_bytes()).map_err(io(&path))?;
-            file.sync_all().map_err(io(&path))?;
+    let node = cvlan::named_one(node, names);
+    match file {
+        Some(KeyFile { mut file, path }) => {
+            if let Err(error) = file.write_all(settings.as_bytes()).and_then(|()| file.sync_all()) {
+                return rescue_key(&name, secret, io(&path)(error));
+            }
             talk(&format!("{} has the settings, with the private key", path.display()));
-            file_name_check(&path, &NOUN.name_of(&node));
-            form.qr_write(SettingsCode::new(&settings).as_ref())?;
-            NOUN.row(global, &cvlan::named_one(node, &names), &names)
+            file_name_check(&path, &name);
+            form.qr_write(&name, SettingsCode::new(&settings).as_ref())?;
+            NOUN.row(global, &node, names)?;
         }
-        _ => print(global, cvlan::named_one(node, &names), &settings, &form),
+        None => print(global, node, &settings, form)?,
+    }
+    warn_if_unusable(&name, &settings);
+    Ok(())
+}
+
+fn warn_if_unusable(name: &str, settings: &str) {
+    if let Some(reason) = unusable_reason(settings) {
+        talk(&format!("warning: {name} cannot connect: {reason}.\n{}", gateway_remedy(name)));
     }
 }
 
@@ -217,33 +271,41 @@ async fn gateway_started(client: &mut Client, home: &str, cvlan: &str) -> Result
     }
 }
 
-fn too_long() -> Failure {
-    Failure::new("too_long", "the settings are too long for a QR code").hint(
-        "a gateway makes them short: `cvlanctl gateway set`, then `cvlanctl node update NAME --through-gateway`",
-    )
+fn too_long(name: &str) -> Failure {
+    Failure::new("too_long", "the settings are too long for a QR code").hint(format!(
+        "import them as a file, or set up a gateway and run `cvlanctl node update {name} --through-gateway`"
+    ))
 }
 
 fn print(global: &Global, mut node: Value, settings: &str, form: &Form) -> Result<(), Failure> {
-    let code = SettingsCode::new(settings);
+    let (name, code) = (NOUN.name_of(&node), SettingsCode::new(settings));
     if matches!(global.output, Format::Json | Format::Yaml) {
         if let Value::Object(fields) = &mut node {
             fields.insert("config".to_owned(), settings.into());
         }
         document(global.output, &node)?;
-        return form.qr_write(code.as_ref());
+        return form.qr_write(&name, code.as_ref());
     }
     lines([settings.trim_end().to_owned()])?;
     talk("\nThe private key is shown this once.");
-    match &code {
-        _ if form.qr_file.is_some() => form.qr_write(code.as_ref())?,
-        Some(code) => {
-            let (name, file) = (NOUN.name_of(&node), tunnel_name(&NOUN.name_of(&node)));
-            code.show(&format!(
-                "save the settings as {file}.conf, then\n\
-                 `cvlanctl node config {name} --private-key {file}.conf --qr-file {file}.png`"
+    if form.qr_file.is_some() {
+        return form.qr_write(&name, code.as_ref());
+    }
+    let file = tunnel_name(&name);
+    let is_shown = match &code {
+        Some(code) => code.show(&format!(
+            "save the settings as {file}.conf, then\n\
+             `cvlanctl node config {name} --private-key {file}.conf --qr-file {file}.png`"
+        )),
+        None => {
+            talk(&format!(
+                "The settings are too long for a QR code: save them as {file}.conf, and import that file."
             ));
+            false
         }
-        None => talk("The settings are too long for a QR code: save them as a file."),
+    };
+    if !is_shown && !is(&node, "throughGateway") && unusable_reason(settings).is_none() {
+        talk(&gateway_remedy(&name));
     }
     Ok(())
 }
@@ -270,43 +332,152 @@ fn key_new() -> Result<(String, String), Failure> {
     Ok((BASE64.encode(key), BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes())))
 }
 
-/// `cvlanctl node config`: prints the settings, and a QR code if `qr`; `key`: a file with the device's
-/// private key.
-pub async fn config(
-    mut client: Client,
-    global: &Global,
-    home: &str,
-    target: &str,
-    (key, qr, form): (Option<&Path>, bool, Form),
-) -> Result<(), Failure> {
-    let node = find(&mut client, &NOUN, home, target).await?;
-    let name = NOUN.name_of(&node);
-    if !text(&node, "tokenId").is_empty() {
-        talk(&format!("warning: {name} runs cvlan-ctrl, which needs no such file"));
-    }
-    let public = text(&node, "wgPublicKey");
-    let key = match key {
-        Some(path) => {
-            let key = std::fs::read(path).map_err(io(path))?;
-            let key = private_key(&cvlan_link::text::decode(&key));
-            if public_of(&key).as_ref() != Some(&public) {
-                let detail = format!(
-                    "{} has no private key whose public half is {name}'s: {public}",
-                    path.display()
-                );
-                return Err(Failure::usage(detail));
-            }
-            key
+/// `cvlanctl node config`
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("key"))]
+pub struct Reissue {
+    #[command(flatten)]
+    target: Target,
+    /// File with the private key, or with the old settings of the device; the new ones contain it
+    #[arg(long, value_name = "FILE", group = "key")]
+    private_key: Option<PathBuf>,
+    /// Generate a new key pair; the device is disconnected until it imports the new settings
+    #[arg(long, group = "key")]
+    new_key: bool,
+    /// Write the settings, with the new private key, into this new file
+    #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
+    config_file: Option<PathBuf>,
+    /// Record that the device gets these settings, if you insert its private key yourself
+    #[arg(long, conflicts_with = "key")]
+    mark_current: bool,
+    /// Print a QR code for WireGuard's app as well
+    #[arg(long, requires = "key", conflicts_with = "mark_current")]
+    qr: bool,
+    #[command(flatten)]
+    form: Form,
+}
+
+impl Reissue {
+    /// Prints the settings of an existing device.
+    pub async fn run(self, mut client: Client, global: &Global, home: &str) -> Result<(), Failure> {
+        if self.new_key {
+            return self.rotate_key(client, global, home).await;
         }
-        None => format!("(the private half of {public})"),
-    };
-    let settings = settings(&mut client, global, home, &node, (&key, &form)).await?;
-    lines([settings.trim_end().to_owned()])?;
-    let code = SettingsCode::new(&settings);
-    if qr {
-        code.as_ref().ok_or_else(too_long)?.show("say --qr-file FILE");
+        let mut node = find(&mut client, &NOUN, home, &self.target.target).await?;
+        let (name, form) = (NOUN.name_of(&node), &self.form);
+        let has_agent = !text(&node, "tokenId").is_empty();
+        if has_agent {
+            talk(&format!("warning: {name} runs cvlan-ctrl, which needs no such file"));
+        }
+        let key = match &self.private_key {
+            Some(path) => read_private_key(path, &node)?,
+            None => format!("(the private half of {})", text(&node, "wgPublicKey")),
+        };
+        check_printable(&mut client, home, &node).await?;
+        if self.mark_current {
+            node = record(&mut client, home, &node, form.request(None)).await?;
+        } else if self.private_key.is_some() && !has_agent {
+            node = form.record(&mut client, home, node).await;
+        } else if text(&node, "configState") == "outdated" {
+            talk(&format!(
+                "{name} has an outdated file. Add --new-key for a complete one, or --mark-current if you insert the key yourself"
+            ));
+        }
+        let settings = settings(&mut client, global, home, &node, (&key, form)).await?;
+        lines([settings.trim_end().to_owned()])?;
+        let code = SettingsCode::new(&settings);
+        if self.qr {
+            code.as_ref().ok_or_else(|| too_long(&name))?.show("add --qr-file FILE");
+        }
+        warn_if_unusable(&name, &settings);
+        form.qr_write(&name, code.as_ref())
     }
-    form.qr_write(code.as_ref())
+
+    /// The old key stops working at once, so every check that can fail comes before the request.
+    async fn rotate_key(
+        self,
+        mut client: Client,
+        global: &Global,
+        home: &str,
+    ) -> Result<(), Failure> {
+        if self.config_file.is_none() && global.output == Format::Name {
+            return Err(Failure::usage("-o name does not print the new private key")
+                .hint("add --config-file FILE"));
+        }
+        let node = find_whole(&mut client, &NOUN, home, &self.target.target).await?;
+        let name = NOUN.name_of(&node);
+        check_printable(&mut client, home, &node).await?;
+        let names = cvlan::names(&mut client, global, home).await?;
+        let (secret, public) = key_new()?;
+        if let Some(picture) = KeyFile::create(self.form.qr_file.clone())? {
+            picture.remove();
+        }
+        let file = KeyFile::create(self.config_file)?;
+        let failure = match record(&mut client, home, &node, self.form.request(Some(&public))).await
+        {
+            Ok(node) => {
+                talk(&format!(
+                    "{name} has a new key, and is disconnected until it imports these settings"
+                ));
+                return deliver(client, global, home, (node, &names), (&secret, file, &self.form))
+                    .await;
+            }
+            Err(failure) => failure,
+        };
+        if let Some(file) = file {
+            file.remove();
+        }
+        if failure.is_uncertain() {
+            return Err(failure
+                .hint(format!("the key of {name} may have been replaced; run the command again")));
+        }
+        Err(failure)
+    }
+}
+
+/// The private key in this file, if it belongs to the device.
+fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
+    let key = std::fs::read(path).map_err(io(path))?;
+    let key = private_key(&cvlan_link::text::decode(&key));
+    let (name, public) = (NOUN.name_of(node), text(node, "wgPublicKey"));
+    if public_of(&key).as_ref() != Some(&public) {
+        let detail = format!(
+            "{} has no private key whose public half is {name}'s: {public}",
+            path.display()
+        );
+        return Err(Failure::usage(detail));
+    }
+    Ok(key)
+}
+
+/// Fails if the node has no settings. Waits for a gateway that is starting.
+async fn check_printable(client: &mut Client, home: &str, node: &Value) -> Result<(), Failure> {
+    let name = NOUN.name_of(node);
+    if is(node, "gateway") {
+        return Err(Failure::usage(format!(
+            "{name} is a gateway: its vrouter has its key and settings"
+        )));
+    }
+    if !text(node, "exitId").is_empty() && text(node, "exit").is_empty() {
+        return Err(Failure::usage(format!("the exit of {name} is deleted")).hint(format!(
+            "`cvlanctl node update {name} --exit NODE` chooses another one, --exit \"\" none"
+        )));
+    }
+    if is(node, "throughGateway") {
+        gateway_of(client, home, node).await?;
+    }
+    Ok(())
+}
+
+async fn gateway_of(client: &mut Client, home: &str, node: &Value) -> Result<Value, Failure> {
+    let name = NOUN.name_of(node);
+    let gateway = gateway_started(client, home, &text(node, "cvlanId")).await;
+    gateway.map_err(|failure| match failure.code.as_str() {
+        "gateway_not_found" => failure.hint(format!(
+            "`cvlanctl node update {name} --through-gateway=false` lets {name} reach the machines itself"
+        )),
+        _ => failure,
+    })
 }
 
 /// The gateway of a device's CVLAN, as the device's only peer, and what the device has as `DNS`.
@@ -315,14 +486,7 @@ async fn gateway_peer(
     home: &str,
     node: &Value,
 ) -> Result<(String, String), Failure> {
-    let name = NOUN.name_of(node);
-    let gateway = gateway_started(client, home, &text(node, "cvlanId")).await;
-    let gateway = gateway.map_err(|failure| match failure.code.as_str() {
-        "gateway_not_found" => failure.hint(format!(
-            "`cvlanctl node update {name} --through-gateway=false` lets {name} reach the machines itself"
-        )),
-        _ => failure,
-    })?;
+    let gateway = gateway_of(client, home, node).await?;
     if let Some(at) = elsewhere(&gateway) {
         talk(&format!(
             "warning: vrouter {} plays the gateway, at {at}. The settings have {}, the address that the gateway goes back to",
@@ -367,17 +531,6 @@ async fn settings(
     (key, form): (&str, &Form),
 ) -> Result<String, Failure> {
     let cvlan = text(node, "cvlanId");
-    if is(node, "gateway") {
-        let detail =
-            format!("{} is a gateway: its vrouter has its key and settings", NOUN.name_of(node));
-        return Err(Failure::usage(detail));
-    }
-    if !text(node, "exitId").is_empty() && text(node, "exit").is_empty() {
-        let name = NOUN.name_of(node);
-        return Err(Failure::usage(format!("the exit of {name} is deleted")).hint(format!(
-            "`cvlanctl node update {name} --exit NODE` chooses another one, --exit \"\" none"
-        )));
-    }
     let place = client.get(&format!("{home}/cvlans/{}", segment(&cvlan)?)).await?;
     let (peers, dns, remark) = if is(node, "throughGateway") {
         let (peer, dns) = gateway_peer(client, home, node).await?;
@@ -477,15 +630,12 @@ fn peer(peer: &Value, place: &Value, networks: &[String]) -> String {
 fn endpoint(peer: &Value) -> Option<SocketAddr> {
     let all =
         peer.get("endpoints").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let all: Vec<SocketAddr> = all.iter().filter_map(|at| at.as_str()?.parse().ok()).collect();
-    let is_public = |at: &&SocketAddr| Reach::of(at.ip()) == Reach::Internet;
-    all.iter().find(is_public).or_else(|| all.first()).copied()
+    preferred_endpoint(all.iter().filter_map(|at| at.as_str()?.parse().ok()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn a_peer_is_called_where_everybody_reaches_it() {

@@ -218,6 +218,10 @@ impl Known {
             ("node", "tagsChanged") => {
                 format!("node {it} is tagged {}", or(f("tags").replace(',', ", "), "with nothing"))
             }
+            ("node", "configIssued") => match f("wgPublicKey").as_str() {
+                "" => format!("node {it} got a WireGuard file"),
+                _ => format!("node {it} got a WireGuard file with a new key"),
+            },
             ("group", "created") => format!("group {name} created"),
             ("policy", "changed") => match (f("trialEnd").as_str(), rules_changed(fields)) {
                 ("taken_back", rules) => format!("access rules are as before: {rules}"),

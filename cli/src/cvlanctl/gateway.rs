@@ -161,7 +161,7 @@ impl Verb {
                 if !known.is_empty() {
                     talk(&format!(
                         "warning: this gateway has another key than the one before. Devices that need new settings: \
-                         {known}. `cvlanctl node config NAME` prints them"
+                         {known}. `cvlanctl node config NAME --new-key` issues them"
                     ));
                 }
                 let old = text(&gateway, "oldMachines");

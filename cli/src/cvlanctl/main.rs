@@ -29,6 +29,7 @@ mod context_store;
 mod cvlan;
 mod cvlan_routes;
 mod device;
+mod device_config;
 mod device_file;
 mod event;
 mod event_text;

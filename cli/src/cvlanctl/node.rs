@@ -5,7 +5,7 @@ use crate::along::Along;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::complete::{cvlans, nodes};
 use crate::cvlan;
-use crate::device::{Form, Key, config, create};
+use crate::device::{Form, Key, Reissue, create};
 use crate::failure::Failure;
 use crate::import::Import;
 use crate::listing::Listing;
@@ -106,22 +106,13 @@ are listed.")]
     },
     /// Print a plain device's settings, as wg-quick and WireGuard's apps read them
     #[command(after_help = "\
-Example:
-  cvlanctl node config phone --private-key key > phone.conf
-Behind a gateway (cvlanctl gateway) the settings stay good. Without one they list the machines \
-that exist now: print them again after you have added machines.")]
-    Config {
-        #[command(flatten)]
-        target: Target,
-        /// File with the private key, or with the old settings of the device; the new ones contain it
-        #[arg(long, value_name = "FILE")]
-        private_key: Option<PathBuf>,
-        /// Print a QR code for WireGuard's app as well
-        #[arg(long, requires = "private_key")]
-        qr: bool,
-        #[command(flatten)]
-        form: Form,
-    },
+Examples:
+  cvlanctl node config phone --new-key           a new key and a QR code
+  cvlanctl node config mac --private-key mac.conf > new.conf
+  cvlanctl node config printer --mark-current    the printer keeps its own key
+
+`cvlanctl node list` shows which devices have an outdated file.")]
+    Config(Reissue),
     /// Change a node, or the tags and status of several: all of it is done, or nothing
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     #[command(after_help = "\
@@ -280,10 +271,7 @@ impl Verb {
                 return refusal::NOUN.list(global, items, &Names::default());
             }
             Self::Import(import) => return import.run(client, global, &home).await,
-            Self::Config { target, private_key, qr, form } => {
-                let key = private_key.as_deref();
-                return config(client, global, &home, &target.target, (key, qr, form)).await;
-            }
+            Self::Config(reissue) => return reissue.run(client, global, &home).await,
             Self::Upgrade(upgrade) => return upgrade.run(client, &home).await,
             Self::Delete { nodes, yes } => return delete(client, &home, nodes, yes).await,
             Self::Create {
@@ -350,7 +338,9 @@ impl Verb {
                 let node = change(&mut client, &home, target, body).await?;
                 if needs_file {
                     let name = NOUN.name_of(&node);
-                    talk(&format!("{name} needs a new file: `cvlanctl node config {name}`"));
+                    talk(&format!(
+                        "{name} needs a new file: `cvlanctl node config {name} --new-key`"
+                    ));
                 }
                 node
             }

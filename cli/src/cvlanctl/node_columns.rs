@@ -14,7 +14,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "ipv4", wide: false, value: |i, _| text(i, "ipv4") },
         Column { name: "ipv6", wide: false, value: |i, _| text(i, "ipv6") },
         Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column { name: "presence", wide: false, value: presence },
+        Column { name: "presence", wide: false, value: presence_with_config },
         Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
         Column { name: "through", wide: true, value: |i, _| through(i).to_owned() },
         Column { name: "exit", wide: true, value: |i, _| text(i, "exit") },
@@ -32,6 +32,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "token", wide: true, value: |i, _| text(i, "tokenId") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "config", wide: true, value: |i, _| config(i) },
     ],
 };
 
@@ -75,6 +76,19 @@ fn presence(item: &Value, _: &Names) -> String {
         (_, false) => "not known".to_owned(),
         (true, true) => with_fault("online", item.pointer("/faults/0").unwrap_or(&Value::Null)),
         (false, true) => "offline".to_owned(),
+    }
+}
+
+fn presence_with_config(item: &Value, names: &Names) -> String {
+    let is_outdated = text(item, "configState") == "outdated";
+    format!("{}{}", presence(item, names), if is_outdated { ", config outdated" } else { "" })
+}
+
+/// The state of a device's WireGuard file, with the parts that have changed.
+fn config(item: &Value) -> String {
+    match text(item, "configChanges").replace(',', ", ").replace('_', " ") {
+        changes if changes.is_empty() => text(item, "configState"),
+        changes => format!("outdated: {changes}"),
     }
 }
 

@@ -258,6 +258,7 @@ fn facts(node: &Value, needed: &BTreeSet<String>) -> Facts {
         ways: ways.into_iter().map(str::to_owned).collect(),
         version: text(node, "agentVersion"),
         trouble: match state {
+            "online" | "offline" | "device" if text(node, "configState") == "outdated" => true,
             "online" => !faults.is_empty() || complains,
             "offline" => needed.contains(&text(node, "id")),
             state => state == "faulty",

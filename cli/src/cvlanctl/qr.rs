@@ -31,20 +31,27 @@ impl SettingsCode {
         self.0.render::<Dense1x2>().dark_color(dark).light_color(light).build()
     }
 
-    /// Shows it, unless it is wider than the terminal. `elsewhere` says how to get the file.
-    pub fn show(&self, elsewhere: &str) {
+    /// Shows the code and returns true, unless it is wider than the terminal. `elsewhere` explains how to get the file.
+    pub fn show(&self, elsewhere: &str) -> bool {
         let text = self.text();
         let width = text.lines().map(|line| line.chars().count()).max().unwrap_or_default();
-        let terminal = tcgetwinsize(std::io::stderr()).ok().map(|size| usize::from(size.ws_col));
-        match terminal.filter(|columns| (1..width).contains(columns)) {
-            Some(columns) => talk(&format!(
+        let height = text.lines().count();
+        let terminal = tcgetwinsize(std::io::stderr()).ok();
+        let (columns, rows) = terminal.map_or((0, 0), |size| (size.ws_col, size.ws_row));
+        if (1..width).contains(&columns.into()) {
+            talk(&format!(
                 "\nThe QR code has {width} columns and this terminal {columns}: widen it, or {elsewhere}"
-            )),
-            None => {
-                talk("\nScan this with WireGuard's app.\n");
-                picture(&text);
-            }
+            ));
+            return false;
         }
+        talk("\nScan this with WireGuard's app.\n");
+        picture(&text);
+        if (1..=height).contains(&rows.into()) {
+            talk(&format!(
+                "The QR code has {height} rows and this terminal {rows}: enlarge the window, or reduce the font size."
+            ));
+        }
+        true
     }
 
     /// As a picture file: black and white, not compressed.

@@ -4,6 +4,7 @@ use crate::Global;
 use crate::along::Along;
 use crate::client::{Client, LIST_MAX, encoded, segment};
 use crate::complete::{cvlans, nodes, targets};
+use crate::device_config::warn_after_route_change;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, talk, text, time, with_fault};
 use crate::prompt::confirm;
@@ -200,6 +201,7 @@ impl Verb {
                 if !detail.is_empty() {
                     talk(&format!("warning: no packets get there through this machine: {detail}"));
                 }
+                warn_after_route_change(&mut client, &home, &route).await;
                 NOUN.row(global, &route, &none)
             }
             Self::List { filter, cvlan } => {
@@ -221,7 +223,9 @@ impl Verb {
             Self::Approve { prefix, via } => {
                 let which = Which { target: prefix, via: Some(via) };
                 let path = path(&home, &which.find(&mut client, &home).await?)?;
-                NOUN.row(global, &client.patch(&path, json!({"approved": true})).await?, &none)
+                let route = client.patch(&path, json!({"approved": true})).await?;
+                warn_after_route_change(&mut client, &home, &route).await;
+                NOUN.row(global, &route, &none)
             }
             Self::Delete { which, yes } => {
                 let route = which.find(&mut client, &home).await?;

@@ -1,9 +1,10 @@
 //! Phones, printers and whole lists of them, as a person adds them without reading much.
 
 use crate::common::{Controller, Shell, wg_key};
-use cvlan_testkit::until_blocking;
+use cvlan_testkit::{Machine, VRouter, random, until_blocking};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
+use x25519_dalek::StaticSecret;
 
 #[test]
 fn a_person_says_no_more_than_is_needed() {
@@ -145,4 +146,93 @@ fn a_spreadsheet_is_read_as_it_is_saved() {
     assert_eq!(import(&["--skip-existing"]).ok().err, "nodes added: 1; there already: 1\n");
     std::fs::write(&file, table(&[("a", 4)])).unwrap();
     import(&["--skip-existing"]).fails(1, "another key (node_exists)");
+}
+
+#[test]
+fn a_new_route_outdates_a_file_until_it_is_issued_again() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let token = shell.run("token create --expires 1h -o name").ok().out;
+    let early = shell.run("node create early").ok().err;
+    assert!(early.contains("has no peer") && early.contains("setup HOST --gateway"), "{early}");
+    runtime.block_on(Machine::new("nas").register(&controller.member, token.trim()));
+    let token = shell.run("vrouter add edge -o name").ok().out;
+    let vrouter =
+        runtime.block_on(VRouter::join(&controller.member, token.trim(), "192.0.2.1:51900"));
+    let cvlan = shell.run("gateway set edge -o json").json();
+    let key = StaticSecret::from(random::<32>());
+    runtime.block_on(vrouter.offer(&controller.member, cvlan["cvlanId"].as_str().unwrap(), &key));
+    let old = shell.dir.path().join("phone.conf");
+    let old = old.to_str().unwrap();
+    shell.args(&["node", "create", "phone", "--config-file", old]).ok();
+    shell.run(&format!("node create tv --wg-public-key {}", wg_key(1))).ok();
+    let state =
+        |name: &str| shell.run(&format!("node list {name} --columns config --no-headers")).ok().out;
+    assert_eq!(
+        ["phone", "tv", "early"].map(state),
+        ["current\n", "unknown\n", "outdated: peers\n"]
+    );
+
+    let said = shell.run("route add 192.168.1.0/24 --via nas").ok().err;
+    assert!(
+        said.contains("file: early, phone\n") && said.contains("may lack this route: tv\n"),
+        "{said}"
+    );
+    assert!(shell.run("node list phone").ok().out.contains("config outdated"));
+    assert_eq!(
+        shell.run("node list trouble not gateway not nas -o name").ok().out,
+        "early\nphone\n"
+    );
+    let link = |ends: &str| {
+        let chain = shell.run(&format!("why {ends} -o json")).json();
+        let mut links = chain["links"].as_array().unwrap().iter();
+        let link = links.find(|link| link["kind"].as_str().unwrap().ends_with("config"));
+        link.map_or("none".to_owned(), |link| link["state"].as_str().unwrap().to_owned())
+    };
+    let ends = ["phone 192.168.1.7", "phone nas", "tv 192.168.1.7", "nas early"];
+    assert_eq!(ends.map(link), ["broken", "unknown", "unknown", "broken"]);
+
+    // Neither a look at the settings nor a failed rotation changes the device.
+    let before = shell.run("node get phone -o json").json();
+    shell.run("node config phone").ok();
+    shell.args(&["node", "config", "phone", "--new-key", "--config-file", old]).fails(2, "exists");
+    shell.args(&["node", "config", "phone", "--new-key", "--qr-file", old]).fails(2, "exists");
+    shell.run("node config nas --new-key").fails(1, "(node_runs_agent)");
+    assert_eq!(shell.run("node get phone -o json").json(), before);
+
+    let said = shell.run("node config phone --new-key").ok();
+    assert!(
+        said.out.contains("10.20.0.0/24, 192.168.1.0/24\n") && said.err.contains('█'),
+        "{said:?}"
+    );
+    shell.args(&["node", "config", "phone", "--private-key", old]).fails(2, "has no private key");
+    assert_eq!((state("phone").as_str(), link(ends[0]).as_str()), ("current\n", "none"));
+    shell.run("route delete 192.168.1.0/24 --yes").ok();
+    assert_eq!(state("phone"), "outdated: routes\n");
+    std::fs::write(old, said.out).unwrap();
+    shell.args(&["node", "config", "phone", "--private-key", old]).ok();
+    shell.run("node config tv --mark-current").ok();
+    assert_eq!(["phone", "tv"].map(state), ["current\n"; 2]);
+    let history = shell.run("history node phone --columns what --no-headers").ok().out;
+    assert_eq!(history.matches("got a WireGuard file with a new key").count(), 1, "{history}");
+}
+
+#[test]
+fn a_file_that_is_too_long_for_a_qr_code_names_the_gateway() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("cvlan create office").ok();
+    let rows: String = (0..30).map(|n| format!("d{n},{},192.0.2.{n}:1\n", wg_key(n))).collect();
+    let file = shell.dir.path().join("devices.csv");
+    std::fs::write(&file, format!("name,wgPublicKey,endpoints\n{rows}")).unwrap();
+    shell.args(&["node", "import", file.to_str().unwrap()]).ok();
+    let said = shell.run("node create phone").ok().err;
+    assert!(
+        said.contains("too long for a QR code") && said.contains("phone --through-gateway"),
+        "{said}"
+    );
 }

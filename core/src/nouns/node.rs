@@ -15,6 +15,7 @@ use crate::meta::{Actor, Meta};
 use crate::name::text_check;
 use crate::noun::Noun;
 use crate::nouns::device::{self, fact};
+use crate::nouns::device_issue;
 use crate::nouns::node_bulk_change::{facts_of_all, one_change};
 use crate::nouns::node_change::changes;
 use crate::nouns::node_row::{fill_row, node_from_row};
@@ -36,6 +37,7 @@ pub use crate::node_details::NodeDetails;
 pub use crate::nouns::device::{
     DEVICES_MAX, Device, Machine, NODES_MAX, NewNode, TENANT_NODES_MAX, wg_key_parse,
 };
+pub use crate::nouns::device_issue::IssueConfig;
 pub use crate::nouns::node_bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
 pub use crate::nouns::registration::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
@@ -127,6 +129,8 @@ pub enum NodeCommand {
         #[serde(with = "crate::proto_serde")]
         request: v1::NodeBulkChangeRequest,
     },
+    /// A device gets a new WireGuard file. Known since feature level 8.
+    IssueConfig(Box<IssueConfig>),
 }
 
 impl NodeCommand {
@@ -142,6 +146,7 @@ impl NodeCommand {
             | Self::BulkChange { tenant, .. }
             | Self::Delete { tenant, .. } => *tenant,
             Self::Register(r) => r.tenant,
+            Self::IssueConfig(issue) => issue.tenant,
         }
     }
 
@@ -273,6 +278,7 @@ impl Noun for NodeCommand {
                 change(id, &v1::NodeUpdateRequest { tags, ..Default::default() })?
             }
             Self::Change { id, request, .. } => change(id, request)?,
+            Self::IssueConfig(issue) => issue.decide(state, home, meta)?,
             Self::About { id, about, .. } => {
                 let node = home.nodes.get(id).ok_or_else(node_unknown)?;
                 about_changed(ctx, node, about)?.into_iter().collect()
@@ -311,6 +317,7 @@ impl Noun for NodeCommand {
             Kind::Updated(e) => cvlan_of(&e.node_id),
             Kind::EndpointsChanged(e) => cvlan_of(&e.node_id),
             Kind::TagsChanged(e) => cvlan_of(&e.node_id),
+            Kind::ConfigIssued(e) => cvlan_of(&e.node_id),
             Kind::Deleted(e) => Some(CvlanId::of(&e.cvlan_id)),
         }
     }
@@ -327,6 +334,7 @@ impl Noun for NodeCommand {
             Self::Change { .. } => (TrustedSender::Person, "node.change"),
             Self::About { .. } => (TrustedSender::MachineOrPerson, "node.about"),
             Self::BulkChange { .. } => (TrustedSender::Person, "node.bulk_change"),
+            Self::IssueConfig(_) => (TrustedSender::Person, "node.issue_config"),
         }
     }
 
@@ -364,6 +372,7 @@ impl Noun for NodeCommand {
                     node.tags = list(&*e.tags);
                 })
             }
+            Some(Kind::ConfigIssued(e)) => device_issue::apply(state, stamp, tenant, e),
             Some(Kind::Deleted(e)) => apply_deleted(state, stamp, tenant, NodeId::of(&e.node_id)),
             None => {}
         }
@@ -386,6 +395,7 @@ impl Noun for NodeCommand {
             Some(Kind::Updated(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
             Some(Kind::EndpointsChanged(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
             Some(Kind::TagsChanged(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
+            Some(Kind::ConfigIssued(e)) => vec![Key::Node(tenant, NodeId::of(&e.node_id))],
             Some(Kind::Deleted(e)) => vec![
                 Key::Node(tenant, NodeId::of(&e.node_id)),
                 Key::Cvlan(tenant, CvlanId::of(&e.cvlan_id)),
@@ -402,6 +412,7 @@ impl Noun for NodeCommand {
             Some(Kind::Deleted(_)) => "deleted",
             Some(Kind::EndpointsChanged(_)) => "endpoints_changed",
             Some(Kind::TagsChanged(_)) => "tags_changed",
+            Some(Kind::ConfigIssued(_)) => "config_issued",
             None => "",
         }
     }
@@ -426,9 +437,14 @@ impl Noun for NodeCommand {
         Ok(())
     }
 
-    fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
+    fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         let home = tenant.record.id;
         let known = rng.pick(tenant.nodes.values().collect::<Vec<_>>().iter()).map(|node| node.id);
+        if let Some(id) = known.filter(|_| rng.one_in(6)) {
+            return IssueConfig::random(rng, state, tenant, id)
+                .map(Box::new)
+                .map(Self::IssueConfig);
+        }
         let description = NodeDetails::random(rng);
         if let Some(id) = known.filter(|_| !rng.one_in(4)) {
             let request = v1::NodeUpdateRequest {
@@ -619,7 +635,7 @@ fn files_texts(state: &State) -> bool {
 }
 
 /// Changes a node, and files the change in its CVLAN's index if it is one `to_peers`.
-fn change(
+pub(super) fn change(
     state: &mut State,
     stamp: Stamp,
     tenant: TenantId,

@@ -117,6 +117,8 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         online: false,
         last_seen_at: None,
         presence_known: false,
+        config_state: String::new(),
+        config_changes: Vec::new(),
         description: r.text()?,
         health: None,
         faults: Vec::new(),

@@ -68,8 +68,12 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
         foldInto(queryKey, events);
         const nodes = queryKey[0] === "nodes" ? client.getQueryData<Snapshot<Node>>(queryKey) : undefined;
         // Whether its devices are connected is known while a gateway is.
-        if (presence.size > 0 && nodes?.items.some(({ id, gateway }) => gateway && presence.has(id)))
-          refresher.ask(queryKey);
+        const hasGatewayNews = presence.size > 0 && nodes?.items.some(({ id, gateway }) => gateway && presence.has(id));
+        if (hasGatewayNews) refresher.ask(queryKey);
+        if (hasGatewayNews || events.some(({ gateway }) => gateway)) {
+          // Earlier reports about its devices must not override the controller's response.
+          for (const { id, throughGateway } of nodes?.items ?? []) if (throughGateway) online.delete(id);
+        }
         const after = nodes && faultsPut(nodes, presence);
         if (after !== nodes) client.setQueryData(queryKey, after);
       }

@@ -204,6 +204,23 @@ describe("the stream", () => {
     });
   });
 
+  it("does not show the devices of a lost gateway as online", async () => {
+    controller.seq = 5;
+    controller.nodes = [
+      { ...node("gw"), tokenId: "", gateway: true },
+      { ...node("phone"), tokenId: "", throughGateway: true },
+    ];
+    const { stream, names } = await setUp(controller);
+    const first = await stream(0);
+    await until(() => expect(names()).toEqual(["gw", "phone"]));
+    first.presence("phone", true);
+    await until(() => expect(names()).toEqual(["gw", "phone+"]));
+    // The new node shows when the list has been read again.
+    controller.nodes = [...controller.nodes, node("late")];
+    first.presence("gw", false);
+    await until(() => expect(names()).toEqual(["gw", "phone", "late"]));
+  });
+
   it("takes other faults of a machine from the stream, without another read of the list", async () => {
     controller.seq = 5;
     controller.nodes = [node("a"), node("b")];

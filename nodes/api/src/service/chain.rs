@@ -7,6 +7,7 @@
 
 use crate::base::problem::Problem;
 use crate::service::destination::Destination;
+use crate::service::device_config::{Finding, check_connection};
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output, node, policy};
 use cvlan_core::State;
@@ -56,11 +57,15 @@ pub fn get(
     let (state, explained) = (&head.machine, answer.body);
     let links = [
         Some(("sender", end(state, home, from))),
+        check_connection(state, home, from, (to, reached.behind.map(|(address, _)| address)))
+            .map(|found| ("config", config(found))),
         // Rules are about active machines of one CVLAN.
         ([from, to].iter().all(|node| node.status == Status::Active) && from.cvlan == to.cvlan)
             .then(|| ("rules", rules(&explained, from, to))),
         Some(("way", way(app, state, home, from, to))),
         Some(("receiver", end(state, home, to))),
+        check_connection(state, home, to, (from, None))
+            .map(|found| ("receiver_config", config(found))),
         reached.behind.map(|(address, route)| ("network", network(home, to, address, route))),
         Some(("program", program(&reached.name()))),
     ];
@@ -109,6 +114,11 @@ fn end(state: &State, home: &TenantState, node: &Node) -> Found {
         Some(fault) => broken(format!("{name}: {}", fault.code.replace('_', " ")), fault.detail),
         None => ok(format!("{name} is connected to a controller")),
     }
+}
+
+/// The WireGuard file of a device at one end.
+fn config(Finding { blocks, text, remedy }: Finding) -> Found {
+    Found { state: if blocks { BROKEN } else { UNKNOWN }, text, remedy }
 }
 
 fn rules(explained: &v1::PolicyExplanation, from: &Node, to: &Node) -> Found {

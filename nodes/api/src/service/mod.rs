@@ -18,6 +18,7 @@ pub mod chain;
 pub mod cluster_key;
 pub mod cvlan;
 pub mod destination;
+pub mod device_config;
 pub mod disk;
 pub mod duplicate_identity;
 pub mod event;

@@ -5,6 +5,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::Wanted;
 use crate::service::{App, Caller, Output, policy_test};
+use cvlan_core::device_config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_core::node::{
     NewNode, Node, NodeCommand, Reached, check_bulk_change, created_by, node_unknown, wg_key_parse,
@@ -25,6 +26,7 @@ pub async fn list(
     let mut page = app.page(wanted, move |v| v.nodes(tenant, &query)).await?;
     let head = app.log.head();
     let home = head.machine.tenants.get(&tenant);
+    let mut configs = home.map(|home| Configs::new(&head.machine, home));
     for item in &mut page.body.items {
         let node = home.and_then(|home| home.nodes.get(&NodeId::of(&item.id)));
         let reached = node.map(|node| node.reached);
@@ -34,6 +36,9 @@ pub async fn list(
         let upgrade = node.and_then(|node| node.details.upgrade());
         item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
         beside(app, &head.machine, item);
+        if let Some((configs, node)) = configs.as_mut().zip(node) {
+            add_config_state(configs, node, item);
+        }
     }
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
@@ -59,10 +64,24 @@ fn beside(app: &App, state: &State, node: &mut v1::Node) {
     node.exit = exit.map(|exit| exit.name.to_string()).unwrap_or_default();
 }
 
-/// With its presence.
+fn add_config_state(configs: &mut Configs<'_>, node: &Node, shown: &mut v1::Node) {
+    if let Some(state) = configs.state_of(node) {
+        (shown.config_state, shown.config_changes) =
+            (state.code().to_owned(), state.change_codes());
+    }
+}
+
+/// With its presence, and the state of a device's file.
 pub fn proto(app: &App, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
-    beside(app, &app.log.head().machine, &mut proto);
+    let head = app.log.head();
+    beside(app, &head.machine, &mut proto);
+    if let Some(home) = head.machine.tenants.get(&node.tenant) {
+        add_config_state(&mut Configs::new(&head.machine, home), node, &mut proto);
+    } else if node.is_device() {
+        // A replayed response can outlive its tenant.
+        ConfigState::Unknown.code().clone_into(&mut proto.config_state);
+    }
     proto
 }
 
@@ -132,7 +151,9 @@ pub async fn bulk(
 
 /// The nodes that these events made, as they were then.
 pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
-    let items = events.iter().filter_map(created_by).map(|node| node.to_proto());
+    let config_state = || ConfigState::Unknown.code().to_owned();
+    let items = events.iter().filter_map(created_by);
+    let items = items.map(|node| v1::Node { config_state: config_state(), ..node.to_proto() });
     v1::NodeBulkResponse { items: items.collect() }
 }
 

@@ -3,6 +3,7 @@
 use crate::service::App;
 use cvlan_core::State;
 use cvlan_core::address::ipv6_text;
+use cvlan_core::device_config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
 use cvlan_core::node::{Node, Reached, Status};
 use cvlan_core::state::TenantState;
@@ -16,8 +17,11 @@ pub const COLUMNS_MAX: usize = 100_000;
 pub fn node_columns(app: &App, state: &State, tenant: TenantId) -> v1::NodeColumns {
     let Some(home) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
     let mut columns = Columns::default();
-    let nodes = home.nodes.values().take(COLUMNS_MAX);
-    nodes.for_each(|node| columns.add(app, state, home, node));
+    let mut configs = Configs::new(state, home);
+    for node in home.nodes.values().take(COLUMNS_MAX) {
+        columns.add(app, state, home, node);
+        columns.add_config(configs.state_of(node));
+    }
     columns.end()
 }
 
@@ -39,6 +43,7 @@ struct Columns {
     exit_ids: Shared,
     upgrades_to: Shared,
     statuses: Shared,
+    configs: Shared,
 }
 
 impl Columns {
@@ -51,7 +56,7 @@ impl Columns {
         self.has_ipv6 |= node.ipv6.is_some();
         answer.revision_steps.push(self.revision.step(node.revision.0));
         answer.created_s.push(seconds(node.created_ms));
-        let (is_known, online, seen_ms) = match is_device(node) {
+        let (is_known, online, seen_ms) = match node.is_device() {
             true => {
                 let presence = state.device_presence(home, node);
                 (presence.is_known, presence.online, presence.heard_ms)
@@ -96,6 +101,15 @@ impl Columns {
         self.statuses.add(Status::as_str(node.status));
     }
 
+    fn add_config(&mut self, state: Option<ConfigState>) {
+        match state {
+            Some(state @ ConfigState::Outdated(_)) => {
+                self.configs.add(&format!("{} {}", state.code(), state.change_codes().join(" ")));
+            }
+            state => self.configs.add(state.map_or("", |state| state.code())),
+        }
+    }
+
     fn end(self) -> v1::NodeColumns {
         let mut answer = self.answer;
         if !self.has_ipv6 {
@@ -114,14 +128,10 @@ impl Columns {
             exit_ids: self.exit_ids.end(),
             upgrades_to: self.upgrades_to.end(),
             statuses: self.statuses.end(),
+            configs: self.configs.end(),
             ..answer
         }
     }
-}
-
-/// It has no agent that keeps a stream open.
-fn is_device(node: &Node) -> bool {
-    node.enrolment.is_none() && node.reached != Reached::AsGateway
 }
 
 fn seconds(ms: u64) -> u32 {

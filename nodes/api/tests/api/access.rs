@@ -177,6 +177,7 @@ fn sample(method: &Method, path: &str) -> Value {
         ("PATCH", "/tenants/{t}/nodes/{node}") => json!({"status": "active"}),
         ("PUT", "/tenants/{t}/nodes/{node}/tags") => json!({"tags": ["eu"]}),
         ("PUT", "/tenants/{t}/nodes/{node}/endpoints") => json!({"endpoints": ["192.0.2.1:51820"]}),
+        ("PUT", "/tenants/{t}/nodes/{node}/config") => json!({"wgPublicKey": wg_key()}),
         ("POST", "/tenants/{t}/tokens") => json!({"cvlan": "prod", "expiresInSeconds": "600"}),
         ("POST", "/tenants/{t}/users") => {
             json!({"name": "u", "role": "member", "password": PASSWORD})

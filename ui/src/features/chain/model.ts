@@ -15,7 +15,13 @@ const LOOKS: Readonly<Record<string, Look>> = {
 
 export const lookOf = ({ state }: ChainLink): Look => LOOKS[state] ?? UNKNOWN;
 
-const NAMES: Readonly<Record<string, string>> = { rules: "Rules", way: "Way", program: "Program" };
+const NAMES: Readonly<Record<string, string>> = {
+  rules: "Rules",
+  way: "Way",
+  program: "Program",
+  config: "WireGuard file",
+  receiver_config: "WireGuard file",
+};
 
 /** The machines at the ends have their own names. */
 export function nameOfLink({ from, to }: Chain, { kind }: ChainLink): string {

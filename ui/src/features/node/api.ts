@@ -1,7 +1,7 @@
 import { keepPreviousData, useQuery, useQueryClient } from "@tanstack/react-query";
 import { type Keys, request, requestJson } from "../../api/session";
 import { filled, type Node, type NodeCreateRequest, type NodeUpdateRequest } from "../../api/types";
-import type { NodeColumns } from "../../gen/cvlan/v1/node";
+import type { NodeColumns, NodeConfigRequest } from "../../gen/cvlan/v1/node";
 import type { Snapshot } from "../../live/fold";
 import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
@@ -107,6 +107,11 @@ export async function nodeUpdate(
   options: WriteOptions = {},
 ): Promise<void> {
   await request("PATCH", nodePath(tenantId, id), { ...options, body });
+}
+
+/** Records that a device gets a file with today's content. A public key in the request replaces the device's key. */
+export async function nodeConfigIssue({ tenantId, id }: Node, body: NodeConfigRequest, reason = ""): Promise<Node> {
+  return filled(NODE, (await requestJson<Node>("PUT", `${nodePath(tenantId, id)}/config`, { body, reason })).body);
 }
 
 export async function nodeDelete(tenantId: string, id: string, reason: string): Promise<void> {

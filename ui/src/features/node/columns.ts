@@ -21,6 +21,11 @@ function shared<T>(column: Wire<SharedTexts> | undefined, read: (text: string) =
 const text = (value: string) => value;
 const words = (value: string) => (value ? value.split(" ") : []);
 
+function configOf(value: string) {
+  const [state = "", ...changes] = words(value);
+  return { state, changes: changes.length > 0 ? changes : NODE.configChanges };
+}
+
 /** 2026-12-22T12:00:00.000Z; nodes that joined together have the same. */
 function times(column: readonly number[] = []): Column<string | undefined> {
   let [last, shown] = [0, ""];
@@ -62,6 +67,8 @@ const isSame = (old: Node, now: Node) =>
   old.os === now.os &&
   old.agentVersion === now.agentVersion &&
   old.exit === now.exit &&
+  old.configState === now.configState &&
+  (old.configChanges === now.configChanges || old.configChanges.join() === now.configChanges.join()) &&
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
 
@@ -81,6 +88,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
     description: shared(wire.descriptions, text),
     exitId: shared(wire.exitIds, text),
     upgradeTo: shared(wire.upgradesTo, text),
+    config: shared(wire.configs, configOf),
     status: shared(wire.statuses, text),
     createdAt: times(wire.createdS),
     lastSeenAt: times(wire.lastSeenS),
@@ -125,6 +133,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       exitId,
       exit: exits.get(exitId) ?? "",
       upgradeTo: of.upgradeTo(place),
+      configState: of.config(place).state,
+      configChanges: of.config(place).changes,
     };
     const known = old(id);
     return known && isSame(known, node) ? known : node;

@@ -12,10 +12,10 @@ import { routeHref } from "../../lib/route";
 import { nameOf } from "../../live/directory";
 import { useNode } from "./api";
 import { NodeDeleteDialog } from "./delete";
-import { DeviceConfig } from "./device";
+import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeStatusDialog, NodeWayDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
-import { type Condition, conditionWords, nodeCondition, nodeState } from "./state";
+import { type Condition, conditionWords, configWords, nodeCondition, nodeState } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
 
@@ -134,14 +134,22 @@ export function NodeActions({ node }: { node: Node }) {
 /** A device without an agent has to be configured by hand. */
 function Settings({ mayWrite, ...props }: FactsProps) {
   const { cvlan, node } = props;
-  const show = () => dialogOpen((close) => <DeviceConfig {...props} privateKey={undefined} onClose={close} />);
+  const show = () =>
+    dialogOpen((close) => <DeviceConfig {...props} mayWrite={mayWrite} privateKey={undefined} onClose={close} />);
+  const rotate = () => dialogOpen((close) => <DeviceKeyDialog {...props} onClose={close} />);
   const change = () => dialogOpen((close) => <NodeWayDialog cvlan={cvlan} node={node} onClose={close} />);
   const look = "font-medium text-accent hover:underline touch:py-2.5";
   return (
     <span className="flex flex-wrap gap-x-4">
+      <span className="touch:py-2.5">{configWords(node)}</span>
       <button type="button" onClick={show} className={look}>
         Show for WireGuard
       </button>
+      {mayWrite && (
+        <button type="button" onClick={rotate} className={look}>
+          New key
+        </button>
+      )}
       {mayWrite && (
         <button type="button" onClick={change} className={look}>
           {node.throughGateway ? "Leave the gateway" : "Use the gateway"}

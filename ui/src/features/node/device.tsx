@@ -1,3 +1,4 @@
+import { useMutation } from "@tanstack/react-query";
 import { useEffect, useMemo, useState } from "react";
 import { Problem, problemOf } from "../../api/problem";
 import { keysCreate } from "../../api/session";
@@ -15,8 +16,8 @@ import { textSave } from "../../lib/save";
 import { CVLAN } from "../cvlan/model";
 import { useGateway } from "../gateway";
 import { useRoutes } from "../route";
-import { NODES_MAX, nodeCreate, usePeers } from "./api";
-import { configBare, configFile, configFitted, configText } from "./config";
+import { NODES_MAX, nodeConfigIssue, nodeCreate, useNodesRefresh, usePeers } from "./api";
+import { configBare, configFile, configFitted, configText, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
 import { type KeyPair, keyPairMake } from "./keys";
@@ -43,7 +44,7 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
   const [made, setMade] = useState<{ node: Node; privateKey: string | undefined }>();
   const mine = pair && whose === "new" ? pair : undefined;
 
-  if (made) return <DeviceConfig {...{ tenant, cvlan, onClose, ...made }} />;
+  if (made) return <DeviceConfig {...{ tenant, cvlan, onClose, ...made }} mayWrite />;
   const capacity = ipv4Capacity(cvlan.ipv4Cidr);
   return (
     <FormDialog
@@ -117,17 +118,53 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
   );
 }
 
+/** Replaces the key of a device, then shows complete settings with the new private key. */
+export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigProps, "privateKey" | "mayWrite">) {
+  // The pair stays the same, so that a retry after a lost response succeeds. Null: this browser cannot make keys.
+  const [pair, setPair] = useState<KeyPair | null>();
+  useEffect(() => void keyPairMake().then((made) => setPair(made ?? null)), []);
+  const [rotated, setRotated] = useState<Node>();
+  if (rotated && pair) {
+    return <DeviceConfig {...{ tenant, cvlan, onClose }} node={rotated} privateKey={pair.privateKey} mayWrite />;
+  }
+  return (
+    <FormDialog
+      title={`Issue a new key for ${node.name}?`}
+      refusal={
+        pair === null && `This browser cannot make WireGuard keys. Run cvlanctl node config ${node.name} --new-key.`
+      }
+      action="Replace the key"
+      danger
+      ready={pair !== undefined}
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        if (pair)
+          setRotated(
+            await nodeConfigIssue(node, { wgPublicKey: pair.publicKey, noDns: false, ipv4Only: false }, reason),
+          );
+      }}
+    >
+      <p>
+        The old key stops working at once. {node.name} keeps its name and addresses, and is disconnected until it
+        imports the new settings. The next step shows them, with a QR code.
+      </p>
+    </FormDialog>
+  );
+}
+
 interface ConfigProps {
   tenant: Tenant;
   cvlan: Cvlan;
   node: Node;
   /** Undefined if only the device has it. */
   privateKey: string | undefined;
+  mayWrite: boolean;
   onClose: () => void;
 }
 
 /** The settings of a device, to scan, to copy and to save. */
-export function DeviceConfig({ tenant, cvlan, node, privateKey, onClose }: ConfigProps) {
+export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClose }: ConfigProps) {
   const machines = usePeers(node);
   const gateway = useGateway(cvlan, node.throughGateway);
   const routes = useRoutes(tenant.id);
@@ -141,6 +178,7 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, onClose }: Confi
   const without = { dns: form === "dns" || form === "both", ipv6: form === "ipv6" || form === "both" };
   const config = whole && configFitted(whole, without);
   const file = configFile(node.name);
+  const record = useRecord(node, without, Boolean(config) && privateKey !== undefined);
   return (
     <Dialog title={`Settings of ${node.name}`} wide once={privateKey !== undefined} onClose={onClose}>
       <div className="grid grid-cols-1 gap-4 px-5 py-4">
@@ -152,6 +190,7 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, onClose }: Confi
         {peers.isPending && <Waiting />}
         <ProblemBox error={peers.data ? undefined : peers.error} onRetry={() => void peers.refetch()} />
         <ProblemBox error={routes.data ? undefined : routes.error} onRetry={() => void routes.refetch()} />
+        <ProblemBox error={record.error} onRetry={record.send} />
         {config && (
           <Choice
             label="Leave out, if the device cannot use it"
@@ -180,6 +219,11 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, onClose }: Confi
         )}
       </div>
       <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
+        {config && !privateKey && mayWrite && node.configState !== "current" && (
+          <Button onClick={record.send} disabled={record.isDone}>
+            {record.isDone ? "Marked as current" : "Mark as current"}
+          </Button>
+        )}
         {config && (
           <Button icon="save" onClick={() => textSave(file, config)}>
             Save {file}
@@ -193,10 +237,32 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, onClose }: Confi
   );
 }
 
+/** Records the file. A complete file is recorded when it is shown; one without the private key only on request. */
+function useRecord(node: Node, { dns, ipv6 }: Without, isComplete: boolean) {
+  const refresh = useNodesRefresh();
+  const { mutate, error, isSuccess } = useMutation({
+    mutationFn: (form: Without) => nodeConfigIssue(node, { noDns: form.dns, ipv4Only: form.ipv6 }),
+    onSuccess: refresh,
+    // Requests for one device run in order, so the form that was chosen last is on record.
+    scope: { id: node.id },
+  });
+  useEffect(() => {
+    if (isComplete) mutate({ dns, ipv6 });
+  }, [isComplete, dns, ipv6, mutate]);
+  // During a rolling upgrade the cluster keeps no records, and the file works without one.
+  const isUnsupported = isComplete && error && problemOf(error).code === "feature_level";
+  return { send: () => mutate({ dns, ipv6 }), error: (!isUnsupported && error) || undefined, isDone: isSuccess };
+}
+
 function Scan({ config, name, peers }: { config: string; name: string; peers: number }) {
   const drawing = useMemo(() => qrDraw(configBare(config)), [config]);
   if (!drawing) {
-    return <p>With {plural(peers, "other machine")}, the settings are too long for a QR code. Use the file.</p>;
+    return (
+      <p>
+        With {plural(peers, "other machine")}, the settings are too long for a QR code. Use the file. Behind a gateway,
+        the settings have a single peer and fit.
+      </p>
+    );
   }
   return (
     <div className="grid justify-items-center gap-2">
@@ -220,11 +286,16 @@ function Notes({ cvlan, privateKey, peers, complete }: NotesProps) {
   return (
     <div className="grid gap-1 text-muted">
       {!complete && <p className="text-warn">Only the first {count(NODES_MAX)} machines are in these settings.</p>}
+      {peers === 0 && (
+        <p className="text-warn">
+          These settings have no peer, because {cvlan.name} has no other machine yet. The device cannot connect. Set a
+          gateway, choose “Use the gateway” on the page of the device, and then “New key”.
+        </p>
+      )}
       <p>
         {!privateKey && "Only the device has its private key. Insert it where the text says so. "}
-        {peers === 0 && `${cvlan.name} has no other machine yet. `}
         Machines that join later are missing in these settings.
-        {privateKey && " The details of the device show newer settings, without the private key."}
+        {privateKey && " “New key” on the page of the device issues newer settings."}
       </p>
     </div>
   );

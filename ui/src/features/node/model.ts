@@ -1,5 +1,5 @@
 /** Nodes: how events change the list, and how they read. */
-import type { Node, NodeUpdated } from "../../api/types";
+import type { LogEvent, Node, NodeUpdated } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 import { type Describe, enumerate, type NameOf, type Part, type Sentence, type Thing, thing, who } from "../sentence";
 import { NODE_TEXTS, nodeTexts, nodeTextsGiven } from "./fields";
@@ -29,6 +29,8 @@ export const NODE: Node = {
   exitId: "",
   exit: "",
   upgradeTo: "",
+  configState: "",
+  configChanges: [],
   ...nodeTexts({}),
 };
 
@@ -36,9 +38,33 @@ export const NODE: Node = {
 const exitOf = (items: readonly Node[], exitId: string | undefined): Partial<Pick<Node, "exitId" | "exit">> =>
   exitId === undefined ? {} : { exitId, exit: items.find(({ id }) => id === exitId)?.name ?? "" };
 
+/** True if the event may change the state of a device's file, which only the controller computes. */
+function affectsConfigs(items: readonly Node[], event: LogEvent, tenantId: string | undefined): boolean {
+  const hasRecord = ({ configState }: Node) => configState === "current" || configState === "outdated";
+  // Vrouters belong to no tenant.
+  if (event.vrouter) return items.some(hasRecord);
+  if (event.tenantId !== tenantId) return false;
+  // The devices of a removed gateway also go offline.
+  if (event.gateway) return items.some((item) => item.throughGateway || hasRecord(item));
+  if (event.route || event.site || event.cvlan?.updated) return items.some(hasRecord);
+  const { created, updated, deleted, endpointsChanged, configIssued } = event.node ?? {};
+  if (configIssued?.wgPublicKey) return true;
+  const moves = updated && [updated.status, updated.throughGateway, updated.exitId].some((it) => it !== undefined);
+  if (!(moves || deleted || endpointsChanged || (created && !created.throughGateway))) return false;
+  const id = (updated ?? endpointsChanged)?.nodeId;
+  // A deleted node takes its routes along. Other changes of peers concern only devices without a gateway.
+  const isAffected = (item: Node) => item.configState === "current" && (deleted || !item.throughGateway);
+  return items.some((item) => (item.id === id && hasRecord(item)) || isAffected(item));
+}
+
 /** Scope: [tenant id, CVLAN id, text searched for]; without a CVLAN the nodes of all. */
 export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, search], complete }) => {
-  const { created, updated, deleted, endpointsChanged, tagsChanged } = event.node ?? {};
+  const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
+  if (affectsConfigs(items, event, tenantId)) return undefined;
+  if (configIssued) {
+    const current = { configState: "current", configChanges: [], ...stamp(event) };
+    return itemChange(items, configIssued.nodeId, (item) => ({ ...item, ...current }));
+  }
   if (created) {
     const { cvlanId } = created;
     if (event.tenantId !== tenantId || (place && cvlanId !== place)) return items;
@@ -56,6 +82,7 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
       tokenId: created.enrolment?.tokenId ?? "",
       throughGateway: created.throughGateway ?? false,
       gateway: created.gateway ?? false,
+      configState: created.enrolment || created.gateway ? "" : "unknown",
       ...exitOf(items, created.exitId),
       createdAt: event.time,
       ...stamp(event),
@@ -128,8 +155,13 @@ function describeUpdate(updated: NodeUpdated, actor: Thing, nameOf: NameOf): Sen
 }
 
 export const nodeDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted, endpointsChanged, tagsChanged } = event.node ?? {};
+  const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   const actor = who(event, nameOf);
+  if (configIssued) {
+    const file = configIssued.wgPublicKey ? "a WireGuard file with a new key" : "a WireGuard file";
+    const device = thing(configIssued.nodeId, nameOf(configIssued.nodeId));
+    return { tone: "change", parts: [actor, ` issued ${file} for `, device] };
+  }
   if (created) {
     const node = thing(created.nodeId, created.name);
     const cvlan = thing(created.cvlanId, nameOf(created.cvlanId));

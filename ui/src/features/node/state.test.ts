@@ -22,6 +22,13 @@ it.each<[string, string, string, Node]>([
     "It does not reach db",
     { ...online, health: { unreached: ["db"] } as Node["health"] },
   ],
+  [
+    "device",
+    "warn: Config outdated",
+    "Outdated: gateway key, routes.",
+    { ...phone, configState: "outdated", configChanges: ["gateway_key", "routes"] },
+  ],
+  ["disabled", "off: Disabled", "", { ...phone, configState: "outdated", status: "disabled" }],
   ["offline", "off: Off", "", { ...machine, faults: [down] }],
   ["offline", "off: Off", "", { ...NODE, gateway: true }],
   ["device", "none: Not known: no agent", "", NODE],

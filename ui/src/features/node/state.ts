@@ -52,7 +52,21 @@ function warningsOf({ faults, health }: Node): string[] {
   return [...new Set([...first.map(({ detail }) => detail), ...warnings, silent || ""])].filter(Boolean);
 }
 
+/** The state of a device's WireGuard file: "Outdated: routes, gateway key". */
+export function configWords({ configState, configChanges }: Node): string {
+  if (configState === "outdated") return `Outdated: ${configChanges.join(", ").replaceAll("_", " ")}`;
+  return configState === "current" ? "Current" : "Not on record";
+}
+
 export function nodeCondition(node: Node, losses: readonly Loss[] = []): Condition {
+  const condition = connectionCondition(node, losses);
+  if (node.configState !== "outdated" || node.status === "disabled") return condition;
+  const remedy = `${configWords(node)}. Issue a new file with “New key”, and import it on the device.`;
+  const text = nodeState(node) === "device" ? "Config outdated" : `${condition.text}, config outdated`;
+  return { tone: "warn", text, remedies: [remedy] };
+}
+
+function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
   switch (nodeState(node)) {
     case "disabled":
       return { tone: "off", text: "Disabled", remedies: [] };

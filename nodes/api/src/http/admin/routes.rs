@@ -187,6 +187,8 @@ pub static ROUTES: &[Route] = routes! {
     PATCH "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => "Node" "node.updated" c reply::ok(service::node::update(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
     PUT "/tenants/{t}/nodes/{node}/tags" May(P::NetworkWrite, Tenant), &[], "NodeTagsRequest" => "Node" "node.tags_changed" c reply::ok(service::node::tags(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
     PUT "/tenants/{t}/nodes/{node}/endpoints" May(P::NetworkWrite, Tenant), &[], "NodeEndpointsRequest" => "Node" "node.endpoints_changed" c reply::ok(service::node::endpoints(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
+    PUT "/tenants/{t}/nodes/{node}/config" May(P::NetworkWrite, Tenant), &[], "NodeConfigRequest" => "Node" "node.config_issued" c reply::ok(service::device_config::issue(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
+    GET "/tenants/{t}/cvlans/{cvlan}/configs" May(P::NetworkRead, Tenant), &[], "" => "DeviceConfigSummary" "" c reply::ok(service::device_config::summary(&c.head, c.home()?, c.param("cvlan"))?);
     DELETE "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "" => "" "node.deleted" c reply::none(service::node::delete(&c.app, c.caller()?, c.home()?, c.param("node")).await?);
 
     GET "/tenants/{t}/tokens" May(P::NetworkRead, Tenant), LIST_STATUS, "" => "TokenList" "" c reply::ok(service::token::list(&c.app, c.home()?, &c.wanted()).await?);

@@ -67,6 +67,59 @@ export interface Node {
    * it hears. `last_seen_at` is then when the gateway last heard it.
    */
   presenceKnown: boolean;
+  /** The WireGuard file of a device: current, outdated, or unknown if none is on record. Empty for other nodes. */
+  configState: string;
+  /**
+   * The parts of an outdated file that have changed: key, gateway, gateway_key, gateway_endpoint, routes, exit, dns, peers,
+   * interface.
+   */
+  configChanges: string[];
+}
+
+/**
+ * NodeConfigRequest is the body of PUT tenants/{t}/nodes/{n}/config. It records that a device gets a WireGuard file with
+ * today's content. Render the file after this request.
+ */
+export interface NodeConfigRequest {
+  /** Replaces the device's public key, base64. Its old file stops working at once. */
+  wgPublicKey?:
+    | string
+    | undefined;
+  /** The file omits the DNS server. */
+  noDns: boolean;
+  /** The file omits IPv6. */
+  ipv4Only: boolean;
+}
+
+/** DeviceConfig is the content of a device's WireGuard file, without its own keys. */
+export interface DeviceConfig {
+  /** As in NodeConfigRequest. */
+  noDns: boolean;
+  ipv4Only: boolean;
+  /** CIDR notation. */
+  addresses: string[];
+  /** 0: none. */
+  listenPort: number;
+  /** Base64. Empty if the device connects to its peers directly. */
+  gatewayKey: string;
+  gatewayEndpoint: string;
+  dns: string[];
+  /** The prefixes that go to the gateway, or to subnet routers and the exit node. */
+  networks: string[];
+  /** Without a gateway: the exit node, a digest of the peers, and a digest of each subnet with its router. */
+  exitId: string;
+  peersDigest: string;
+  routersDigest: string;
+}
+
+/** DeviceConfigSummary answers GET tenants/{t}/cvlans/{c}/configs: the active devices, by Node.config_state. */
+export interface DeviceConfigSummary {
+  /** At most 20 names. */
+  outdated: string[];
+  outdatedCount: number;
+  /** At most 20 names. */
+  unknown: string[];
+  unknownCount: number;
 }
 
 /** NodeCreateRequest is the body of POST tenants/{t}/nodes: a plain WireGuard device. */
@@ -213,6 +266,8 @@ export interface NodeColumns {
     | undefined;
   /** 1 or 0 for each node. */
   presenceKnown: string;
+  /** Node.config_state, followed by Node.config_changes, separated by spaces. */
+  configs?: SharedTexts | undefined;
 }
 
 /** SharedTexts is a column of texts that many nodes have in common. */
@@ -236,6 +291,7 @@ export interface NodeEvent {
   deleted?: NodeDeleted | undefined;
   endpointsChanged?: NodeEndpointsChanged | undefined;
   tagsChanged?: NodeTagsChanged | undefined;
+  configIssued?: NodeConfigIssued | undefined;
 }
 
 export interface NodeCreated {
@@ -328,6 +384,16 @@ export interface NodeTagsChanged {
   nodeId: string;
   /** Sorted, each once. */
   tags: string[];
+}
+
+/** NodeConfigIssued records the WireGuard file of a device. Came with feature level 8. */
+export interface NodeConfigIssued {
+  nodeId: string;
+  config?:
+    | DeviceConfig
+    | undefined;
+  /** 32 bytes; present if the file has a new key. */
+  wgPublicKey?: Uint8Array | undefined;
 }
 
 /** DiscoverResponse answers GET /client/discover?tenant=SLUG. */

@@ -169,7 +169,10 @@ export interface Chain {
 
 /** ChainLink is a part of the way that works, or does not. */
 export interface ChainLink {
-  /** sender, rules, way, receiver, network (behind the receiver), program. */
+  /**
+   * sender, rules, way, receiver, network (behind the receiver), program.
+   * config and receiver_config: the WireGuard file of a device, if it is outdated or not on record.
+   */
   kind: string;
   /** ok, broken; unknown: nothing reports it. */
   state: string;

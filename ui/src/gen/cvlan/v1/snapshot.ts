@@ -3,6 +3,7 @@
 
 /* eslint-disable */
 import type { CaRecord } from "./ca";
+import type { DeviceConfig } from "./node";
 import type { PolicyRuleAdded, PolicyService, PolicyTest } from "./policy";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, Sealed } from "./system";
@@ -150,6 +151,9 @@ export interface SavedNode {
   upgradeRequest: string;
   /** Last change that peers are told of, but for tags and groups, where it is not peer_revision. */
   describedRevision: string;
+  /** The last WireGuard file of a device, and when it was issued. */
+  config?: DeviceConfig | undefined;
+  configIssuedMs: string;
 }
 
 export interface SavedToken {

@@ -1,0 +1,111 @@
+//! Records the WireGuard file that a client has issued for a device, and rotates the device's key.
+
+use crate::device_config::{Configs, IssuedConfig};
+use crate::event::Stamp;
+use crate::id::{NodeId, TenantId};
+use crate::meta::Meta;
+use crate::nouns::device::key_taken;
+use crate::nouns::node::{change, node_unknown};
+use crate::public_key::check_wg_key;
+use crate::rejection::Rejection;
+use crate::rng::Rng;
+use crate::shared_index::SharedIndex;
+use crate::state::{Node, Reached, State, TenantState, WgKey};
+use cvlan_proto::v1::{self, node_event::Kind};
+use serde::{Deserialize, Serialize};
+
+/// A file was issued for a device.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IssueConfig {
+    /// The tenant of the device.
+    pub tenant: TenantId,
+    /// The device.
+    pub id: NodeId,
+    /// The receiving controller computes it: that reads every node, which would stall the write pipeline.
+    #[serde(with = "crate::proto_serde")]
+    pub config: v1::DeviceConfig,
+    /// The public key of the file, if it replaces the device's key.
+    pub wg_key: Option<WgKey>,
+}
+
+impl IssueConfig {
+    /// No event if the same file is on record.
+    pub(super) fn decide(
+        &self,
+        state: &State,
+        tenant: &TenantState,
+        meta: &Meta,
+    ) -> Result<Vec<Kind>, Rejection> {
+        let node = tenant.nodes.get(&self.id).ok_or_else(node_unknown)?;
+        crate::event::check_revision(meta, node.revision)?;
+        check_is_device(node)?;
+        let new_key = self.wg_key.filter(|key| *key != node.wg_key);
+        check_wg_key(&self.wg_key.unwrap_or(node.wg_key))?;
+        if new_key.is_some_and(|key| state.has_wg_key(&key)) {
+            return Err(key_taken());
+        }
+        let is_recorded = node.details.config().is_some_and(|issued| issued.config == self.config);
+        if is_recorded && new_key.is_none() {
+            return Ok(Vec::new());
+        }
+        let issued = v1::NodeConfigIssued {
+            node_id: node.id.text(),
+            config: Some(self.config.clone()),
+            wg_public_key: new_key.map(Vec::from),
+        };
+        Ok(vec![Kind::ConfigIssued(issued.into())])
+    }
+
+    /// A command for random histories; half of them rotate the key.
+    pub(super) fn random(
+        rng: &mut Rng,
+        state: &State,
+        tenant: &TenantState,
+        id: NodeId,
+    ) -> Option<Self> {
+        let config =
+            Configs::new(state, tenant).wanted(tenant.nodes.get(&id)?, false, false).ok()?;
+        let wg_key = rng.one_in(2).then(|| rng.bytes());
+        Some(Self { tenant: tenant.record.id, id, config, wg_key })
+    }
+}
+
+fn check_is_device(node: &Node) -> Result<(), Rejection> {
+    let name = &node.name;
+    if node.reached == Reached::AsGateway {
+        let detail = format!(
+            "{name} is a gateway, and its vrouter has the key; name a plain WireGuard device"
+        );
+        return Err(Rejection::conflict("node_is_gateway", detail));
+    }
+    if node.enrolment.is_some() {
+        let detail = format!(
+            "{name} runs cvlan-ctrl, which manages its key and peers; name a plain WireGuard device"
+        );
+        return Err(Rejection::conflict("node_runs_agent", detail));
+    }
+    Ok(())
+}
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: Stamp,
+    tenant: TenantId,
+    event: &v1::NodeConfigIssued,
+) {
+    let id = NodeId::of(&event.node_id);
+    let new_key = event.wg_public_key.as_deref().and_then(|key| WgKey::try_from(key).ok());
+    let config = event.config.clone().unwrap_or_default();
+    let mut is_found = false;
+    change(state, stamp, tenant, (id, new_key.is_some()), |node, _| {
+        node.details.set_config(IssuedConfig { config, issued_ms: stamp.time_ms });
+        node.wg_key = new_key.unwrap_or(node.wg_key);
+        is_found = true;
+    });
+    let Some(key) = new_key.filter(|_| is_found) else { return };
+    state.wg_keys.remove();
+    state.wg_keys.insert(&key, id);
+    if state.wg_keys.due() {
+        state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
+    }
+}

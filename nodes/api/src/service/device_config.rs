@@ -1,0 +1,121 @@
+//! The WireGuard files of devices: recording one, and finding the outdated ones.
+
+use crate::base::problem::Problem;
+use crate::service::{App, Caller, Output, node};
+use cvlan_core::cvlan::cvlan_unknown;
+use cvlan_core::device_config::{Change, ConfigState, Configs};
+use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
+use cvlan_core::rules::LEVEL_8;
+use cvlan_core::state::TenantState;
+use cvlan_core::{Command, State};
+use cvlan_proto::v1;
+use cvlan_raft::Head;
+use std::net::IpAddr;
+
+/// Maximum number of devices in each list of a summary.
+const NAMES_MAX: usize = 20;
+
+/// Records that a device gets a file with today's content, and replaces its key if the request has one.
+pub async fn issue(
+    app: &App,
+    caller: &Caller,
+    home: &TenantState,
+    name: &str,
+    request: v1::NodeConfigRequest,
+) -> Result<Output<v1::Node>, Problem> {
+    app.level_needed(LEVEL_8)?;
+    let (tenant, id) = (home.record.id, node::find(home, name)?.id);
+    let wg_key = request.wg_public_key.as_deref().map(node::wg_key).transpose()?;
+    let config = {
+        // A member that lags would record an older file than the client renders.
+        let head = app.newest_head().await?;
+        let (home, device) = head.machine.node_find(id).ok_or_else(node_unknown)?;
+        Configs::new(&head.machine, home).wanted(device, request.no_dns, request.ipv4_only)?
+    };
+    let command = NodeCommand::IssueConfig(Box::new(IssueConfig { tenant, id, config, wg_key }));
+    let answer = app.write(caller, Command::Node(command)).await?;
+    let head = app.log.head();
+    let (_, device) = head.machine.node_find(id).ok_or_else(node_unknown)?;
+    Ok(app.written(&answer, node::proto(app, device)).revision(device.revision.0))
+}
+
+/// The active devices of a CVLAN whose file is outdated or not on record.
+pub fn summary(
+    head: &Head<State>,
+    home: &TenantState,
+    cvlan: &str,
+) -> Result<Output<v1::DeviceConfigSummary>, Problem> {
+    let cvlan = home.cvlan_find(cvlan).ok_or_else(cvlan_unknown)?.record.id;
+    let mut configs = Configs::new(&head.machine, home);
+    let mut summary = v1::DeviceConfigSummary::default();
+    for node in home.nodes.values().filter(|it| it.cvlan == cvlan && it.status == Status::Active) {
+        let (count, names) = match configs.state_of(node) {
+            Some(ConfigState::Outdated(_)) => (&mut summary.outdated_count, &mut summary.outdated),
+            Some(ConfigState::Unknown) => (&mut summary.unknown_count, &mut summary.unknown),
+            Some(ConfigState::Current) | None => continue,
+        };
+        *count += 1;
+        if names.len() < NAMES_MAX {
+            names.push(node.name.to_string());
+        }
+    }
+    Ok(Output::read(head, summary))
+}
+
+/// The effect of a device's file on one connection.
+pub(super) struct Finding {
+    /// The file is known to stop this connection.
+    pub blocks: bool,
+    pub text: String,
+    pub remedy: String,
+}
+
+/// Checks the file of `device` for a connection with `peer`, or with an `address` behind that peer.
+pub(super) fn check_connection(
+    state: &State,
+    home: &TenantState,
+    device: &Node,
+    (peer, address): (&Node, Option<IpAddr>),
+) -> Option<Finding> {
+    let name = &device.name;
+    let remedy = format!(
+        "issue a new file with `cvlanctl node config {name} --new-key`, and import it on {name}"
+    );
+    let is_direct = device.reached == Reached::Directly;
+    let found = Configs::new(state, home).state_of(device)?;
+    let ConfigState::Outdated(changes) = &found else {
+        let matters = found == ConfigState::Unknown && (!is_direct || address.is_some());
+        let text =
+            format!("the WireGuard file of {name} is not on record, so it may lack newer settings");
+        return matters.then_some(Finding { blocks: false, text, remedy });
+    };
+    let issued = device.details.config();
+    // A handshake with the gateway proves that the file has its key and a working endpoint.
+    let is_online = state.device_presence(home, device).online;
+    let stops_tunnel = |change: &Change| match change {
+        Change::Key => true,
+        Change::Gateway | Change::GatewayKey | Change::GatewayEndpoint => !is_online,
+        Change::Routes | Change::Exit | Change::Dns | Change::Peers | Change::Interface => false,
+    };
+    let next_hop = match peer.reached {
+        Reached::ThroughGateway => {
+            home.gateways.get(&peer.cvlan).and_then(|it| home.nodes.get(&it.node?)).map(|it| &**it)
+        }
+        Reached::Directly | Reached::AsGateway => Some(peer),
+    };
+    let is_newer =
+        |hop: &&Node| is_direct && issued.is_some_and(|it| hop.created_ms > it.issued_ms);
+    let is_unrouted = |address: &IpAddr| issued.is_some_and(|it| !it.routes(*address));
+    let parts = found.change_codes().join(", ").replace('_', " ");
+    let outdated = format!("the WireGuard file of {name} is outdated ({parts})");
+    let (blocks, text) = if changes.iter().any(stops_tunnel) {
+        (true, outdated)
+    } else if let Some(address) = address.filter(is_unrouted) {
+        (true, format!("{outdated}, and has no route to {address}"))
+    } else if let Some(hop) = next_hop.filter(is_newer) {
+        (true, format!("{outdated}, and lacks the peer {}", hop.name))
+    } else {
+        (false, format!("{outdated}, but this connection may still work"))
+    };
+    Some(Finding { blocks, text, remedy })
+}
