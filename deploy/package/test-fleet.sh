@@ -99,6 +99,14 @@ case_good() {
   must good 'cmp /var/lib/cvlan-update/installed /shared/good.deb && cvlancli ping anchor --count 1'
   echo "an update that works stays"
 }
+case_phone() {
+  ! on ctl 'cvlan-api setup 10.99.0.1 --gateway' >"$work/ctl.out" 2>&1 || failed ctl "setup ran without the gateway's package"
+  said ctl "needs the package cvlan-gateway"
+  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && cvlan-api setup 10.99.0.1 --gateway && cvlanctl node create phone'
+  said ctl "^Endpoint = 10.99.0.1:51900"
+  until_on anchor 'cvlancli ping gateway --count 1'
+  echo "setup starts a gateway for phones"
+}
 case_dead() {
   local own
   own=$(on dead "ip -4 -o address show eth0 | grep -o '10[.0-9]*' | head -1")
@@ -171,6 +179,7 @@ if [ -z "${CVLAN_SOAK-}" ]; then
   is_back good "cvlan-ctrl does not start"
   until_on good 'cvlan-ctrl status --check'
   case_good
+  case_phone
   exit
 fi
 

@@ -25,6 +25,7 @@ use tracing_subscriber::prelude::*;
 mod offline;
 mod ready;
 mod setup;
+mod setup_gateway;
 mod setup_settings;
 
 /// The exit code of clap, too.

@@ -1,5 +1,6 @@
 //! `cvlan-api setup NAME`: from an installed package to the line that brings machines in.
 
+use crate::setup_gateway::GatewayOffer;
 use crate::setup_settings::ServiceSettings;
 use anyhow::{Context, bail};
 use clap::Args;
@@ -30,6 +31,8 @@ pub struct Setup {
     /// The first network
     #[arg(long, value_name = "NAME", default_value = "office")]
     cvlan: String,
+    #[command(flatten)]
+    gateway: GatewayOffer,
 }
 
 impl Setup {
@@ -54,6 +57,7 @@ impl Setup {
                 self.host
             );
         }
+        self.gateway.check(settings.joins())?;
         let is_new = settings.write(Path::new(SETTINGS))?;
         eprintln!("{SETTINGS} {}", if is_new { "is written" } else { "is there already" });
         let url = settings.api_url();
@@ -75,13 +79,14 @@ impl Setup {
             return Ok(ExitCode::SUCCESS);
         }
         self.network_make()?;
+        let gateway = self.gateway.run(&self.host, &self.cvlan, cvlanctl);
         eprintln!(
             "\nThe web page is at {url}. Log in as admin, with the password that this shows:\n  \
              sudo grep '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
         );
         let create = ["token", "create", "--install", "--expires", "24h", "--max-uses", "10"];
         run(cvlanctl().args(["-t", &self.tenant]).args(create).args(["--cvlan", &self.cvlan]))?;
-        Ok(ExitCode::SUCCESS)
+        gateway.map(|()| ExitCode::SUCCESS)
     }
 
     fn log_in(&self, url: &str) -> anyhow::Result<()> {
