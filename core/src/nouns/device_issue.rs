@@ -5,7 +5,6 @@ use crate::event::Stamp;
 use crate::id::{NodeId, TenantId};
 use crate::meta::Meta;
 use crate::nouns::device::key_taken;
-use crate::nouns::node::{change, node_unknown};
 use crate::public_key::check_wg_key;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
@@ -33,10 +32,9 @@ impl IssueConfig {
     pub(super) fn decide(
         &self,
         state: &State,
-        tenant: &TenantState,
         meta: &Meta,
+        node: &Node,
     ) -> Result<Vec<Kind>, Rejection> {
-        let node = tenant.nodes.get(&self.id).ok_or_else(node_unknown)?;
         crate::event::check_revision(meta, node.revision)?;
         check_is_device(node)?;
         let new_key = self.wg_key.filter(|key| *key != node.wg_key);
@@ -87,22 +85,20 @@ fn check_is_device(node: &Node) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub(super) fn apply(
-    state: &mut State,
-    stamp: Stamp,
-    tenant: TenantId,
-    event: &v1::NodeConfigIssued,
-) {
-    let id = NodeId::of(&event.node_id);
-    let new_key = event.wg_public_key.as_deref().and_then(|key| WgKey::try_from(key).ok());
+fn new_key_of(event: &v1::NodeConfigIssued) -> Option<WgKey> {
+    WgKey::try_from(event.wg_public_key.as_deref()?).ok()
+}
+
+pub(super) fn apply(node: &mut Node, stamp: Stamp, event: &v1::NodeConfigIssued) {
     let config = event.config.clone().unwrap_or_default();
-    let mut is_found = false;
-    change(state, stamp, tenant, (id, new_key.is_some()), |node, _| {
-        node.details.set_config(IssuedConfig { config, issued_ms: stamp.time_ms });
-        node.wg_key = new_key.unwrap_or(node.wg_key);
-        is_found = true;
-    });
-    let Some(key) = new_key.filter(|_| is_found) else { return };
+    node.details.set_config(IssuedConfig { config, issued_ms: stamp.time_ms });
+    node.wg_key = new_key_of(event).unwrap_or(node.wg_key);
+}
+
+/// Replaces the device's old key in the index of WireGuard keys.
+pub(super) fn index_new_key(state: &mut State, event: &v1::NodeConfigIssued) {
+    let id = NodeId::of(&event.node_id);
+    let Some(key) = new_key_of(event).filter(|_| state.node_find(id).is_some()) else { return };
     state.wg_keys.remove();
     state.wg_keys.insert(&key, id);
     if state.wg_keys.due() {

@@ -17,7 +17,7 @@ use crate::noun::Noun;
 use crate::nouns::device::{self, fact};
 use crate::nouns::device_issue;
 use crate::nouns::node_bulk_change::{facts_of_all, one_change};
-use crate::nouns::node_change::changes;
+use crate::nouns::node_change::{changes, is_about_alone};
 use crate::nouns::node_row::{fill_row, node_from_row};
 use crate::nouns::registration::register;
 use crate::presence;
@@ -278,7 +278,9 @@ impl Noun for NodeCommand {
                 change(id, &v1::NodeUpdateRequest { tags, ..Default::default() })?
             }
             Self::Change { id, request, .. } => change(id, request)?,
-            Self::IssueConfig(issue) => issue.decide(state, home, meta)?,
+            Self::IssueConfig(issue) => {
+                issue.decide(state, meta, home.nodes.get(&issue.id).ok_or_else(node_unknown)?)?
+            }
             Self::About { id, about, .. } => {
                 let node = home.nodes.get(id).ok_or_else(node_unknown)?;
                 about_changed(ctx, node, about)?.into_iter().collect()
@@ -372,7 +374,11 @@ impl Noun for NodeCommand {
                     node.tags = list(&*e.tags);
                 })
             }
-            Some(Kind::ConfigIssued(e)) => device_issue::apply(state, stamp, tenant, e),
+            Some(Kind::ConfigIssued(e)) => {
+                let target = (NodeId::of(&e.node_id), e.wg_public_key.is_some());
+                change(state, stamp, tenant, target, |node, _| device_issue::apply(node, stamp, e));
+                device_issue::index_new_key(state, e);
+            }
             Some(Kind::Deleted(e)) => apply_deleted(state, stamp, tenant, NodeId::of(&e.node_id)),
             None => {}
         }
@@ -468,12 +474,6 @@ impl Noun for NodeCommand {
         };
         Some(Self::Add { tenant: home, items: vec![NewNode { id, request }] })
     }
-}
-
-fn is_about_alone(event: &v1::NodeUpdated) -> bool {
-    let v1::NodeUpdated { name, status, description, about, through_gateway, exit_id, .. } = event;
-    let texts = name.is_some() || status.is_some() || description.is_some();
-    about.is_some() && !texts && through_gateway.is_none() && exit_id.is_none()
 }
 
 /// A node's end, as its event says it.
@@ -635,7 +635,7 @@ fn files_texts(state: &State) -> bool {
 }
 
 /// Changes a node, and files the change in its CVLAN's index if it is one `to_peers`.
-pub(super) fn change(
+fn change(
     state: &mut State,
     stamp: Stamp,
     tenant: TenantId,

@@ -83,6 +83,13 @@ pub(crate) fn changes(
     Ok(kinds)
 }
 
+/// Returns true if the event contains only a machine's report about itself.
+pub(super) fn is_about_alone(event: &v1::NodeUpdated) -> bool {
+    let v1::NodeUpdated { name, status, description, about, through_gateway, exit_id, .. } = event;
+    let texts = name.is_some() || status.is_some() || description.is_some();
+    about.is_some() && !texts && through_gateway.is_none() && exit_id.is_none()
+}
+
 fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<String>, Rejection> {
     if name == &*node.name {
         return Ok(None);
