@@ -118,6 +118,26 @@ pub fn permit(
     Err(forbidden(permission))
 }
 
+/// Events that an API key never causes, whatever its role, and what each would do. With a password
+/// or a second key, the holder of a leaked key would keep access after its deletion.
+const USER_ONLY_EVENTS: [(&str, &str); 3] = [
+    ("api_key.created", "create API keys"),
+    ("user.password_changed", "change a password"),
+    ("user.session_ended", "end a user's session"),
+];
+
+/// Refuses an API key an event that only a user may cause. `event` is `noun.verb`, as in the audit
+/// record. The check is on events so that it covers every command and route that leads to one.
+pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
+    match (actor, USER_ONLY_EVENTS.iter().find(|(name, _)| *name == event)) {
+        (Actor::ApiKey(..), Some((_, action))) => Err(Rejection::forbidden(
+            "forbidden",
+            format!("an API key cannot {action}; log in as a user"),
+        )),
+        _ => Ok(()),
+    }
+}
+
 fn user_gone() -> Rejection {
     Rejection::unproven("user_gone", "this user was deleted; log in as another")
 }

@@ -1,6 +1,7 @@
 //! [`Rules`]: our [`Machine`]. Sends each command and event to its noun, and makes the envelope
 //! around every fact.
 
+use crate::access::permit_event;
 use crate::event::{Fact, Stamp};
 use crate::id::{CommandId, Seq, TenantId};
 use crate::machine::{Context, Machine, Once, Sender, SystemFact, Unreadable};
@@ -48,7 +49,13 @@ impl Machine for Rules {
         if let (Some(_), Some(first)) = (&meta.idempotency, facts.first()) {
             idempotency::check_limit(&state.used_keys, first.tenant, ctx.time_ms)?;
         }
-        Ok(envelopes(state, ctx, meta, facts))
+        let events = envelopes(state, ctx, meta, facts);
+        if matches!(meta.actor, Actor::ApiKey(..)) {
+            for (noun, verb) in events.iter().map(kind_of) {
+                permit_event(&meta.actor, &format!("{noun}.{verb}"))?;
+            }
+        }
+        Ok(events)
     }
 
     fn weight(command: &CommandEnvelope) -> usize {

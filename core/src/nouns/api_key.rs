@@ -154,17 +154,6 @@ fn fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::ApiKey(v1::ApiKeyEvent { kind: Some(kind) }) }
 }
 
-/// A key that could make others would live for ever: whoever has found it makes the next one.
-fn may_create(meta: &Meta) -> Result<(), Rejection> {
-    match meta.actor {
-        Actor::ApiKey(..) => Err(Rejection::forbidden(
-            "forbidden",
-            "an API key cannot create API keys; log in as a user",
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn life_check(life_ms: u64) -> Result<(), Rejection> {
     if LIFE_MS.contains(&life_ms) {
         return Ok(());
@@ -196,7 +185,6 @@ impl Noun for ApiKeyCommand {
         match self {
             Self::Create { tenant, id, name, role, secret_hash, life_ms } => {
                 permit(state, &meta.actor, Permission::PeopleWrite, *tenant)?;
-                may_create(meta)?;
                 if !tenant.is_nil() && !state.tenants.contains_key(tenant) {
                     return Err(tenant_unknown());
                 }
@@ -521,6 +509,11 @@ mod tests {
         w.ok(create(None, 3, "backup", "superadmin"));
         let actor = |n, name: &str| Actor::ApiKey(key(n), name.to_owned());
         let net = |t, n| cvlan_create(t, n, &format!("net{n}"), "", "");
+        let ann = crate::testing::user(1);
+        let of_user = crate::Command::User;
+        let password = crate::user::UserCommand::Password { id: ann, password_hash: "x".into() };
+        let session = crate::id::SessionId::default();
+        let logout = crate::user::UserCommand::EndSession { id: ann, session };
         for (n, command, wanted) in [
             (1, net(1, 11), Ok(1)),
             (1, net(2, 12), Err("tenant_not_found")),
@@ -528,6 +521,9 @@ mod tests {
             (2, user_create(Some(1), 1, "ann", "member"), Ok(1)),
             (2, create(Some(1), 9, "more", "member"), Err("forbidden")),
             (3, create(Some(1), 9, "more", "member"), Err("forbidden")),
+            (2, of_user(password.clone()), Err("forbidden")),
+            (3, of_user(password), Err("forbidden")),
+            (3, of_user(logout), Err("forbidden")),
             (3, net(2, 12), Ok(1)),
             (3, report(vec![key(1)]), Err("forbidden")),
             (2, delete(1, 1), Ok(1)),

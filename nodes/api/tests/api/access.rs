@@ -106,7 +106,9 @@ async fn check_every_route(with_api_keys: bool) {
                 Whose::Cluster => TenantId::default(),
                 Whose::Own => *home,
             };
-            if allowed(*role, *home, permission, tenant) {
+            let is_refused_key =
+                with_api_keys && *role != Role::Superadmin && is_for_users_only(route);
+            if allowed(*role, *home, permission, tenant) && !is_refused_key {
                 // Past the door: what stops it now is the nonsense itself.
                 let stopped = match answer.status {
                     200 => route.request.is_empty(),
@@ -132,6 +134,53 @@ async fn check_every_route(with_api_keys: bool) {
             }
         }
     }
+    assert_eq!(controller.seq(), seq, "nothing was written");
+}
+
+/// Returns true if the route sets a credential or ends a session. Panics at a write to users or API
+/// keys that is in neither list, so that the author of a new route has to decide.
+fn is_for_users_only(route: &Route) -> bool {
+    let is_about_accounts = ["user.", "api_key."].iter().any(|noun| route.audit.starts_with(noun))
+        || !route.reads()
+            && ["/me", "/users", "/api-keys"]
+                .iter()
+                .any(|part| route.path.ends_with(part) || route.path.contains(&format!("{part}/")));
+    match route.audit {
+        "api_key.created" | "user.password_changed" | "user.session_ended" => true,
+        // Scripts provision users. The deletion of the key lists those that it created or changed.
+        "user.created" | "user.role_changed" | "user.deleted" | "api_key.deleted" => false,
+        event => {
+            assert!(!is_about_accounts, "{}: may an API key cause {event:?}?", route.path);
+            false
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_route_lets_an_api_key_set_a_credential() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let key = admin.api_key("", "root", "superadmin").await;
+    for (users, role) in [("/users", "superadmin"), ("/tenants/acme/users", "member")] {
+        key.post(users, json!({"name": "u", "role": role, "password": PASSWORD})).await.expect(201);
+    }
+    report_uses(controller.running.app()).await.unwrap();
+    let (seq, mut refused) = (controller.seq(), 0);
+    // A public route ignores the key: it takes the user's own password or refresh token.
+    let routes = ROUTES.iter().filter(|r| is_for_users_only(r) && r.access != Access::Public);
+    for route in routes {
+        let path = route.path.replace("{t}", "acme").replace("{user}", "u");
+        for headers in [&[][..], &[("idempotency-key", "once")]] {
+            let mut request = key.request(route.method.clone(), &path);
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            send(request.json(&sample(&route.method, route.path))).await.problem(403, "forbidden");
+        }
+        refused += 1;
+    }
+    assert!(refused >= 5, "only {refused} routes were tried");
     assert_eq!(controller.seq(), seq, "nothing was written");
 }
 

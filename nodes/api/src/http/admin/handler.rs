@@ -23,7 +23,7 @@ use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::State;
-use cvlan_core::access::{Permission, allowed, api_key_gone, permit, tenant_unknown};
+use cvlan_core::access::{Permission, allowed, api_key_gone, permit, permit_event, tenant_unknown};
 use cvlan_core::api_key::api_key_parse;
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
@@ -205,6 +205,10 @@ impl Asked<'_> {
             }
         };
         let home = if idempotency_key.is_some() && session.is_some() { home } else { Ok(home?) };
+        // The log applies the same rule. Here it precedes the lookup of a user and the password hash.
+        if let (Some(session), Ok(_)) = (&session, &home) {
+            permit_event(&session.principal.actor(), self.route.audit)?;
+        }
         Ok(Granted { head, session, home, idempotency_key })
     }
 
