@@ -17,7 +17,7 @@ export interface Member {
   id: string;
   /** Unique among members. */
   name: string;
-  /** admitted, joined. */
+  /** admitted, joined; expired: the join token was not used in time. */
   state: string;
   /** HOST:PORT where other members reach it; empty until it joined. */
   address: string;

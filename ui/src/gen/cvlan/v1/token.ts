@@ -43,7 +43,7 @@ export interface Token {
   expiresAt?: string | undefined;
   createdAt?: string | undefined;
   revision: string;
-  /** active, expired, used_up. */
+  /** active, expired, used_up, cvlan_deleted. */
   status: string;
   note: string;
   /** Who made it; absent where no record has it. */

@@ -16,7 +16,7 @@ export interface VRouter {
   id: string;
   /** Unique among vrouters, [a-z0-9-], at most 63. */
   name: string;
-  /** admitted, joined. */
+  /** admitted, joined; expired: the join token was not used in time. */
   state: string;
   /**
    * HOST:PORT of its first gateway's WireGuard socket; empty until it joined. Each other gateway has a port of its own:
