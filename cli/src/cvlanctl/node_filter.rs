@@ -8,6 +8,9 @@
 //!          | "trouble"
 //!          | TEXT                             a part of the name, an address, the host name or the description
 //! ```
+//! A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
+//! contains `:` or `.`. Their hex digits would otherwise match words such as `db`.
+//!
 //! A word in quotation marks is a TEXT. The page's examples are the tests of both.
 
 use crate::print::{number, text};
@@ -22,6 +25,9 @@ use std::collections::BTreeSet;
 #[serde(default, rename_all = "camelCase")]
 struct Facts {
     text: String,
+    id: String,
+    /// The IPv6 address and the endpoints.
+    addresses: String,
     tags: Vec<String>,
     network: String,
     owner: String,
@@ -60,6 +66,8 @@ const FIELDS: [(&str, &[&str], &str); 6] = [
     ("state", &STATES, "state offline"),
     ("way", &WAYS, "way relayed"),
 ];
+/// Minimum length of a word that is compared with the start of an id.
+const ID_PREFIX_MIN: usize = 8;
 const MINUTE_MS: u64 = 60_000;
 /// Units of time, shortest first.
 const UNITS: [(&[&str], u64); 4] = [
@@ -211,7 +219,11 @@ impl Wanted {
                 facts.off_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= *least_ms)
             }
             Self::Trouble => facts.trouble,
-            Self::Text(text) => facts.text.contains(text),
+            Self::Text(text) => {
+                facts.text.contains(text)
+                    || text.len() >= ID_PREFIX_MIN && facts.id.starts_with(text)
+                    || text.contains([':', '.']) && facts.addresses.contains(text)
+            }
         }
     }
 }
@@ -247,9 +259,10 @@ fn facts(node: &Value, needed: &BTreeSet<String>) -> Facts {
     let seen = Some(text(node, "lastSeenAt")).filter(|at| !at.is_empty());
     let since: Option<Timestamp> =
         serde_json::from_value(seen.unwrap_or_else(|| text(node, "createdAt")).into()).ok();
-    let fields = ["name", "ipv4", "ipv6", "endpoints", "hostname", "description", "id"];
     Facts {
-        text: fields.map(small).join(" "),
+        text: ["name", "ipv4", "hostname", "description"].map(small).join(" "),
+        id: small("id"),
+        addresses: ["ipv6", "endpoints"].map(small).join(" "),
         tags: list("tags"),
         network: small("cvlanName"),
         owner: String::new(),
@@ -303,13 +316,16 @@ mod tests {
     #[test]
     fn a_node_of_a_list_has_these_facts() {
         let node = json!({
-            "id": "n1", "name": "nas", "cvlanName": "office", "tokenId": "t", "online": false, "status": "active",
+            "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "cvlanName": "office", "tokenId": "t", "online": false, "status": "active",
             "lastSeenAt": "2026-12-20T12:00:00Z", "tags": ["lab"], "os": "Linux 6.1", "agentVersion": "0.2.0+c0ffee12",
         });
         let (now_ms, needed) = (1_797_940_800_000, BTreeSet::from(["n1".to_owned()]));
         for (text, holds) in [
             ("nas tag lab network office system linux version 0.2 off 2 days", true),
             ("trouble", true),
+            ("n1", false),
+            ("db", false),
+            ("fdb0::1 2001:db8:", true),
             ("off 3 days", false),
             ("state online", false),
         ] {

@@ -9,13 +9,19 @@
  *           | "trouble"
  *           | TEXT                             a part of the name, an address, the host name or the description
  *
+ * A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
+ * contains `:` or `.`. Their hex digits would otherwise match words such as `db`.
+ *
  * A word in quotation marks is a TEXT, also if it is one of the words above.
  */
 
 /** What a filter knows of a machine. Texts are in small letters. */
 export interface Facts {
-  /** All that a plain word is looked for in. */
+  /** The fields of which any part matches a plain word. */
   text: string;
+  id?: string;
+  /** The IPv6 address and the endpoints. */
+  addresses?: string;
   tags: readonly string[];
   network: string;
   owner: string;
@@ -148,6 +154,15 @@ function wordsOf(text: string): Words {
   };
 }
 
+/** Minimum length of a word that is compared with the start of an id. */
+const ID_PREFIX_MIN = 8;
+
+function textHolds(word: string): Holds {
+  const [mayBeId, mayBeAddress] = [word.length >= ID_PREFIX_MIN, /[:.]/.test(word)];
+  return ({ text, id = "", addresses = "" }) =>
+    text.includes(word) || (mayBeId && id.startsWith(word)) || (mayBeAddress && addresses.includes(word));
+}
+
 export function filterParse(text: string): Filter {
   const words = wordsOf(text);
   const terms: Term[] = [];
@@ -166,7 +181,7 @@ export function filterParse(text: string): Filter {
     const read = Object.hasOwn(FIELDS, word) ? FIELDS[word] : undefined;
     if (!read) {
       const value = word.replaceAll('"', "");
-      terms.push({ field: "text", value, not, holds: (facts) => facts.text.includes(value) });
+      terms.push({ field: "text", value, not, holds: textHolds(value) });
       continue;
     }
     const found = read(words);

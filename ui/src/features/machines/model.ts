@@ -68,7 +68,7 @@ function machineOf(node: Node, network: string, owner: string, losses: readonly 
   const condition = nodeCondition(node, losses);
   const state = nodeState(node);
   const written = `${hostname} ${nodeTextsLine(node)}`.toLowerCase();
-  const text = `${name} ${ipv4} ${ipv6} ${endpoints.join(" ")} ${written} ${id}`;
+  const text = `${name} ${ipv4} ${written}`;
   const since = state === "offline" ? (lastSeenAt ?? createdAt) : undefined;
   // Without a spread, which would take most of the time.
   return {
@@ -85,6 +85,8 @@ function machineOf(node: Node, network: string, owner: string, losses: readonly 
     seenAt: online ? undefined : lastSeenAt,
     facts: {
       text,
+      id,
+      addresses: `${ipv6} ${endpoints.join(" ")}`,
       tags,
       network,
       owner,
