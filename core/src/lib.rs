@@ -25,6 +25,7 @@ pub mod ca;
 pub mod change_index;
 pub mod cluster_key;
 pub mod device_config;
+pub mod consequence;
 pub mod device_presence;
 mod event;
 mod event_level;

@@ -139,6 +139,66 @@ pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Maki
     Ok(found)
 }
 
+/// An event by which an actor created a resource that grants access, or by which it was the last to
+/// set a user's password or role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The resource, the event and the actor.
+    pub making: Making,
+    /// The resource's tenant; nil for the cluster.
+    pub tenant: TenantId,
+    /// The resource's noun.
+    pub noun: String,
+    /// The event's verb.
+    pub verb: String,
+}
+
+const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
+    AND noun IN ('user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
+    AND (kind IN ('created', 'admitted') OR (kind IN ('password_changed', 'role_changed') \
+    AND NOT EXISTS (SELECT 1 FROM audit later \
+    WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq))) AND actor = ";
+
+/// The newest `limit` grants of an actor.
+pub(crate) fn grants(
+    db: &(impl Ask + ?Sized),
+    actor: Uuid,
+    limit: usize,
+) -> Result<Vec<Grant>, Error> {
+    let mut sql = Sql { text: GRANTS.to_owned(), args: Vec::new() };
+    sql.arg(Value::Bytes(actor.as_bytes().to_vec()));
+    sql.push(" ORDER BY seq DESC LIMIT ");
+    sql.arg(Value::Int(int(limit as u64)));
+    let mut found = Vec::new();
+    db.ask(&sql, &mut |row| {
+        let (seq, id) = (Seq(row.number()?), Uuid::from_bytes(row.epoch()?));
+        let tenant = TenantId(Uuid::from_bytes(row.epoch()?));
+        let making = Making { id, seq, actor };
+        found.push(Grant { making, tenant, noun: row.text()?, verb: row.text()? });
+        Ok(true)
+    })?;
+    Ok(found)
+}
+
+/// Maximum number of a resource's updates that are searched for its name.
+const NAMINGS_MAX: usize = 64;
+
+/// The events that may hold the last name of a resource: its newest updates, then its creation.
+pub(crate) fn namings(db: &(impl Ask + ?Sized), id: Uuid) -> Result<Vec<Seq>, Error> {
+    let mut found = Vec::new();
+    for kind in ["updated", "created"] {
+        let mut sql =
+            Sql { text: "SELECT seq FROM audit WHERE id = ".to_owned(), args: Vec::new() };
+        sql.arg(Value::Bytes(id.as_bytes().to_vec()));
+        sql.push(&format!(" AND kind = '{kind}' ORDER BY seq DESC LIMIT {NAMINGS_MAX}"));
+        db.ask(&sql, &mut |row| {
+            found.push(Seq(row.number()?));
+            Ok(true)
+        })?;
+    }
+    Ok(found)
+}
+
 pub(crate) fn statement(query: &AuditQuery, limit: usize) -> Sql {
     let mut sql = Sql { text: "SELECT seq FROM audit WHERE seq ".to_owned(), args: Vec::new() };
     sql.push(if query.oldest_first { ">= " } else { "<= " });

@@ -1,6 +1,6 @@
 //! The file: one connection that writes, a few that read, and what happens when it is damaged.
 
-use crate::audit::{self, AuditPage, AuditQuery, Making};
+use crate::audit::{self, AuditPage, AuditQuery, Grant, Making};
 use crate::error::Error;
 use crate::list::{self, Page, Query};
 use crate::nouns::{self, for_each_noun, tenant};
@@ -118,6 +118,16 @@ impl Views {
     /// How each of these things was made, as far as the audit goes back.
     pub fn makings(&self, ids: &[Uuid]) -> Result<Vec<Making>, Error> {
         self.read(|db| audit::makings(db, ids))
+    }
+
+    /// The newest `limit` events by which an actor granted access.
+    pub fn grants(&self, actor: Uuid, limit: usize) -> Result<Vec<Grant>, Error> {
+        self.read(|db| audit::grants(db, actor, limit))
+    }
+
+    /// The events that may hold the last name of a resource, newest first.
+    pub fn namings(&self, id: Uuid) -> Result<Vec<Seq>, Error> {
+        self.read(|db| audit::namings(db, id))
     }
 
     /// True once a read or write met damage: reads say [`Error::Busy`] until [`Views::rebuild`] has

@@ -37,7 +37,7 @@ mod target;
 mod testing;
 mod writer;
 
-pub use audit::{AuditPage, AuditQuery, Making};
+pub use audit::{AuditPage, AuditQuery, Grant, Making};
 pub use db::Views;
 pub use error::Error;
 pub use list::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query};

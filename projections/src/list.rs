@@ -23,8 +23,8 @@ pub const SEARCH_MAX: usize = 256;
 pub struct Query {
     /// Only what is in this CVLAN (nodes, tokens).
     pub cvlan: Option<CvlanId>,
-    /// Only what has this status (nodes: active, disabled; tokens: active, expired, used_up; API
-    /// keys: active, expired). Empty = all.
+    /// Only what has this status (nodes: active, disabled; tokens: active, expired, used_up,
+    /// cvlan_deleted; API keys: active, expired). Empty = all.
     pub status: String,
     /// Only what has this text in its name, host name, address or note (case does not matter), or
     /// an id that starts with it. Empty = all.
@@ -269,7 +269,7 @@ pub(crate) mod tests {
     pub(crate) fn shapes() -> BTreeSet<String> {
         let mut shapes = BTreeSet::new();
         for table in TABLES.iter().filter(|table| table.name != "audit") {
-            let statuses = ["", "active", "disabled", "expired", "used_up"];
+            let statuses = ["", "active", "disabled", "expired", "used_up", "cvlan_deleted"];
             let sorts =
                 table.sorts.iter().flat_map(|(sort, _)| [(*sort).to_owned(), format!("-{sort}")]);
             for sort in sorts {
@@ -421,18 +421,12 @@ pub(crate) mod tests {
                 );
             }
             for now_ms in [world.now_ms, world.now_ms + 400_000, u64::MAX] {
-                for status in ["active", "expired", "used_up"] {
+                for status in ["active", "expired", "used_up", "cvlan_deleted"] {
                     let query = Query { status: status.into(), now_ms, ..Query::default() };
                     let found = all(50, &query, |q| views.tokens(*home, q).unwrap());
-                    assert!(found.iter().all(|t| t.status == status));
-                    assert_eq!(
-                        found.len(),
-                        state
-                            .tokens
-                            .values()
-                            .filter(|t| t.to_proto(now_ms).status == status)
-                            .count()
-                    );
+                    let found: BTreeSet<_> = found.into_iter().map(|t| t.id).collect();
+                    let shown = state.tokens.values().map(|t| state.token_proto(t, now_ms));
+                    assert_eq!(found, shown.filter(|t| t.status == status).map(|t| t.id).collect());
                 }
             }
             for (id, cvlan) in &state.cvlans {

@@ -109,7 +109,7 @@ impl Gateway {
     }
 
     /// Can this vrouter be the active one? Before there is a key any of them can make it.
-    fn is_playable_by(&self, vrouter: VRouterId) -> bool {
+    pub(crate) fn is_playable_by(&self, vrouter: VRouterId) -> bool {
         self.vrouters.contains(&vrouter)
             && (self.node.is_none() || self.keys.contains_key(&vrouter))
     }

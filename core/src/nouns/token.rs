@@ -78,7 +78,7 @@ pub enum TokenCommand {
 }
 
 impl Token {
-    /// As people and scripts see it at `now_ms`.
+    /// The token by itself at `now_ms`. The API shows [`TenantState::token_proto`].
     pub fn to_proto(&self, now_ms: u64) -> v1::Token {
         let status = if self.expires_ms <= now_ms {
             "expired"
@@ -102,6 +102,23 @@ impl Token {
             // The record has it, not the state.
             created_by: None,
         }
+    }
+}
+
+impl TenantState {
+    /// The token with its status at `now_ms`, which also depends on its CVLAN.
+    pub fn token_proto(&self, token: &Token, now_ms: u64) -> v1::Token {
+        let mut shown = token.to_proto(now_ms);
+        if shown.status == "active" && !self.cvlans.contains_key(&token.cvlan) {
+            "cvlan_deleted".clone_into(&mut shown.status);
+        }
+        shown
+    }
+
+    /// Returns true if a new machine can enrol with the token at `now_ms`.
+    pub fn is_token_active(&self, token: &Token, now_ms: u64) -> bool {
+        let is_valid = token.expires_ms > now_ms && token.uses < token.max_uses;
+        is_valid && self.cvlans.contains_key(&token.cvlan)
     }
 }
 

@@ -32,10 +32,16 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The same three as [`Token::to_proto`]. A token whose CVLAN was deleted is still listed as active.
+/// The statuses of `TenantState::token_proto`. A row does not know whether its CVLAN exists, so the
+/// controller corrects the status of listed rows.
 fn status(word: &str) -> Option<&'static str> {
     match word {
-        "active" => Some("expires_ms > {now} AND uses < max_uses"),
+        "active" => {
+            Some("expires_ms > {now} AND uses < max_uses AND cvlan IN (SELECT id FROM cvlans)")
+        }
+        "cvlan_deleted" => {
+            Some("expires_ms > {now} AND uses < max_uses AND cvlan NOT IN (SELECT id FROM cvlans)")
+        }
         "expired" => Some("expires_ms <= {now}"),
         "used_up" => Some("expires_ms > {now} AND uses >= max_uses"),
         _ => None,

@@ -13,8 +13,10 @@ use crate::security::cluster_keys::Secrets;
 use crate::service::step_ca::Issued;
 use crate::service::{App, Caller, Output, token};
 use cvlan_core::ca::{CaLearner, CaReplacement, KEY_PURPOSE};
+use cvlan_core::member::MemberCommand;
 use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
 use cvlan_core::system::SystemCommand;
+use cvlan_core::vrouter::VRouterCommand;
 use cvlan_core::{Command, Meta, Rules, State};
 use cvlan_proto::v1::{self, CaPins, CaRecord, CaReplaced};
 use cvlan_raft::{Answer, Head};
@@ -86,10 +88,10 @@ pub(super) async fn retire_former(
     force: bool,
 ) -> Result<Answer<Rules>, Problem> {
     let replaced_ms = app.log.head().machine.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
-    let answer = app.command(meta, Command::System(SystemCommand::CaRetire { force })).await?;
+    let answer = app.command(meta.clone(), Command::System(SystemCommand::CaRetire { force })).await?;
     // The authority is retired in any case, and no machine can join with these tokens.
     if let Some(replaced_ms) = replaced_ms
-        && let Err(problem) = token::delete_of_former_ca(app, replaced_ms).await
+        && let Err(problem) = revoke_tokens(app, meta, replaced_ms).await
     {
         tracing::warn!(
             "some tokens of the former certificate authority are still listed: {}",
@@ -97,6 +99,38 @@ pub(super) async fn retire_former(
         );
     }
     Ok(answer)
+}
+
+/// Deletes the unused tokens of machines, vrouters and controllers that pin the retired authority.
+async fn revoke_tokens(app: &App, retirement: Meta, replaced_ms: u64) -> Result<(), Problem> {
+    // The leader accepts these commands from another controller only on behalf of a user or an API key.
+    let meta = Meta {
+        actor: retirement.actor,
+        request_id: retirement.request_id,
+        source: retirement.source,
+        reason: "its token names the former certificate authority, which is retired".to_owned(),
+        ..Meta::default()
+    };
+    let (state, mut removals) = (app.log.head().machine.clone(), Vec::new());
+    for vrouter in state.vrouters.values() {
+        if vrouter.joined.is_none() && vrouter.admission.admitted_ms <= replaced_ms {
+            let command = Command::Vrouter(VRouterCommand::Remove { id: vrouter.id });
+            removals.push((command, vrouter.revision));
+        }
+    }
+    for member in state.members.values().filter(|member| !member.is_in()) {
+        if member.admission.as_ref().is_some_and(|admission| admission.admitted_ms <= replaced_ms) {
+            let command = Command::Member(MemberCommand::Remove { id: member.id });
+            removals.push((command, member.revision));
+        }
+    }
+    let mut result = token::delete_of_former_ca(app, replaced_ms, &meta).await;
+    for (command, revision) in removals {
+        // The revision protects a program that joins meanwhile.
+        let meta = Meta { if_revision: Some(revision.0), ..meta.clone() };
+        result = result.and(app.command(meta, command).await.map(drop));
+    }
+    result
 }
 
 /// The response to a renewal. Call [`learned`] first: it brings the log up to date if the sender names another authority.

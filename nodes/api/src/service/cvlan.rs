@@ -23,7 +23,7 @@ pub async fn list(
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a CvlanState, Problem> {
+pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a CvlanState, Problem> {
     Ok(home.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 

@@ -32,7 +32,7 @@ pub async fn list(
     Ok(page.map(|p| v1::GroupList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Group, Problem> {
+pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Group, Problem> {
     Ok(home.group_find(name).ok_or_else(group_unknown)?)
 }
 

@@ -3,9 +3,13 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Output};
-use cvlan_core::id::TenantId;
+use cvlan_core::Rules;
+use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::machine::Machine;
 use cvlan_core::state::TenantState;
 use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query, Views};
+use cvlan_proto::v1::Event;
+use cvlan_raft::HistoryError;
 
 /// A request's query parameters, in their order.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +71,29 @@ impl Wanted {
 }
 
 impl App {
+    /// Reads the views once they have all that this controller has acknowledged. `home` is the
+    /// reader's tenant.
+    pub async fn read_view<T: Send + 'static>(
+        &self,
+        home: TenantId,
+        read: impl FnOnce(&Views) -> Result<T, cvlan_projections::Error> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let found = async {
+            self.views.reach(self.log.head().checkpoint()).await?;
+            self.views.read(home, read).await
+        };
+        found.await.map_err(|problem| self.with_disk_full(problem))
+    }
+
+    /// The event that a row of the audit view refers to; `None` if it was trimmed from the log.
+    pub async fn kept_event(&self, seq: Seq) -> Result<Option<Event>, Problem> {
+        let page = match self.log.history(seq, 1).await {
+            Err(HistoryError::Gone { .. }) => return Ok(None),
+            page => page?,
+        };
+        page.first().map(|(_, bytes)| Rules::decode(bytes)).transpose().map_err(Problem::internal)
+    }
+
     /// One page of a view, once it has all that is applied here: what this controller has acknowledged,
     /// and what the reader's own checkpoint names.
     pub async fn page<T: Send + 'static>(
@@ -74,11 +101,7 @@ impl App {
         wanted: &Wanted,
         read: impl FnOnce(&Views) -> Result<Page<T>, cvlan_projections::Error> + Send + 'static,
     ) -> Result<Output<Page<T>>, Problem> {
-        let found = async {
-            self.views.reach(self.log.head().checkpoint()).await?;
-            self.views.read(wanted.home, read).await
-        };
-        let page = found.await.map_err(|problem| self.with_disk_full(problem))?;
+        let page = self.read_view(wanted.home, read).await?;
         let (at, total) = (page.checkpoint, Some(page.total));
         Ok(Output { body: page, at, time_ms: self.log.head().time_ms, revision: None, total })
     }

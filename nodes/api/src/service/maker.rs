@@ -3,14 +3,20 @@
 //! The state does not name their makers. The audit view knows the event that made a thing, and its
 //! actor.
 
+use crate::base::problem::Problem;
+use crate::cluster::views::WAIT;
 use crate::service::App;
-use cvlan_core::id::{ApiKeyId, TenantId, UserId};
-use cvlan_core::machine::Machine;
-use cvlan_core::{Actor, Rules, State};
-use cvlan_projections::Making;
+use cvlan_core::id::{ApiKeyId, Seq, TenantId, UserId};
+use cvlan_core::{Actor, State};
+use cvlan_projections::{Making, Views};
 use cvlan_proto::v1;
+use http::StatusCode;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
 use uuid::Uuid;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// As things name the actor that makes them; `None` where that is no user and no API key.
 pub fn by(actor: &Actor) -> Option<v1::Maker> {
@@ -29,24 +35,60 @@ pub async fn of(
     app: &App,
     home: TenantId,
     ids: impl Iterator<Item = Uuid>,
-) -> BTreeMap<Uuid, v1::Maker> {
-    let ids: Vec<Uuid> = ids.collect();
+) -> Result<BTreeMap<Uuid, v1::Maker>, Problem> {
+    let (ids, mut found): (Vec<Uuid>, _) = (ids.collect(), BTreeMap::new());
     if ids.is_empty() {
-        return BTreeMap::new();
+        return Ok(found);
     }
-    // A list without makers is better than none.
-    let found = app.views.read(home, move |views| views.makings(&ids)).await.unwrap_or_default();
-    let state = app.log.head().machine.clone();
-    let (mut known, mut makers) = (BTreeMap::<Uuid, v1::Maker>::new(), BTreeMap::new());
-    for making in found {
-        let maker = match known.get(&making.actor).cloned().or_else(|| there(&state, &making)) {
+    let mut makers = Makers::new(app);
+    for making in makings(app, home, ids).await? {
+        found.insert(making.id, makers.resolve(&making).await?);
+    }
+    Ok(found)
+}
+
+/// A rebuilt audit view grows backwards. Waits for it while the log has older events than the view.
+async fn makings(app: &App, home: TenantId, ids: Vec<Uuid>) -> Result<Vec<Making>, Problem> {
+    let deadline = Instant::now() + WAIT;
+    loop {
+        let wanted = ids.clone();
+        let read = move |views: &Views| Ok((views.audit_from()?, views.makings(&wanted)?));
+        let (first, found) = app.read_view(home, read).await?;
+        if found.len() == ids.len()
+            || first.0 <= 1
+            || app.kept_event(Seq(first.0 - 1)).await?.is_none()
+        {
+            return Ok(found);
+        }
+        if Instant::now() > deadline {
+            let detail = "this controller is rebuilding its audit view; try again, or ask another controller";
+            return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Finds the names of actors. A deleted actor costs one read of the log.
+pub(super) struct Makers<'a> {
+    app: &'a App,
+    known: BTreeMap<Uuid, v1::Maker>,
+}
+
+impl<'a> Makers<'a> {
+    pub(super) fn new(app: &'a App) -> Self {
+        Self { app, known: BTreeMap::new() }
+    }
+
+    pub(super) async fn resolve(&mut self, making: &Making) -> Result<v1::Maker, Problem> {
+        let known = self.known.get(&making.actor).cloned();
+        let found = known.or_else(|| there(&self.app.log.head().machine, making));
+        let maker = match found {
             Some(maker) => maker,
-            None => gone(app, &making).await,
+            None => gone(self.app, making).await?,
         };
-        known.insert(making.actor, maker.clone());
-        makers.insert(making.id, maker);
+        self.known.insert(making.actor, maker.clone());
+        Ok(maker)
     }
-    makers
 }
 
 /// A user or an API key that is there.
@@ -58,9 +100,8 @@ fn there(state: &State, making: &Making) -> Option<v1::Maker> {
 }
 
 /// One that was deleted, as the event has it; without a name where the log has dropped the event.
-async fn gone(app: &App, making: &Making) -> v1::Maker {
-    let read = app.log.history(making.seq, 1).await.unwrap_or_default();
-    let event = read.first().and_then(|(_, bytes)| Rules::decode(bytes).ok());
+async fn gone(app: &App, making: &Making) -> Result<v1::Maker, Problem> {
+    let event = app.kept_event(making.seq).await?;
     let v1::Actor { kind, name, .. } = event.and_then(|event| event.actor).unwrap_or_default();
-    v1::Maker { id: making.actor.to_string(), name, deleted: true, kind }
+    Ok(v1::Maker { id: making.actor.to_string(), name, deleted: true, kind })
 }

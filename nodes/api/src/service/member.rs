@@ -1,6 +1,7 @@
 //! Members: the controllers of the cluster. Who may be one is the log's; who follows, votes and
 //! leads is Raft's.
 
+use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::cluster::membership_reconciler;
@@ -8,6 +9,7 @@ use crate::service::list::Params;
 use crate::service::{App, Caller, Output, maker, warnings};
 use cvlan_core::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
+use cvlan_core::machine::present_ms;
 use cvlan_core::member::{Member, MemberCommand, join_token_make, member_unknown, secret_hash};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -44,18 +46,28 @@ pub async fn list(
     items.truncate(params.limit()?);
     let waiting = items.iter().filter(|member| member.joined_at.is_none());
     let ids = waiting.map(|member| MemberId(member.id).uuid());
-    let makers = maker::of(app, TenantId::default(), ids).await;
+    let mut warnings = warnings::warnings(app);
+    // Operators need this list most when the views are down, so their error is only a warning here.
+    let makers = maker::of(app, TenantId::default(), ids).await.unwrap_or_else(|problem| {
+        warnings
+            .push(format!("the creators of unused join tokens are not shown: {}", problem.detail));
+        Default::default()
+    });
     for member in &mut items {
         member.created_by = makers.get(&MemberId(member.id).uuid()).cloned();
     }
-    let list = v1::MemberList { items, warnings: warnings::warnings(app) };
+    let list = v1::MemberList { items, warnings };
     Ok(Output { total: Some(total), ..Output::read(head, list) })
 }
 
 /// One, by id or name.
-pub fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
+pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
     let member = head.machine.member_find(name).ok_or_else(member_unknown)?;
-    Ok(Output::read(head, seen(app, head, &app.log.status(), member)).revision(member.revision.0))
+    let waiting = (!member.is_in()).then(|| member.id.uuid());
+    let created_by =
+        maker::of(app, TenantId::default(), waiting.into_iter()).await?.into_values().next();
+    let body = v1::Member { created_by, ..seen(app, head, &app.log.status(), member) };
+    Ok(Output::read(head, body).revision(member.revision.0))
 }
 
 /// A member with what Raft knows of it here.
@@ -73,6 +85,11 @@ pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> 
     let own = member.id == app.member;
     let regressed = if own { status.regressed } else { peer.is_some_and(|p| p.regressed) };
     let lost = if own { status.lost_events } else { peer.and_then(|p| p.lost_events) };
+    let mut shown = member.to_proto();
+    let present_ms = present_ms(head.time_ms, now_ms());
+    if !member.is_in() && member.admission.as_ref().is_some_and(|a| a.expires_ms <= present_ms) {
+        "expired".clone_into(&mut shown.state);
+    }
     v1::Member {
         role: role.to_owned(),
         voter: votes,
@@ -84,7 +101,7 @@ pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> 
             None => app.peers.waiting.why(id),
         },
         behind: if own && leads { Some(0) } else { peer.and_then(|p| p.behind) },
-        ..member.to_proto()
+        ..shown
     }
 }
 
@@ -116,6 +133,7 @@ pub async fn add(
         addresses: addresses(&app.log.head()),
     };
     let (member, join_token) = (one(app, id)?, join_token_make(&claims));
+    let member = v1::Member { created_by: maker::by(&caller.actor()), ..member };
     let revision = member.revision;
     let body = v1::MemberAddResponse { member: Some(member), join_token, shown_once: false };
     Ok(app.written(&answer, body).revision(revision))

@@ -8,15 +8,16 @@
 //! Counts of other things (nodes of a CVLAN) and what is no change of it (presence, roles in Raft)
 //! are those of now.
 
+use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Output};
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_core::idempotency::Idempotency;
-use cvlan_core::machine::Machine;
+use cvlan_core::machine::{Machine, SystemFact};
 use cvlan_core::rules::{Key, tenant_of};
 use cvlan_core::{Actor, Rules, State};
 use cvlan_projections::AuditQuery;
-use cvlan_proto::v1::{Event, event::Body, node_event};
+use cvlan_proto::v1::{self, Event, event::Body, node_event};
 use cvlan_raft::{Head, HistoryError};
 use http::StatusCode;
 use std::collections::BTreeSet;
@@ -26,6 +27,10 @@ use std::sync::Arc;
 const FOLD_MAX: usize = 4096;
 /// Events read at once.
 const BATCH: usize = 128;
+/// Maximum number of events that are searched for the attestation of a checkpoint.
+const ATTESTATION_EVENTS_MAX: u64 = 100_000;
+/// A checkpoint without attestation after this time never gets one: its leader has given up or failed.
+const ATTESTATION_TIMEOUT_MS: u64 = 70_000;
 
 /// What a request came to.
 pub struct Past {
@@ -89,6 +94,40 @@ pub async fn all(app: &App, first: Seq) -> Result<Output<Vec<Event>>, Problem> {
     let last = events.last().ok_or_else(|| gone(first))?;
     let (at, time_ms) = (Checkpoint { epoch, seq: Seq(last.seq) }, Rules::time_ms(last));
     Ok(Output { body: events, at, time_ms, revision: None, total: None })
+}
+
+/// The checkpoint that event `opened` began. The leader attests it in a later event.
+pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointRecord>, Problem> {
+    let (mut from, mut opened_ms) = (opened, None);
+    while from.0 - opened.0 < ATTESTATION_EVENTS_MAX {
+        let page = match app.log.history(from, BATCH).await {
+            Err(HistoryError::Gone { .. }) => return Err(gone(opened)),
+            page => page?,
+        };
+        if page.is_empty() {
+            break;
+        }
+        for (at, bytes) in &page {
+            let event = Rules::decode(bytes).map_err(Problem::internal)?;
+            let time_ms = Rules::time_ms(&event);
+            opened_ms.get_or_insert(time_ms);
+            if let Some(SystemFact::Checkpointed { seq, root, digest }) = Rules::event_fact(&event)
+                && seq == opened
+            {
+                let (root, digest) = (hex::encode(root), hex::encode(digest));
+                let body = v1::CheckpointRecord { seq: seq.0, root, digest, note: String::new() };
+                let at = Checkpoint { epoch: app.log.head().epoch, seq: *at };
+                return Ok(Output { body, at, time_ms, revision: None, total: None });
+            }
+            from = Seq(at.0 + 1);
+        }
+    }
+    if opened_ms.is_some_and(|opened_ms| opened_ms + ATTESTATION_TIMEOUT_MS < now_ms()) {
+        return Err(gone(opened));
+    }
+    let detail =
+        "the checkpoint is not attested yet; repeat the request with the same Idempotency-Key";
+    Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1))
 }
 
 /// The events of a command.

@@ -43,7 +43,7 @@ pub async fn list(
     Ok(page.map(|p| v1::RouteList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Route, Problem> {
+pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Route, Problem> {
     let found = home.route_find(name).map_err(|_| {
         let detail =
             format!("several machines of this tenant have a route to {name}; name it by its id");

@@ -34,8 +34,15 @@ pub async fn list(
     let (tenant, query) = (home.record.id, wanted.query(Some(home))?);
     let mut page = app.page(wanted, move |v| v.tokens(tenant, &query)).await?;
     let ids = page.body.items.iter().map(|token| TokenId::of(&token.id).0);
-    let makers = maker::of(app, wanted.home, ids).await;
+    let makers = maker::of(app, wanted.home, ids).await?;
+    let head = app.log.head();
+    let home = head.machine.tenants.get(&tenant);
     for token in &mut page.body.items {
+        if let Some(home) = home
+            && let Some(known) = home.tokens.get(&TokenId::of(&token.id))
+        {
+            *token = home.token_proto(known, now_ms());
+        }
         token.created_by = makers.get(&TokenId::of(&token.id).0).cloned();
     }
     Ok(page.map(|p| v1::TokenList { items: p.items, next_cursor: p.next_cursor }))
@@ -54,8 +61,9 @@ pub async fn get(
     id: &str,
 ) -> Result<Output<v1::Token>, Problem> {
     let token = find(home, id)?;
-    let mut makers = maker::of(app, home.record.id, [token.id.0].into_iter()).await;
-    let body = v1::Token { created_by: makers.remove(&token.id.0), ..token.to_proto(now_ms()) };
+    let mut makers = maker::of(app, home.record.id, [token.id.0].into_iter()).await?;
+    let body =
+        v1::Token { created_by: makers.remove(&token.id.0), ..home.token_proto(token, now_ms()) };
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 
@@ -157,17 +165,17 @@ pub async fn delete(
 /// machines that they let in goes with them.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     let is_over = |token: &Token| token.expires_ms.saturating_add(KEPT_MS) < now_ms;
-    delete_where(app, is_over, SWEPT_MAX, "it ended more than 30 days ago").await
+    let meta = Meta { reason: "it ended more than 30 days ago".to_owned(), ..Meta::default() };
+    delete_where(app, is_over, SWEPT_MAX, &meta).await
 }
 
 /// Deletes the active tokens that were made until `replaced_ms`: they name a certificate authority that is retired.
-pub async fn delete_of_former_ca(app: &App, replaced_ms: u64) -> Result<(), Problem> {
+pub async fn delete_of_former_ca(app: &App, replaced_ms: u64, meta: &Meta) -> Result<(), Problem> {
     let now_ms = now_ms();
     let is_former = |token: &Token| {
         token.created_ms <= replaced_ms && token.expires_ms > now_ms && token.uses < token.max_uses
     };
-    let reason = "it names the former certificate authority, which is retired";
-    delete_where(app, is_former, usize::MAX, reason).await.map(drop)
+    delete_where(app, is_former, usize::MAX, meta).await.map(drop)
 }
 
 /// Deletes at most `most` tokens, of all tenants; returns how many.
@@ -175,7 +183,7 @@ async fn delete_where(
     app: &App,
     is_meant: impl Fn(&Token) -> bool,
     most: usize,
-    reason: &str,
+    meta: &Meta,
 ) -> Result<usize, Problem> {
     let state = app.log.head().machine.clone();
     let tokens = state.tenants.values().flat_map(|home| home.tokens.values());
@@ -184,8 +192,7 @@ async fn delete_where(
         meant.map(|token| TokenCommand::Delete { tenant: token.tenant, id: token.id }).collect();
     let count = deletes.len();
     for delete in deletes {
-        let meta = Meta { reason: reason.to_owned(), ..Meta::default() };
-        match app.command(meta, Command::Token(delete)).await {
+        match app.command(meta.clone(), Command::Token(delete)).await {
             // Somebody else was quicker.
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             done => drop(done?),

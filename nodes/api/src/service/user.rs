@@ -28,7 +28,7 @@ pub async fn list(
     Ok(page.map(|p| v1::UserList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-fn unknown() -> Rejection {
+pub(super) fn unknown() -> Rejection {
     Rejection::not_found(
         "user_not_found",
         "there is no such user here; `cvlanctl user list` shows them",

@@ -17,6 +17,7 @@ use crate::service::step_ca::{Holder, issue};
 use crate::service::{App, Caller, Output, maker};
 use cvlan_core::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
+use cvlan_core::machine::present_ms;
 use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
 use cvlan_core::vrouter::{
     VRouter, VRouterCommand, secret_hash, vrouter_token_make, vrouter_token_parse, vrouter_unknown,
@@ -49,7 +50,7 @@ pub async fn list(
     items.truncate(params.limit()?);
     let waiting = items.iter().filter(|vrouter| vrouter.joined_at.is_none());
     let ids = waiting.map(|vrouter| VRouterId::of(&vrouter.id).0);
-    let makers = maker::of(app, TenantId::default(), ids).await;
+    let makers = maker::of(app, TenantId::default(), ids).await?;
     for vrouter in &mut items {
         vrouter.created_by = makers.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
@@ -57,14 +58,26 @@ pub async fn list(
 }
 
 /// One, by id or name.
-pub fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::VRouter>, Problem> {
+pub async fn get(
+    app: &App,
+    head: &Head<State>,
+    name: &str,
+) -> Result<Output<v1::VRouter>, Problem> {
     let vrouter = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?;
-    Ok(Output::read(head, shown(app, &head.machine, vrouter)).revision(vrouter.revision.0))
+    let waiting = vrouter.joined.is_none().then_some(vrouter.id.0);
+    let created_by =
+        maker::of(app, TenantId::default(), waiting.into_iter()).await?.into_values().next();
+    let body = v1::VRouter { created_by, ..shown(app, &head.machine, vrouter) };
+    Ok(Output::read(head, body).revision(vrouter.revision.0))
 }
 
 /// A vrouter with its presence. The member that leads hears it; others know what the log says.
 fn shown(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
     let mut shown = state.vrouter_proto(vrouter);
+    let present_ms = present_ms(app.log.head().time_ms, now_ms());
+    if vrouter.joined.is_none() && vrouter.admission.expires_ms <= present_ms {
+        "expired".clone_into(&mut shown.state);
+    }
     let seen = app.streams.vrouters.seen(vrouter.id, Instant::now());
     if let Some((is_online, silence_ms)) = seen.filter(|_| vrouter.joined.is_some()) {
         let heard = silence_ms.map(|ms| timestamp(now_ms().saturating_sub(ms)));
@@ -98,8 +111,9 @@ pub async fn add(
         urls: head.machine.node_urls(),
     };
     let vrouter = head.machine.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+    let created_by = maker::by(&caller.actor());
     let body = v1::VRouterAddResponse {
-        vrouter: Some(head.machine.vrouter_proto(vrouter)),
+        vrouter: Some(v1::VRouter { created_by, ..head.machine.vrouter_proto(vrouter) }),
         join_token: vrouter_token_make(&claims),
         shown_once: false,
     };

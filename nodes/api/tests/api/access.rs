@@ -350,7 +350,8 @@ fn every_line_is_whole() {
         // Who votes and who leads is Raft's, not the log's.
         let raft = route.path.ends_with("/promote") || route.path == "/cluster/transfer-leader";
         let login = ["/auth/login", "/auth/refresh"].contains(&route.path);
-        let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path);
+        let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
+            || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(
             route.audit.is_empty(),

@@ -207,3 +207,16 @@ async fn two_at_once_have_one_effect() {
         same(fresh[0], answer);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_checkpoint_returns_the_first_one() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let checkpoint = async |key| keyed(&admin, Method::POST, "/log/checkpoint", key, None).await;
+    let first = checkpoint("first").await.expect(200);
+    admin.acme().await;
+    assert_ne!(checkpoint("second").await.expect(200).text, first.text);
+    let seq = controller.seq();
+    same(&first, &checkpoint("first").await);
+    assert_eq!(controller.seq(), seq);
+}

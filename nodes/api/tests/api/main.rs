@@ -17,6 +17,7 @@ mod bad_input;
 mod ca;
 mod cluster;
 mod common;
+mod consequences;
 mod gateway;
 mod http;
 mod idempotency;

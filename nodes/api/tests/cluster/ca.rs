@@ -91,3 +91,28 @@ async fn controllers_join_and_restart_after_the_authority_is_replaced() {
     cluster.members.push(m5);
     cluster.until("five vote", |c| voters(c) == 5).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_retires_the_authority_deletes_all_unused_tokens() {
+    let mut cluster = Cluster::three().await;
+    prod(&mut cluster).await;
+    let token = json!({"cvlan": "prod", "expiresInSeconds": "3600"});
+    cluster.post(0, "/tenants/acme/tokens", token).await.expect(201);
+    cluster.post(0, "/vrouters", json!({"name": "early"})).await.expect(201);
+    cluster.admit(0, "m4").await;
+    cluster.post(0, "/cluster/ca", Value::Null).await.expect(204);
+    for at in 0..3 {
+        cluster.get(at, "/cluster/ca").await.expect(200);
+        cluster.until_waiting(at, &[]).await;
+    }
+    cluster.http = http_client(&cluster.members[2].ca_pem());
+    cluster.post(0, "/vrouters", json!({"name": "late"})).await.expect(201);
+
+    let follower = (cluster.leader().await + 1) % 3;
+    cluster.post(follower, "/cluster/ca/retire", json!({})).await.expect(204);
+    let tokens = cluster.get(follower, "/tenants/acme/tokens").await.expect(200).body;
+    assert_eq!(tokens["items"], json!([]));
+    cluster.get(follower, "/vrouters/early").await.problem(404, "vrouter_not_found");
+    cluster.get(follower, "/cluster/members/m4").await.problem(404, "member_not_found");
+    cluster.get(follower, "/vrouters/late").await.expect(200);
+}

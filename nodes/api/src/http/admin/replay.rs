@@ -27,6 +27,8 @@ use serde::Serialize;
 
 /// The answer that is about many things, each as it was made.
 const BULK: &str = "NodeBulkResponse";
+/// The response that comes from a later command than the request's own.
+const CHECKPOINT: &str = "CheckpointRecord";
 
 /// The key that came along, if one did.
 pub fn key_read(headers: &HeaderMap) -> Result<Option<String>, Problem> {
@@ -96,6 +98,8 @@ async fn again(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Re
             StatusCode::CREATED,
             all(app, first).await?.map(|events| service::node::made(&events)),
         )?
+    } else if route.answer == CHECKPOINT {
+        reply::ok(service::replay::checkpoint(app, first).await?)?
     } else if route.answer.is_empty() {
         reply::none(all(app, first).await?.map(drop))?
     } else {
@@ -203,7 +207,7 @@ fn answer(
                 return Some(sent(route, past, path, revision, vrouter));
             }
             let body = v1::VRouterAddResponse {
-                vrouter: Some(vrouter),
+                vrouter: Some(v1::VRouter { created_by: maker::by(actor), ..vrouter }),
                 shown_once: true,
                 ..v1::VRouterAddResponse::default()
             };
@@ -214,7 +218,7 @@ fn answer(
                 service::member::seen(app, &past.head, &app.log.status(), state.members.get(id)?);
             let revision = member.revision;
             let body = v1::MemberAddResponse {
-                member: Some(member),
+                member: Some(v1::Member { created_by: maker::by(actor), ..member }),
                 shown_once: true,
                 ..v1::MemberAddResponse::default()
             };

@@ -284,10 +284,23 @@ pub static ROUTES: &[Route] = routes! {
         let id = made.body.vrouter.as_ref().map(|v| v.id.clone()).unwrap_or_default();
         reply::created(format!("{BASE}/vrouters/{id}"), made)
     };
-    GET "/vrouters/{vrouter}" May(P::ClusterRead, Cluster), &[], "" => "VRouter" "" c reply::ok(service::vrouter::get(&c.app, &c.head, c.param("vrouter"))?);
+    GET "/vrouters/{vrouter}" May(P::ClusterRead, Cluster), &[], "" => "VRouter" "" c reply::ok(service::vrouter::get(&c.app, &c.head, c.param("vrouter")).await?);
     PATCH "/vrouters/{vrouter}" May(P::ClusterWrite, Cluster), &[], "VRouterUpdateRequest" => "VRouter" "vrouter.drained" c reply::ok(service::vrouter::update(&c.app, c.caller()?, &c.head, c.param("vrouter"), c.json()?).await?);
     GET "/vrouters/{vrouter}/gateways" May(P::ClusterRead, Cluster), FEW, "" => "GatewayList" "" c reply::ok(service::gateway::of_vrouter(&c.head, c.param("vrouter"), &c.query)?);
     DELETE "/vrouters/{vrouter}" May(P::ClusterWrite, Cluster), &[], "" => "" "vrouter.removed" c reply::none(service::vrouter::remove(&c.app, c.caller()?, &c.head, c.param("vrouter")).await?);
+
+    GET "/tenants/{t}/consequences" May(P::ClusterWrite, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_tenant(&c.head, c.home()?));
+    GET "/tenants/{t}/cvlans/{cvlan}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_cvlan(&c.head, c.home()?, c.param("cvlan"))?);
+    GET "/tenants/{t}/cvlans/{cvlan}/gateway/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_gateway(&c.head, c.home()?, c.param("cvlan"))?);
+    POST "/tenants/{t}/nodes:consequences" May(P::NetworkRead, Tenant), &[], "NodeConsequencesRequest" => "ConsequenceList" "" c reply::ok(service::consequence::of_nodes(&c.head, c.home()?, c.json()?)?);
+    GET "/tenants/{t}/groups/{group}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_group(&c.head, c.home()?, c.param("group"))?);
+    GET "/tenants/{t}/routes/{route}/consequences" May(P::NetworkRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_route(&c.head, c.home()?, c.param("route"))?);
+    GET "/tenants/{t}/users/{user}/consequences" May(P::PeopleRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("user")).await?);
+    GET "/tenants/{t}/api-keys/{api_key}/consequences" May(P::PeopleRead, Tenant), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, c.home()?.record.id, c.param("api_key")).await?);
+    GET "/users/{user}/consequences" May(P::PeopleRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_user(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user")).await?);
+    GET "/api-keys/{api_key}/consequences" May(P::PeopleRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_api_key(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("api_key")).await?);
+    GET "/vrouters/{vrouter}/consequences" May(P::ClusterRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_vrouter(&c.head, c.param("vrouter"))?);
+    GET "/tenants/{t}/policy/deleted" May(P::NetworkRead, Tenant), &[], "" => "DeletedNameList" "" c reply::ok(service::deleted_names::list(&c.app, c.caller()?, &c.head, c.home()?).await?);
 
     GET "/cluster" May(P::ClusterRead, Cluster), &[], "" => "ClusterStatus" "" c reply::ok(service::system::status(&c.app, &c.head));
     GET "/cluster/members" May(P::ClusterRead, Cluster), FEW, "" => "MemberList" "" c reply::ok(service::member::list(&c.app, &c.head, &c.query).await?);
@@ -296,7 +309,7 @@ pub static ROUTES: &[Route] = routes! {
         let id = made.body.member.as_ref().map(|m| m.id).unwrap_or_default();
         reply::created(format!("{BASE}/cluster/members/{id}"), made)
     };
-    GET "/cluster/members/{member}" May(P::ClusterRead, Cluster), &[], "" => "Member" "" c reply::ok(service::member::get(&c.app, &c.head, c.param("member"))?);
+    GET "/cluster/members/{member}" May(P::ClusterRead, Cluster), &[], "" => "Member" "" c reply::ok(service::member::get(&c.app, &c.head, c.param("member")).await?);
     DELETE "/cluster/members/{member}" May(P::ClusterWrite, Cluster), &[], "" => "" "member.removed" c reply::none(service::member::remove(&c.app, c.caller()?, c.param("member")).await?);
     POST "/cluster/members/{member}/promote" May(P::ClusterWrite, Cluster), &[], "" => "Member" "" c reply::ok(service::member::promote(&c.app, c.caller()?, c.param("member")).await?);
     POST "/cluster/transfer-leader" May(P::ClusterWrite, Cluster), &[], "LeaderTransferRequest" => "Member" "" c reply::ok(service::member::transfer(&c.app, c.caller()?, c.json()?).await?);

@@ -147,7 +147,7 @@ async fn about(
     let (id, request) = said(&app, &client, request).await?;
     let said = Command::Vrouter(VRouterCommand::About { id, request });
     vrouter::command(&app, id, client.address, app.request_ids.next(), said).await?;
-    json(&vrouter::get(&app, &app.log.head(), &id.text())?.body)
+    json(&vrouter::get(&app, &app.log.head(), &id.text()).await?.body)
 }
 
 async fn key(

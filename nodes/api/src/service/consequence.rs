@@ -1,0 +1,121 @@
+//! The consequences of a deletion, for clients to show before they ask. Nothing is written.
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::service::{App, Caller, Output, cvlan, group, lineage, node, route, user};
+use cvlan_core::State;
+use cvlan_core::api_key::api_key_unknown;
+use cvlan_core::consequence::Consequences;
+use cvlan_core::gateway::no_gateway;
+use cvlan_core::id::{ApiKeyId, Key, TenantId, UserId};
+use cvlan_core::machine::present_ms;
+use cvlan_core::node::NODES_CHANGED_MAX;
+use cvlan_core::state::TenantState;
+use cvlan_core::vrouter::vrouter_unknown;
+use cvlan_proto::v1;
+use cvlan_raft::Head;
+use std::collections::BTreeSet;
+
+type Listed = Result<Output<v1::ConsequenceList>, Problem>;
+
+fn empty(head: &Head<State>) -> Consequences<'_> {
+    Consequences::new(&head.machine, present_ms(head.time_ms, now_ms()))
+}
+
+fn list(
+    head: &Head<State>,
+    fill: impl FnOnce(&mut Consequences<'_>),
+) -> Output<v1::ConsequenceList> {
+    let mut found = empty(head);
+    fill(&mut found);
+    Output::read(head, found.finish())
+}
+
+/// Of deleting or disabling nodes.
+pub fn of_nodes(
+    head: &Head<State>,
+    home: &TenantState,
+    body: v1::NodeConsequencesRequest,
+) -> Listed {
+    let count = body.nodes.len();
+    if !(1..=NODES_CHANGED_MAX).contains(&count) {
+        let detail = format!("{count} nodes; a request takes 1 to {NODES_CHANGED_MAX}");
+        return Err(Problem::invalid("nodes_count", detail));
+    }
+    let ids = body.nodes.iter().map(|name| node::find(home, name).map(|node| node.id));
+    let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
+    Ok(list(head, |found| match body.disable {
+        true => found.disable_nodes(home, &ids),
+        false => found.delete_nodes(home, &ids),
+    }))
+}
+
+/// Of deleting a CVLAN with all its nodes.
+pub fn of_cvlan(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
+    let cvlan = &cvlan::find(home, name)?.record;
+    Ok(list(head, |found| found.delete_cvlan(home, cvlan)))
+}
+
+/// Of deleting the gateway of a CVLAN.
+pub fn of_gateway(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
+    let cvlan = &cvlan::find(home, name)?.record;
+    let gateway = home.gateways.get(&cvlan.id).ok_or_else(|| no_gateway(&cvlan.name))?;
+    Ok(list(head, |found| found.delete_gateway(home, gateway)))
+}
+
+/// Of deleting a group.
+pub fn of_group(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
+    let id = group::find(home, name)?.id;
+    Ok(list(head, |found| found.delete_group(home, id)))
+}
+
+/// Of deleting a route.
+pub fn of_route(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
+    let route = route::find(home, name)?;
+    Ok(list(head, |found| found.delete_route(home, route)))
+}
+
+/// Of deleting a tenant.
+pub fn of_tenant(head: &Head<State>, home: &TenantState) -> Output<v1::ConsequenceList> {
+    list(head, |found| found.delete_tenant(home))
+}
+
+/// Of removing a vrouter.
+pub fn of_vrouter(head: &Head<State>, name: &str) -> Listed {
+    let id = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
+    Ok(list(head, |found| found.delete_vrouter(id)))
+}
+
+/// Of deleting a user, who may be deleted already. A nil tenant stands for the cluster.
+pub async fn of_user(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+) -> Listed {
+    let mut found = empty(head);
+    let creator = match user::find(&head.machine, tenant, name) {
+        Ok(user) => {
+            found.delete_user(user);
+            Some(Key::User(tenant, user.id))
+        }
+        Err(_) => lineage::recorded(app, Key::User(tenant, UserId::of(name))).await?,
+    };
+    lineage::list(app, caller, head, creator.ok_or_else(user::unknown)?, found).await
+}
+
+/// Of deleting an API key, which may be deleted already. A nil tenant stands for the cluster.
+pub async fn of_api_key(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+) -> Listed {
+    let creator = match head.machine.api_keys.find(tenant, name) {
+        Some(key) => Some(Key::ApiKey(tenant, key.id)),
+        None => lineage::recorded(app, Key::ApiKey(tenant, ApiKeyId::of(name))).await?,
+    };
+    lineage::list(app, caller, head, creator.ok_or_else(api_key_unknown)?, empty(head)).await
+}

@@ -1,0 +1,71 @@
+//! The last names of deleted resources that access rules still refer to.
+//!
+//! The policy itself keeps their ids: with a name, `policy apply` would bind the rule to a new
+//! resource.
+
+use crate::base::problem::Problem;
+use crate::service::{App, Caller, Output};
+use cvlan_core::State;
+use cvlan_core::access::{Permission, permit};
+use cvlan_core::policy::selector::Term;
+use cvlan_core::state::TenantState;
+use cvlan_proto::v1::{self, cvlan_event, event::Body, node_event, user_event};
+use cvlan_raft::Head;
+use std::collections::BTreeMap;
+use uuid::Uuid;
+
+/// Maximum number of names that one request reads from the log. Further selectors keep their ids.
+const NAMES_MAX: usize = 200;
+
+/// The selectors in the tenant's rules and tests whose resource is deleted.
+pub async fn list(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    home: &TenantState,
+) -> Result<Output<v1::DeletedNameList>, Problem> {
+    let (state, policy) = (&head.machine, home.policy());
+    let shows_users =
+        permit(state, &caller.actor(), Permission::PeopleRead, home.record.id).is_ok();
+    let mut deleted = BTreeMap::new();
+    let rules = policy.rules.values().map(|rule| &rule.pairs);
+    for pairs in rules.chain(policy.tests.iter().map(|test| &test.pairs)) {
+        for term in pairs.terms() {
+            let id = match term {
+                Term::Node(id) if !home.nodes.contains_key(id) => id.0,
+                Term::Cvlan(id) if !home.cvlans.contains_key(id) => id.0,
+                Term::User(id) if shows_users && !state.users.contains_key(id) => id.0,
+                _ => continue,
+            };
+            deleted.insert(id, term.to_string());
+        }
+    }
+    let mut items = Vec::with_capacity(deleted.len());
+    for (id, selector) in deleted {
+        let name = if items.len() < NAMES_MAX { last_name(app, caller, id).await? } else { None };
+        let last_selector =
+            selector.replace(&id.to_string(), &name.unwrap_or_else(|| id.to_string()));
+        items.push(v1::DeletedName { selector, last_selector });
+    }
+    Ok(Output::read(head, v1::DeletedNameList { items }))
+}
+
+async fn last_name(app: &App, caller: &Caller, id: Uuid) -> Result<Option<String>, Problem> {
+    for seq in app.read_view(caller.session.home(), move |views| views.namings(id)).await? {
+        if let Some(name) = app.kept_event(seq).await?.and_then(name_in) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+fn name_in(event: v1::Event) -> Option<String> {
+    match event.body? {
+        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Created(e)) }) => Some(e.name),
+        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Updated(e)) }) => e.name,
+        Body::Cvlan(v1::CvlanEvent { kind: Some(cvlan_event::Kind::Created(e)) }) => Some(e.name),
+        Body::Cvlan(v1::CvlanEvent { kind: Some(cvlan_event::Kind::Updated(e)) }) => e.name,
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Created(e)) }) => Some(e.name),
+        _ => None,
+    }
+}

@@ -1,0 +1,141 @@
+//! All access that a user or an API key granted, directly or through the users, keys and tokens that
+//! it created.
+//!
+//! ```text
+//!  API key ─► user ─► API key ─► token ─► machine
+//! ```
+//! The audit view has the chain, including its deleted links. The state says what still works.
+
+use crate::base::problem::Problem;
+use crate::service::{App, Caller, Output, maker};
+use cvlan_core::State;
+use cvlan_core::consequence::Consequences;
+use cvlan_core::id::{ApiKeyId, Key, MemberId, NodeId, SiteId, TokenId, UserId, VRouterId};
+use cvlan_projections::{AuditQuery, Error, Grant, Making, Views};
+use cvlan_proto::v1;
+use cvlan_raft::Head;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use uuid::Uuid;
+
+/// Maximum number of audit rows that one request reads. Beyond it the list is marked incomplete.
+const GRANTS_MAX: usize = 250_000;
+
+struct Lineage {
+    /// Each with true if another user is in its chain of creators.
+    grants: Vec<(Grant, bool)>,
+    /// The first creator, and every user and API key below it.
+    creators: BTreeSet<Uuid>,
+    incomplete: bool,
+}
+
+/// Returns `key` if the audit record has events about it, in its own tenant.
+pub(super) async fn recorded(app: &App, key: Key) -> Result<Option<Key>, Problem> {
+    if key.uuid().is_nil() {
+        return Ok(None);
+    }
+    let query = AuditQuery {
+        tenant: Some(key.tenant()),
+        noun: key.noun().to_owned(),
+        id: Some(key.uuid()),
+        limit: 1,
+        ..AuditQuery::default()
+    };
+    let page = app.read_view(key.tenant(), move |views| views.audit(&query)).await?;
+    Ok((!page.seqs.is_empty()).then_some(key))
+}
+
+/// Adds to `found` all that `creator` granted and that still works.
+pub(super) async fn list(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    creator: Key,
+    mut found: Consequences<'_>,
+) -> Result<Output<v1::ConsequenceList>, Problem> {
+    let (state, own_id) = (head.machine.clone(), caller.actor().uuid());
+    let read = move |views: &Views| walk(views, &state, creator.uuid());
+    let lineage = app.read_view(caller.session.home(), read).await?;
+    let (mut makers, mut tokens) = (maker::Makers::new(app), BTreeMap::new());
+    for (grant, through_user) in &lineage.grants {
+        let Some(key) = key_of(grant) else { continue };
+        if let Key::Token(_, id) = key {
+            tokens.insert(id, *through_user);
+        }
+        let effect = match grant.verb.as_str() {
+            "created" | "admitted" => "outlives",
+            _ if lineage.creators.contains(&key.uuid()) => continue,
+            "password_changed" => "password_set",
+            _ => "role_set",
+        };
+        let Some(mut item) = found.access(key) else { continue };
+        // Deleting the caller would lock it out halfway through the list.
+        if effect != "outlives" || key.uuid() == own_id {
+            (item.remedy, item.path) = Default::default();
+        }
+        let created_by = Some(makers.resolve(&grant.making).await?);
+        found.add(effect, v1::Consequence { created_by, through_user: *through_user, ..item });
+    }
+    let tenants: BTreeSet<_> = lineage.grants.iter().map(|(grant, _)| grant.tenant).collect();
+    let homes = tenants.iter().filter_map(|tenant| head.machine.tenants.get(tenant));
+    for node in homes.flat_map(|home| home.nodes.values()) {
+        if let Some(through_user) = node.enrolment.as_ref().and_then(|e| tokens.get(&e.token))
+            && let Some(item) = found.access(Key::Node(node.tenant, node.id))
+        {
+            found.add("outlives", v1::Consequence { through_user: *through_user, ..item });
+        }
+    }
+    let (incomplete, is_caller) = (lineage.incomplete, creator.uuid() == own_id);
+    Ok(Output::read(head, v1::ConsequenceList { incomplete, is_caller, ..found.finish() }))
+}
+
+/// Breadth first, so that the limit cuts off the most distant grants.
+fn walk(views: &Views, state: &State, first: Uuid) -> Result<Lineage, Error> {
+    let mut known_keys = api_keys_by_maker(state);
+    let (mut grants, mut creators) = (Vec::new(), BTreeSet::from([first]));
+    let mut queue = VecDeque::from([(first, false)]);
+    while let Some((actor, through_user)) = queue.pop_front() {
+        let mut found = views.grants(actor, GRANTS_MAX.saturating_sub(grants.len()))?;
+        found.extend(known_keys.remove(&actor).unwrap_or_default());
+        for grant in found {
+            if grant.verb == "created" && ["user", "api_key"].contains(&grant.noun.as_str()) {
+                if !creators.insert(grant.making.id) {
+                    continue;
+                }
+                queue.push_back((grant.making.id, through_user || grant.noun == "user"));
+            }
+            grants.push((grant, through_user));
+        }
+    }
+    let begins_later = views.audit_from()?.0 > 1 && views.makings(&[first])?.is_empty();
+    Ok(Lineage { incomplete: begins_later || grants.len() >= GRANTS_MAX, grants, creators })
+}
+
+/// The state names the maker of an API key even if the log has dropped the event.
+fn api_keys_by_maker(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
+    let mut found: BTreeMap<Uuid, Vec<Grant>> = BTreeMap::new();
+    for key in state.api_keys.values() {
+        let making = Making { id: key.id.0, seq: key.revision, actor: key.maker.0 };
+        let (noun, verb) = ("api_key".to_owned(), "created".to_owned());
+        found.entry(key.maker.0).or_default().push(Grant {
+            making,
+            tenant: key.tenant,
+            noun,
+            verb,
+        });
+    }
+    found
+}
+
+fn key_of(grant: &Grant) -> Option<Key> {
+    let (tenant, id) = (grant.tenant, grant.making.id);
+    Some(match grant.noun.as_str() {
+        "user" => Key::User(tenant, UserId(id)),
+        "api_key" => Key::ApiKey(tenant, ApiKeyId(id)),
+        "token" => Key::Token(tenant, TokenId(id)),
+        "node" => Key::Node(tenant, NodeId(id)),
+        "site" => Key::Site(tenant, SiteId(id)),
+        "vrouter" => Key::Vrouter(VRouterId(id)),
+        "member" => Key::Member(MemberId(u64::try_from(id.as_u128()).ok()?)),
+        _ => return None,
+    })
+}
