@@ -1,10 +1,10 @@
 //! `cvlanctl api-key …`: keys that let scripts in, a tenant's or the cluster's.
 
 use crate::Global;
-use crate::client::{Client, secret_lost, segment};
+use crate::client::{Client, secret_lost};
 use crate::failure::Failure;
 use crate::print::{Column, Format, Names, Noun, document, lines, talk, text, time};
-use crate::prompt::confirm;
+use crate::revocation::{Creator, Revoke};
 use crate::target::{DeleteArgs, Target, find, find_sure};
 use crate::tenant::Filter;
 use crate::token::{maker, seconds_parse};
@@ -34,10 +34,12 @@ pub enum Verb {
         #[command(flatten)]
         whose: Whose,
     },
-    /// Delete an API key: all controllers refuse it at once
+    /// Delete an API key: all controllers refuse it at once. Lists the users, keys, tokens and nodes that it created
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
+        #[command(flatten)]
+        revoke: Revoke,
         #[command(flatten)]
         whose: Whose,
     },
@@ -139,15 +141,14 @@ impl Verb {
                 let home = whose.home(&mut client, global).await?;
                 NOUN.sheet(global, &find(&mut client, &NOUN, &home, &target.target).await?, &none)
             }
-            Self::Delete { delete: DeleteArgs { target, yes }, whose } => {
+            Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
                 let home = whose.home(&mut client, global).await?;
                 let item = find_sure(&mut client, &NOUN, &home, &target, yes).await?;
                 let name = NOUN.name_of(&item);
-                confirm(&format!("delete API key {name} ({})", text(&item, "role")), yes)?;
-                let id = text(&item, "id");
-                client.delete(&format!("{home}/api-keys/{}", segment(&id)?)).await?;
-                talk(&format!("API key {name} is deleted; all controllers refuse it"));
-                Ok(())
+                let question = format!("delete API key {name} ({})", text(&item, "role"));
+                let done = format!("API key {name} is deleted; all controllers refuse it");
+                let creator = Creator::new(&home, NOUN.path, &item)?;
+                creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }
         }
     }

@@ -1,8 +1,8 @@
 //! `cvlanctl cvlan …`
 
 use crate::Global;
-use crate::along::Along;
 use crate::client::{Client, LIST_MAX, segment};
+use crate::consequences::Consequences;
 use crate::failure::Failure;
 use crate::listing::Listing;
 use crate::print::{Column, Format, Names, Noun, number, talk, text, time};
@@ -148,11 +148,12 @@ async fn delete(
     } else {
         String::new()
     };
-    let along = match with_nodes {
-        true => Along::of_gateway(&mut client, home, &id, None).await?,
-        false => Along::default(),
+    // Without --with-nodes the controller refuses to delete a CVLAN that has nodes.
+    let consequences = match with_nodes || number(&item, "nodeCount") == 0 {
+        true => Consequences::of(&mut client, &format!("{home}/cvlans/{id}")).await?,
+        false => Consequences::default(),
     };
-    along.warn();
+    consequences.warn();
     confirm(&format!("delete CVLAN {name} ({}){also}", text(&item, "ipv4Cidr")), yes)?;
     let mut deleted = 0;
     for round in 1.. {
@@ -184,7 +185,7 @@ async fn delete(
         }
     }
     let nodes = if with_nodes { plural(deleted, "node") } else { String::new() };
-    talk(&format!("CVLAN {name} is deleted{}", along.ending(&nodes)));
+    talk(&format!("CVLAN {name} is deleted{}", consequences.ending(&nodes)));
     Ok(())
 }
 

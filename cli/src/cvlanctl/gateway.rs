@@ -1,9 +1,9 @@
 //! `cvlanctl gateway …`
 
 use crate::Global;
-use crate::along::Along;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::complete::{cvlans, vrouters};
+use crate::consequences::Consequences;
 use crate::cvlan;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, fault_words, number, talk, text, time, with_fault};
@@ -202,20 +202,11 @@ fn two_vrouters(gateway: &Value) -> String {
 
 async fn unset(mut client: Client, home: &str, place: Place, yes: bool) -> Result<(), Failure> {
     let (cvlan, path) = place.path(&mut client, home).await?;
-    let gateway = client.get(&path).await?;
-    let (cvlan_id, node) = (text(&gateway, "cvlanId"), text(&gateway, "nodeId"));
-    let along = Along::of_gateway(&mut client, home, &cvlan_id, Some(&node)).await?;
-    along.warn();
-    let lost = devices(&gateway);
-    if !lost.is_empty() {
-        talk(&format!(
-            "warning: these devices have no other way, and lose the CVLAN: {lost}. `cvlanctl node update NAME \
-             --through-gateway=false`, then `cvlanctl node config NAME` brings one back"
-        ));
-    }
+    let consequences = Consequences::of(&mut client, &path).await?;
+    consequences.warn();
     confirm(&format!("take the gateway of CVLAN {cvlan} away"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("the gateway of CVLAN {cvlan} is deleted{}", along.ending("")));
+    talk(&format!("the gateway of CVLAN {cvlan} is deleted{}", consequences.ending("")));
     Ok(())
 }
 

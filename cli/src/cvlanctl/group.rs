@@ -2,6 +2,7 @@
 
 use crate::Global;
 use crate::client::{Client, segment};
+use crate::consequences::Consequences;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, number, talk, text, time};
 use crate::prompt::confirm;
@@ -176,8 +177,15 @@ async fn delete(
 ) -> Result<(), Failure> {
     let item = find_sure(&mut client, &NOUN, home, &target, yes).await?;
     let name = NOUN.name_of(&item);
+    let path = format!("{home}/groups/{}", segment(&text(&item, "id"))?);
+    let blockers = Consequences::of(&mut client, &path).await?.blockers();
+    if !blockers.is_empty() {
+        let detail = format!("the access rules name group {name}: {blockers}");
+        let hint = "change them first; `cvlanctl policy show` lists them";
+        return Err(Failure::new("group_in_use", detail).hint(hint));
+    }
     confirm(&format!("delete group {name}"), yes)?;
-    client.delete(&format!("{home}/groups/{}", segment(&text(&item, "id"))?)).await?;
+    client.delete(&path).await?;
     talk(&format!("group {name} is deleted; its members stay"));
     Ok(())
 }

@@ -15,7 +15,6 @@
 )]
 
 mod account;
-mod along;
 mod api_key;
 mod authority;
 mod backup;
@@ -24,10 +23,12 @@ mod clock;
 mod cluster;
 mod cluster_key;
 mod complete;
+mod consequences;
 mod context;
 mod context_store;
 mod cvlan;
 mod cvlan_routes;
+mod deleted_names;
 mod device;
 mod device_config;
 mod device_file;
@@ -62,6 +63,7 @@ mod prompt;
 mod proof;
 mod qr;
 mod refusal;
+mod revocation;
 mod route;
 mod similar_name;
 mod site;

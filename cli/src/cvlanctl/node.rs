@@ -1,9 +1,9 @@
 //! `cvlanctl node …`
 
 use crate::Global;
-use crate::along::Along;
 use crate::client::{Client, LIST_MAX, segment};
 use crate::complete::{cvlans, nodes};
+use crate::consequences::Consequences;
 use crate::cvlan;
 use crate::device::{Form, Key, Reissue, create};
 use crate::failure::Failure;
@@ -70,7 +70,8 @@ Machines that run cvlan-ctrl come with a token instead:
 All words have to hold; not turns one round:
   tag db  network office  system linux  state offline  way relayed
   version below 0.9  off 30 days  trouble
-Other words are a part of the name, an address or the description.
+Other words are a part of the name, an address or the description, or at least
+the first 8 characters of an id.
 Refused machines have a list of their own: cvlanctl node refusals.
 
 Examples:
@@ -121,7 +122,7 @@ Examples:
   cvlanctl node update web-1 web-2 --add-tag eu --remove-tag lab
   cvlanctl node update --where 'network office off 30 days' --status disabled
 
---where takes the words of `cvlanctl node list`, which shows the nodes first.")]
+--where takes the words of `cvlanctl node list`. On a terminal it lists the nodes and asks first.")]
     Update {
         #[command(flatten)]
         nodes: Selection,
@@ -195,13 +196,7 @@ comes back. After two failures no further machine is asked.")]
 Examples:
   cvlanctl node delete web-1 web-2
   cvlanctl node delete --where 'tag lab off 90 days'")]
-    Delete {
-        #[command(flatten)]
-        nodes: Selection,
-        /// Delete them without a question
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Delete(Selection),
 }
 
 /// Whether a node may take part.
@@ -273,7 +268,7 @@ impl Verb {
             Self::Import(import) => return import.run(client, global, &home).await,
             Self::Config(reissue) => return reissue.run(client, global, &home).await,
             Self::Upgrade(upgrade) => return upgrade.run(client, &home).await,
-            Self::Delete { nodes, yes } => return delete(client, &home, nodes, yes).await,
+            Self::Delete(nodes) => return delete(client, &home, nodes).await,
             Self::Create {
                 name,
                 cvlan,
@@ -405,8 +400,11 @@ async fn change(
     target: &str,
     body: Value,
 ) -> Result<Value, Failure> {
-    let path = path(client, home, target).await?;
-    client.patch(&path, body).await
+    let node = find_whole(client, &NOUN, home, target).await?;
+    if text(&body, "status") == Status::Disabled.name() {
+        Consequences::of_nodes(client, home, std::slice::from_ref(&node), true).await?.warn();
+    }
+    client.patch(&format!("{home}/nodes/{}", segment(&text(&node, "id"))?), body).await
 }
 
 async fn tag(
@@ -436,25 +434,24 @@ fn tags_after(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeSet<Stri
     tags
 }
 
-async fn delete(
-    mut client: Client,
-    home: &str,
-    nodes: Selection,
-    yes: bool,
-) -> Result<(), Failure> {
+async fn delete(mut client: Client, home: &str, nodes: Selection) -> Result<(), Failure> {
     let Some(target) = nodes.single() else {
         let found = nodes.find(&mut client, home).await?;
-        confirm(&format!("delete {}, and the routes through them", in_words(&found)), yes)?;
+        nodes.preview(&found);
+        let consequences = Consequences::of_nodes(&mut client, home, &found, false).await?;
+        consequences.warn();
+        confirm(&format!("delete {}", in_words(&found)), nodes.yes)?;
         change_all(&mut client, home, &found, json!({"delete": true})).await?;
-        talk(&format!("deleted {}", in_words(&found)));
+        talk(&format!("deleted {}{}", in_words(&found), consequences.ending("")));
         return Ok(());
     };
-    let item = find_sure(&mut client, &NOUN, home, target, yes).await?;
+    let item = find_sure(&mut client, &NOUN, home, target, nodes.yes).await?;
     let (name, id) = (NOUN.name_of(&item), text(&item, "id"));
-    let along = Along::of(&mut client, home, &text(&item, "cvlanId"), Some(&id)).await?;
-    along.warn();
-    confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), yes)?;
+    let found = std::slice::from_ref(&item);
+    let consequences = Consequences::of_nodes(&mut client, home, found, false).await?;
+    consequences.warn();
+    confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
     client.delete(&format!("{home}/nodes/{}", segment(&id)?)).await?;
-    talk(&format!("node {name} is deleted{}", along.ending("")));
+    talk(&format!("node {name} is deleted{}", consequences.ending("")));
     Ok(())
 }

@@ -4,11 +4,13 @@
 use crate::client::{Client, LIST_MAX, segment};
 use crate::clock::now_s;
 use crate::complete::targets;
+use crate::consequences::Consequences;
 use crate::cvlan;
 use crate::failure::Failure;
 use crate::node_columns::NOUN;
 use crate::node_filter::NodeFilter;
-use crate::print::{Names, number, talk, text};
+use crate::print::{Names, is_dialogue, number, talk, text};
+use crate::prompt::confirm;
 use crate::target::find_whole;
 use clap::Args;
 use serde_json::{Value, json};
@@ -16,6 +18,8 @@ use std::collections::BTreeSet;
 
 /// Names that a sentence has.
 const NAMED_MAX: usize = 5;
+/// Maximum number of nodes that are listed before a question.
+const PREVIEWED_MAX: usize = 50;
 
 /// Which nodes.
 #[derive(Args)]
@@ -26,6 +30,9 @@ pub struct Selection {
     /// All nodes for which these words hold, as in `node list`: 'tag lab off 30 days'
     #[arg(long = "where", value_name = "WORDS", conflicts_with = "nodes")]
     pub wanted: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 impl Selection {
@@ -54,6 +61,23 @@ impl Selection {
         }
     }
 
+    /// Lists the nodes that `--where` selected, if a question will follow. Returns true if it did.
+    pub fn preview(&self, nodes: &[Value]) -> bool {
+        if self.wanted.is_none() || self.yes || !is_dialogue() {
+            return false;
+        }
+        for node in nodes.iter().take(PREVIEWED_MAX) {
+            let [name, cvlan, address] =
+                ["name", "cvlanName", "ipv4"].map(|field| text(node, field));
+            talk(&format!("  {name}.{cvlan}  {address}"));
+        }
+        if nodes.len() > PREVIEWED_MAX {
+            let more = nodes.len() - PREVIEWED_MAX;
+            talk(&format!("  and {more} more; `cvlanctl node list WORDS` shows all"));
+        }
+        true
+    }
+
     /// Makes the same change to all of them. Returns the node after it, if only one is named.
     pub async fn change(
         &self,
@@ -62,6 +86,11 @@ impl Selection {
         change: Value,
     ) -> Result<Option<Value>, Failure> {
         let found = self.find(client, home).await?;
+        let asks = self.preview(&found);
+        if text(&change, "status") == "disabled" {
+            Consequences::of_nodes(client, home, &found, true).await?.warn();
+        }
+        confirm(&format!("change {}", in_words(&found)), !asks)?;
         change_all(client, home, &found, change).await?;
         if self.single().is_none() {
             talk(&format!("done for {}", in_words(&found)));

@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::client::{Client, LIST_MAX, encoded};
 use crate::complete::nodes;
+use crate::deleted_names::annotate;
 use crate::failure::Failure;
 use crate::node;
 use crate::policy_file::PolicyFile;
@@ -396,7 +397,11 @@ async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Va
     let policy = client.get(path).await?;
     match global.output {
         Format::Json | Format::Yaml => document(global.output, &policy)?,
-        _ => RULE.list(global, items(&policy, "rules"), &Names::default())?,
+        _ => RULE.list(
+            global,
+            annotate(client, path, items(&policy, "rules")).await,
+            &Names::default(),
+        )?,
     }
     Ok(warnings(&policy))
 }
@@ -516,7 +521,9 @@ async fn explain(
             lines([sentence(&found)])?;
             match items(&found, "rules") {
                 none if none.is_empty() => talk("no rule allows it, so it is closed"),
-                rules => DECIDING.list(global, rules, &Names::default())?,
+                rules => {
+                    DECIDING.list(global, annotate(client, path, rules).await, &Names::default())?
+                }
             }
         }
     }
@@ -555,7 +562,7 @@ async fn check(client: &mut Client, global: &Global, path: &str) -> Result<Vec<V
     let count = tests.len();
     match global.output {
         Format::Json | Format::Yaml => document(global.output, &report)?,
-        _ => TEST.list(global, tests, &Names::default())?,
+        _ => TEST.list(global, annotate(client, path, tests).await, &Names::default())?,
     }
     for warning in warnings(&report) {
         talk(&format!("warning: {}", warning.as_str().unwrap_or_default()));

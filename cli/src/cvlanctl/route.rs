@@ -1,10 +1,10 @@
 //! `cvlanctl route …`
 
 use crate::Global;
-use crate::along::Along;
 use crate::client::{Client, LIST_MAX, encoded, segment};
 use crate::complete::{cvlans, nodes, targets};
 use crate::device_config::warn_after_route_change;
+use crate::consequences::Consequences;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, talk, text, time, with_fault};
 use crate::prompt::confirm;
@@ -230,7 +230,7 @@ impl Verb {
             Self::Delete { which, yes } => {
                 let route = which.find(&mut client, &home).await?;
                 let name = format!("{} via {}", text(&route, "prefix"), text(&route, "via"));
-                Along::of_route(&mut client, &home, &route).await?.warn();
+                Consequences::of(&mut client, &path(&home, &route)?).await?.warn();
                 confirm(&format!("delete the route to {name}"), yes)?;
                 client.delete(&path(&home, &route)?).await?;
                 talk(&format!("the route to {name} is deleted"));

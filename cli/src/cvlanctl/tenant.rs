@@ -2,6 +2,7 @@
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
+use crate::consequences::Consequences;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, number, talk, text, time};
 use crate::prompt::confirm;
@@ -140,8 +141,10 @@ impl Verb {
             Self::Delete(DeleteArgs { target, yes }) => {
                 let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
                 let slug = NOUN.name_of(&item);
+                let path = format!("/tenants/{}", segment(&text(&item, "id"))?);
+                Consequences::of(&mut client, &path).await?.warn();
                 confirm(&format!("delete tenant {slug}"), yes)?;
-                client.delete(&format!("/tenants/{}", segment(&text(&item, "id"))?)).await?;
+                client.delete(&path).await?;
                 talk(&format!("tenant {slug} is deleted"));
                 Ok(())
             }

@@ -79,6 +79,9 @@ pub enum Status {
     /// All machines that the token admits have come
     #[value(name = "used_up", alias = "used-up")]
     UsedUp,
+    /// The CVLAN of the token is deleted, so it admits no machine
+    #[value(name = "cvlan_deleted", alias = "cvlan-deleted")]
+    CvlanDeleted,
 }
 
 impl Status {
@@ -87,6 +90,7 @@ impl Status {
             Self::Active => "active",
             Self::Expired => "expired",
             Self::UsedUp => "used_up",
+            Self::CvlanDeleted => "cvlan_deleted",
         }
     }
 }

@@ -11,8 +11,10 @@ use crate::failure::Failure;
 use crate::node_columns::NOUN;
 use crate::node_selection::{Selection, change_all, in_words};
 use crate::print::{talk, text};
+use crate::prompt::confirm;
 use clap::Args;
 use cvlan_core::fault::NOT_PACKAGED;
+use cvlan_core::name::plural;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -102,8 +104,10 @@ impl Upgrade {
         settled.retain(|node| {
             text(node, "agentVersion") == version && !text(node, "upgradeTo").is_empty()
         });
-        withdraw(&mut client, home, &settled).await?;
         let machines = due(found, &version, self.again);
+        let asks = !machines.is_empty() && self.nodes.preview(&machines);
+        confirm(&format!("upgrade {} to {version}", plural(machines.len(), "machine")), !asks)?;
+        withdraw(&mut client, home, &settled).await?;
         let total = machines.len();
         if total == 0 {
             talk(&format!("no machine is left to upgrade to {version}"));

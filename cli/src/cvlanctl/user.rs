@@ -3,9 +3,9 @@
 use crate::Global;
 use crate::client::{Client, segment};
 use crate::failure::Failure;
-use crate::invitation::{Made, WithTokens, settle};
 use crate::print::{Column, Names, Noun, talk, text, time};
-use crate::prompt::{self, confirm};
+use crate::prompt;
+use crate::revocation::{Creator, Revoke, Scope};
 use crate::target::{DeleteArgs, Target, find, find_sure, find_whole};
 use crate::tenant::Filter;
 use clap::{Args, Subcommand, ValueEnum};
@@ -49,7 +49,7 @@ pub enum Verb {
         #[arg(value_enum)]
         role: Role,
         #[command(flatten)]
-        tokens: WithTokens,
+        revoke: Revoke,
         #[command(flatten)]
         whose: Whose,
     },
@@ -68,7 +68,7 @@ pub enum Verb {
         #[command(flatten)]
         delete: DeleteArgs,
         #[command(flatten)]
-        tokens: WithTokens,
+        revoke: Revoke,
         #[command(flatten)]
         whose: Whose,
     },
@@ -91,11 +91,11 @@ pub enum Role {
 
 impl Role {
     /// What a user loses the right to make by getting this role.
-    fn ends(self) -> Option<Made> {
+    fn ends(self) -> Option<Scope> {
         match self {
             Self::Superadmin | Self::Tenantadmin => None,
-            Self::Member => Some(Made::ApiKeys),
-            Self::Readonly | Self::Auditor => Some(Made::All),
+            Self::Member => Some(Scope::Accounts),
+            Self::Readonly | Self::Auditor => Some(Scope::All),
         }
     }
 
@@ -192,7 +192,7 @@ impl Verb {
                 let item = found.map_err(|f| whose.explained(&home, &command, f))?;
                 NOUN.sheet(global, &item, &none)
             }
-            Self::Role { target, role, tokens, whose } => {
+            Self::Role { target, role, revoke, whose } => {
                 let home = whose.home(&mut client, global).await?;
                 let found = find_whole(&mut client, &NOUN, &home, &target.target).await;
                 let command = format!("role {} {}", target.target, role.name());
@@ -200,9 +200,9 @@ impl Verb {
                 let path = format!("{home}/users/{}", segment(&text(&item, "id"))?);
                 let user = client.patch(&path, json!({"role": role.name()})).await?;
                 NOUN.row(global, &user, &none)?;
-                let Some(made) = role.ends() else { return Ok(()) };
-                let (id, name) = (text(&user, "id"), NOUN.name_of(&user));
-                settle(client, global, &home, (&id, &name), made, (tokens, true)).await
+                let Some(scope) = role.ends() else { return Ok(()) };
+                let creator = Creator::new(&home, NOUN.path, &user)?;
+                creator.settle(&mut client, global, scope, (revoke, true)).await
             }
             Self::Passwd { target, password_stdin, whose } => {
                 let home = whose.home(&mut client, global).await?;
@@ -220,17 +220,16 @@ impl Verb {
                 talk(&format!("user {name} has another password, and is logged out everywhere"));
                 Ok(())
             }
-            Self::Delete { delete: DeleteArgs { target, yes }, tokens, whose } => {
+            Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
                 let home = whose.home(&mut client, global).await?;
                 let found = find_sure(&mut client, &NOUN, &home, &target, yes).await;
                 let command = format!("delete {target}");
                 let item = found.map_err(|f| whose.explained(&home, &command, f))?;
                 let name = NOUN.name_of(&item);
-                confirm(&format!("delete user {name} ({})", text(&item, "role")), yes)?;
-                let id = text(&item, "id");
-                client.delete(&format!("{home}/users/{}", segment(&id)?)).await?;
-                talk(&format!("user {name} is deleted"));
-                settle(client, global, &home, (&id, &name), Made::All, (tokens, !yes)).await
+                let question = format!("delete user {name} ({})", text(&item, "role"));
+                let done = format!("user {name} is deleted");
+                let creator = Creator::new(&home, NOUN.path, &item)?;
+                creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }
         }
     }

@@ -1,8 +1,8 @@
 //! `cvlanctl vrouter …`
 
 use crate::Global;
-use crate::along::Along;
 use crate::client::{Client, LIST_MAX, secret_lost, segment};
+use crate::consequences::Consequences;
 use crate::failure::Failure;
 use crate::print::{Column, Format, Names, Noun, document, lines, talk, text, time};
 use crate::prompt::confirm;
@@ -145,26 +145,11 @@ async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failur
 async fn remove(mut client: Client, DeleteArgs { target, yes }: DeleteArgs) -> Result<(), Failure> {
     let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
     let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
-    let gateways = alone(&mut client, &path).await?;
-    let cvlans = cvlans(&gateways);
-    if !cvlans.is_empty() {
-        talk(&format!(
-            "warning: these CVLANs lose their gateway, and the plain devices behind it their way: {cvlans}"
-        ));
-    }
-    let mut along = Along::default();
-    // Only gateways on VPP have routes and sites.
-    let on_vpp = item.get("connectsSites").and_then(Value::as_bool).unwrap_or_default();
-    for gateway in gateways.iter().filter(|_| on_vpp) {
-        let home = format!("/tenants/{}", segment(&text(gateway, "tenant"))?);
-        let (cvlan, node) = (text(gateway, "cvlanId"), text(gateway, "nodeId"));
-        along = along.and(Along::of_gateway(&mut client, &home, &cvlan, Some(&node)).await?);
-    }
-    along.warn();
+    let consequences = Consequences::of(&mut client, &path).await?;
+    consequences.warn();
     confirm(&format!("remove vrouter {name} for good"), yes)?;
     client.delete(&path).await?;
-    let lost = if cvlans.is_empty() { cvlans } else { format!("the gateways of {cvlans}") };
-    talk(&format!("vrouter {name} is removed{}", along.ending(&lost)));
+    talk(&format!("vrouter {name} is removed{}", consequences.ending("")));
     Ok(())
 }
 

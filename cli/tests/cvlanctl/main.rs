@@ -6,6 +6,7 @@ mod backup;
 mod bad_input;
 mod cluster;
 mod common;
+mod consequences;
 mod devices;
 mod gateway;
 mod import;

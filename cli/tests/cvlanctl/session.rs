@@ -247,14 +247,14 @@ fn nobody_else_is_talked_to() {
 }
 
 /// A terminal, and a command in a session of its own on it.
-struct Terminal {
+pub struct Terminal {
     slave: File,
-    master: File,
+    pub master: File,
     child: Child,
 }
 
 impl Terminal {
-    fn start(shell: &Shell, args: &[&str]) -> Self {
+    pub fn start(shell: &Shell, args: &[&str]) -> Self {
         let pty = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&pty).unwrap();
         unlockpt(&pty).unwrap();
@@ -280,7 +280,7 @@ impl Terminal {
     }
 
     /// Reads until the terminal shows this.
-    fn shows(&mut self, wanted: &str) -> String {
+    pub fn shows(&mut self, wanted: &str) -> String {
         let mut shown = String::new();
         while !shown.contains(wanted) {
             let mut piece = [0; 4096];
@@ -290,7 +290,7 @@ impl Terminal {
         shown
     }
 
-    fn exit(&mut self) -> Option<i32> {
+    pub fn exit(&mut self) -> Option<i32> {
         self.child.wait().unwrap().code()
     }
 }

@@ -1,0 +1,295 @@
+//! The access that outlives a deleted or demoted user, or a deleted API key: lists it, and revokes
+//! it on request.
+
+use crate::Global;
+use crate::client::{Client, segment};
+use crate::consequences::{self, Consequences, NAMED_MAX, expiry};
+use crate::failure::Failure;
+use crate::invitation;
+use crate::print::{is_dialogue, talk, text};
+use crate::prompt::{ask, confirm};
+use clap::Args;
+use cvlan_core::name::plural;
+use cvlan_proto::v1::{Consequence, ConsequenceList};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Maximum number of times that the list is read and revoked. One list has 1,000 items of a kind.
+const ROUNDS_MAX: usize = 300;
+
+/// What is revoked without a question.
+#[derive(Args, Clone, Copy)]
+pub struct Revoke {
+    /// Also delete the API keys and tokens that it created, which otherwise stay valid
+    #[arg(long)]
+    with_tokens: bool,
+    /// Like --with-tokens; also delete the users that it created with their keys and tokens, and disable the nodes
+    /// that any of them added
+    #[arg(long)]
+    cascade: bool,
+}
+
+/// Which part of the list matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// API keys and users: after a demotion the user may still create the rest.
+    Accounts,
+    /// All that grants access.
+    All,
+}
+
+/// Items that are revoked together, with one question.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tier {
+    Credentials,
+    Users,
+    Nodes,
+    Manual,
+}
+
+impl Tier {
+    fn of(item: &Consequence) -> Self {
+        match item.remedy.as_str() {
+            "delete" if item.kind != "user" && !item.through_user => Self::Credentials,
+            "delete" => Self::Users,
+            "disable" => Self::Nodes,
+            _ => Self::Manual,
+        }
+    }
+
+    /// The heading of the list, the question, and the flag that answers it.
+    fn words(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Credentials => {
+                ("made credentials that still work", "delete them", "--with-tokens")
+            }
+            Self::Users => ("made users, who keep their access", "delete them all", "--cascade"),
+            Self::Nodes => ("added nodes that are still active", "disable them", "--cascade"),
+            Self::Manual => ("also left access for you to review", "", ""),
+        }
+    }
+}
+
+/// A user or an API key.
+pub struct Creator {
+    home: String,
+    id: String,
+    name: String,
+    path: String,
+}
+
+impl Creator {
+    /// `collection` is `users` or `api-keys`, below `home`.
+    pub fn new(home: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
+        let (id, name) = (text(item, "id"), text(item, "name"));
+        let path = format!("{home}/{collection}/{}", segment(&id)?);
+        Ok(Self { home: home.to_owned(), id, name, path })
+    }
+
+    async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
+        let list = match consequences::fetch(client, &self.path).await {
+            Ok(None) => invitation::search(client, global, &self.home, &self.id).await,
+            found => found.map(Option::unwrap_or_default),
+        };
+        list.map_err(|f| {
+            f.hint(format!("check the users, API keys and tokens that {} made", self.name))
+        })
+    }
+
+    /// Confirms `question`, deletes the creator, prints `done`, and deals with what it created.
+    pub async fn delete(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        (question, done): (&str, &str),
+        (revoke, yes): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        // A view that is down must not keep a leaked credential alive, so its error comes last.
+        let before = self.list(client, global).await.ok();
+        let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
+        Consequences(ConsequenceList { omitted: 0, ..before.unwrap_or_default() }).warn();
+        confirm(question, yes)?;
+        // The caller can revoke nothing after its own deletion.
+        let settles_first = is_caller && global.if_revision.is_none();
+        if settles_first {
+            self.settle(client, global, Scope::All, (revoke, !yes)).await?;
+        }
+        client.delete(&self.path).await?;
+        talk(done);
+        if settles_first {
+            return Ok(());
+        }
+        self.settle(client, global, Scope::All, (revoke, !yes)).await
+    }
+
+    /// Lists what still grants access, and revokes what the flags or the administrator choose.
+    pub async fn settle(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        scope: Scope,
+        (revoke, may_ask): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        // --if-revision was about the creator.
+        client.expect_any();
+        let list = self.list(client, global).await?;
+        let mut chosen = Vec::new();
+        for tier in [Tier::Credentials, Tier::Users, Tier::Nodes, Tier::Manual] {
+            let items = select(&list, scope, &[tier]);
+            if !items.is_empty() && self.choose(tier, &items, revoke, may_ask)? {
+                chosen.push(tier);
+            }
+        }
+        if list.omitted > 0 {
+            talk(&format!("{} not listed", plural(list.omitted as usize, "more resource")));
+        }
+        if list.incomplete {
+            talk(&format!(
+                "warning: this controller cannot list all that {} made; check the users, API keys and tokens",
+                self.name
+            ));
+        }
+        self.revoke(client, global, list, (scope, &chosen)).await
+    }
+
+    /// Prints the items of a tier. Returns true if they are to be revoked.
+    fn choose(
+        &self,
+        tier: Tier,
+        items: &[&Consequence],
+        revoke: Revoke,
+        may_ask: bool,
+    ) -> Result<bool, Failure> {
+        if tier == Tier::Credentials && revoke.with_tokens {
+            return Ok(true);
+        }
+        let (heading, question, flag) = tier.words();
+        let is_flagged = revoke.cascade && tier != Tier::Manual;
+        talk(&format!("{} {heading}:", self.name));
+        // Nodes can be thousands. A credential is never left out: each is a way back in.
+        let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
+        for item in items.iter().take(shown) {
+            let maker =
+                item.created_by.as_ref().filter(|by| by.id != self.id && !by.name.is_empty());
+            let by = maker.map(|by| format!(", by {}", by.name)).unwrap_or_default();
+            let remedy =
+                if is_flagged { String::new() } else { format!(":\n    {}", command(item)) };
+            talk(&format!("  {}{by}{remedy}", describe(item)));
+        }
+        if items.len() > shown {
+            talk(&format!("  and {} more", items.len() - shown));
+        }
+        if is_flagged || tier == Tier::Manual {
+            return Ok(is_flagged);
+        }
+        let is_chosen = may_ask && is_dialogue() && ask(question)?;
+        if !is_chosen {
+            talk(&format!("run these commands to revoke them; next time, {flag} does so at once"));
+        }
+        Ok(is_chosen)
+    }
+
+    /// Reads the list again after each round: a user may create a key while the command runs.
+    async fn revoke(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        mut list: ConsequenceList,
+        (scope, tiers): (Scope, &[Tier]),
+    ) -> Result<(), Failure> {
+        let (mut counts, mut failure) = (BTreeMap::<&str, usize>::new(), None);
+        for _ in 0..ROUNDS_MAX {
+            let items = select(&list, scope, tiers);
+            if items.is_empty() {
+                break;
+            }
+            for item in items {
+                let result = match item.remedy.as_str() {
+                    "disable" => {
+                        client.patch(&item.path, json!({"status": "disabled"})).await.map(drop)
+                    }
+                    _ => client.delete(&item.path).await,
+                };
+                match result {
+                    Ok(()) => *counts.entry(plural_noun(item)).or_default() += 1,
+                    Err(refused) if refused.code.ends_with("_not_found") => {}
+                    // One refusal, as for the last superadmin, must not spare the other items.
+                    Err(refused) if refused.is_refusal() && refused.retry_after.is_none() => {
+                        talk(&format!("{} stays: {}", describe(item), refused.detail));
+                        failure = Some(refused);
+                    }
+                    Err(other) => return Err(self.unfinished(other)),
+                }
+            }
+            if failure.is_some() {
+                break;
+            }
+            list = self.list(client, global).await?;
+        }
+        for (noun, count) in counts {
+            let outcome = if noun == "nodes" { "were disabled" } else { "ended" };
+            talk(&format!("{noun} of {} that {outcome}: {count}", self.name));
+        }
+        if failure.is_none() && !select(&list, scope, tiers).is_empty() {
+            failure = Some(Failure::new("limit_reached", "new credentials keep appearing"));
+        }
+        failure.map_or(Ok(()), |failure| Err(self.unfinished(failure)))
+    }
+
+    fn unfinished(&self, failure: Failure) -> Failure {
+        failure.hint(format!("some access that {} granted still works", self.name))
+    }
+}
+
+fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
+    let is_wanted = |item: &&Consequence| {
+        ["outlives", "password_set", "role_set"].contains(&item.effect.as_str())
+            && (scope == Scope::All || ["api_key", "user"].contains(&item.kind.as_str()))
+            && tiers.contains(&Tier::of(item))
+    };
+    list.items.iter().filter(is_wanted).collect()
+}
+
+fn plural_noun(item: &Consequence) -> &'static str {
+    match item.kind.as_str() {
+        "api_key" => "API keys",
+        "user" => "users",
+        "node" => "nodes",
+        _ => "tokens",
+    }
+}
+
+fn describe(item: &Consequence) -> String {
+    let (Consequence { kind, name, role, cvlan, .. }, until) = (item, expiry(item));
+    match (item.effect.as_str(), kind.as_str()) {
+        ("password_set", _) => format!("the password of user {name} ({role}) was set"),
+        ("role_set", _) => format!("the role of user {name} was set to {role}"),
+        (_, "user") => format!("user {name} ({role})"),
+        (_, "api_key") => format!("API key {name} ({role}) until {until}"),
+        (_, "token") => {
+            let left = plural(item.uses_left as usize, "more machine");
+            format!("a token for {left} into {cvlan} until {until}")
+        }
+        (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
+        _ if until.is_empty() => format!("{kind} {name}"),
+        _ => format!("the join token of {kind} {name} until {until}"),
+    }
+}
+
+/// The command that revokes one item.
+fn command(item: &Consequence) -> String {
+    let Consequence { kind, name, tenant, cvlan, .. } = item;
+    let (program, global) = match tenant.as_str() {
+        "" => ("cvlanctl".to_owned(), " --global"),
+        tenant => (format!("cvlanctl -t {tenant}"), ""),
+    };
+    let arguments = match (item.effect.as_str(), kind.as_str()) {
+        ("password_set", _) => format!("user passwd {name}{global}"),
+        ("role_set", _) => format!("user role {name} ROLE{global}"),
+        (_, "node") => format!("node disable {name}.{cvlan}"),
+        (_, "vrouter") => format!("vrouter remove {name} --yes"),
+        (_, "member") => format!("cluster remove {name} --yes"),
+        (_, kind) => format!("{} delete {name}{global} --yes", kind.replace('_', "-")),
+    };
+    format!("{program} {arguments}")
+}
