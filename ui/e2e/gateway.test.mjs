@@ -150,7 +150,7 @@ step("nothing scrolls sideways in windows of any width", async () => {
 step("taking the gateway away names the devices that lose their way", async () => {
   await about().getByRole("button", { name: "Take the gateway away" }).click();
   const unset = dialog("Take the gateway of office away?");
-  await unset.getByText("This device has no other way into office: phone.").waitFor();
+  await unset.getByText("Devices that lose their only path into the network: phone.").waitFor();
   await shot("gateway-unset");
   await unset.getByRole("button", { name: "Take it away" }).click();
   await live(about().getByRole("button", { name: "Set a gateway" }));

@@ -100,6 +100,7 @@ step("on a phone nothing scrolls sideways", async () => {
 step("a group is deleted, and its members stay", async () => {
   await group("eu").getByRole("button", { name: "Delete group eu" }).click();
   await dialog("Delete group eu?").getByText("Its 3 machines stay").waitFor();
+  await dialog("Delete group eu?").getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog("Delete group eu?").getByRole("button", { name: "Delete group" }).click();
   await live(group("eu"), { state: "detached" });
   await live(said("deleted group eu"));

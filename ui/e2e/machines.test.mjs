@@ -120,6 +120,7 @@ step("Escape selects none; many are deleted only after their number was typed", 
   const action = remove.getByRole("button", { name: "Delete", exact: true });
   await until(async () => assert(await action.isDisabled()));
   await remove.getByLabel("Type 4 to confirm").fill("4");
+  await remove.getByText("Checking what this affects").waitFor({ state: "hidden" });
   await action.click();
   await page.getByText(`No machine is in ${slug} yet`).waitFor();
 });

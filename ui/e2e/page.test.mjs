@@ -267,6 +267,7 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   await page.keyboard.press("Delete");
   const dialog = page.getByRole("dialog", { name: "Delete printer?" });
   await dialog.getByLabel("Reason").fill("retired: e2e – ä");
+  await dialog.getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog.getByRole("button", { name: "Delete machine" }).click();
   await live(page.getByRole("row").filter({ hasText: "printer" }), { state: "detached" });
   await live(said("deleted machine printer"));

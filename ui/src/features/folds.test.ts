@@ -158,6 +158,7 @@ describe("tokens", () => {
     const at = Date.parse(TIME);
     expect(tokenState({ ...token, expiresAt: TIME }, at - 1)).toBe("active");
     expect(tokenState({ ...token, expiresAt: TIME }, at)).toBe("expired");
+    expect(tokenState({ ...TOKEN, status: "cvlan_deleted" }, at)).toBe("unusable");
     expect(tokenState({ ...token, uses: 2 }, at)).toBe("used up");
   });
 });

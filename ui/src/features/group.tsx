@@ -25,6 +25,7 @@ import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemAdd, itemChange, itemRemove, type Snapshot, stamp } from "../live/fold";
 import { listRead, segment } from "../live/list";
 import { usePolling } from "../live/live";
+import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
 import { type Describe, enumerate, type NameOf, type Part, thing, who } from "./sentence";
@@ -337,6 +338,7 @@ function GroupDeleteDialog({ group, onClose }: { group: Group; onClose: () => vo
       }}
     >
       <p>Its {sizeOf(group)} stay, and are no longer in this group.</p>
+      <Consequences of={groupPath(group)} />
     </FormDialog>
   );
 }

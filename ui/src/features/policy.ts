@@ -21,8 +21,9 @@ const policyDescribe: Describe = (event, nameOf) => {
 
 /** An event has ids, and rules have the names that things have now: so they are read again. Scope: [tenant id]. */
 const policyFold: Fold<unknown> = (items, event, { args: [tenantId] }) => {
-  const { policy, group, cvlan, node } = event;
-  const isRenamed = [group, cvlan, node].some((noun) => noun?.updated?.name !== undefined || noun?.deleted);
+  const { policy, group, cvlan, node, user } = event;
+  const isRenamed =
+    user?.deleted || [group, cvlan, node].some((noun) => noun?.updated?.name !== undefined || noun?.deleted);
   return event.tenantId === tenantId && (policy || isRenamed) ? undefined : items;
 };
 

@@ -16,6 +16,7 @@ import { count } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemRemove } from "../live/fold";
 import { listRead, segment } from "../live/list";
+import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import { faultWords } from "./node/state";
 import type { Noun, SectionProps } from "./noun";
@@ -222,6 +223,7 @@ function RouteDeleteDialog({ route, onClose }: { route: Route; onClose: () => vo
       <p>
         Machines of {route.cvlan} no longer reach this network through {route.via}.
       </p>
+      <Consequences of={`${routesPath(route.tenantId)}/${segment(route.id)}`} />
     </FormDialog>
   );
 }

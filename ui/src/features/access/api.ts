@@ -1,6 +1,7 @@
 import { keepPreviousData, useQuery, useQueryClient } from "@tanstack/react-query";
 import { request, requestJson } from "../../api/session";
 import { filled, type Wire } from "../../api/types";
+import type { DeletedNameList } from "../../gen/cvlan/v1/consequence";
 import type {
   Policy,
   PolicyCheck,
@@ -38,6 +39,14 @@ export const usePolicy = (tenantId: string) =>
     queryKey: ["policies", tenantId],
     queryFn: ({ signal }) => answerRead(path(tenantId), POLICY, signal),
     enabled: tenantId !== "",
+    refetchInterval: usePolling(),
+  });
+
+/** The last names of deleted machines, networks and users that rules and tests refer to. */
+export const useDeletedNames = (tenantId: string) =>
+  useQuery({
+    queryKey: ["policies", tenantId, "deleted"],
+    queryFn: ({ signal }) => answerRead<DeletedNameList>(`${path(tenantId)}/deleted`, { items: [] }, signal),
     refetchInterval: usePolling(),
   });
 

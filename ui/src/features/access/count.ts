@@ -1,5 +1,6 @@
 /** How many machines a selector names, as far as the page can tell. */
 import type { Cvlan, Node } from "../../api/types";
+import type { DeletedName } from "../../gen/cvlan/v1/consequence";
 import type { Group } from "../../gen/cvlan/v1/group";
 import { addressIsIn } from "../../lib/address";
 import { remember } from "../../lib/remember";
@@ -12,6 +13,7 @@ export interface Machines {
   total: number;
   cvlans: readonly Pick<Cvlan, "id" | "name" | "nodeCount">[];
   groups: readonly Pick<Group, "name" | "nodes">[];
+  deleted?: readonly DeletedName[];
 }
 
 type Holds = (node: Machines["nodes"][number]) => boolean;

@@ -4,6 +4,7 @@ import { remember } from "../../lib/remember";
 import { useCvlans } from "../cvlan/api";
 import { useGroups } from "../group";
 import { useNodes } from "../node/api";
+import { useDeletedNames } from "./api";
 import type { Machines } from "./count";
 
 const NONE: readonly never[] = [];
@@ -18,6 +19,7 @@ export function useMachinesNamed(tenant: Tenant): Machines {
     total: tenant.nodeCount,
     cvlans: useCvlans(tenant.id).data?.items ?? NONE,
     groups: useGroups(tenant.id).data?.items ?? NONE,
+    deleted: useDeletedNames(tenant.id).data?.items[0]?.items ?? NONE,
   });
 }
 

@@ -222,8 +222,9 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
   return (
     <>
       {conditions(selector).map((condition, at) => {
-        const { kind, name } = termOf(condition);
-        const href = termHref(tenant, condition);
+        const deleted = machines.deleted?.find((each) => each.selector === condition);
+        const { kind, name } = termOf(deleted?.lastSelector ?? condition);
+        const href = deleted ? undefined : termHref(tenant, condition);
         return (
           <Fragment key={condition}>
             {at > 0 && <span className="text-muted"> + </span>}
@@ -235,6 +236,7 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
             ) : (
               <span className="font-semibold">{name}</span>
             )}
+            {deleted && <span className="text-warn"> (deleted)</span>}
           </Fragment>
         );
       })}

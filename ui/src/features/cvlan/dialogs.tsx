@@ -6,6 +6,8 @@ import { FormDialog } from "../../kit/dialog";
 import { Choice, Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
+import { segment } from "../../live/list";
+import { Consequences } from "../consequences/list";
 import { cvlanCreate, cvlanDelete, useCvlans } from "./api";
 
 type Ipv6 = "none" | "auto" | "own";
@@ -100,6 +102,7 @@ export function CvlanDeleteDialog({ cvlan, tenant, onClose }: { cvlan: Cvlan; te
         It has no machines.{" "}
         <span className="mono">{[cvlan.ipv4Cidr, cvlan.ipv6Cidr].filter(Boolean).join(" and ")}</span> becomes free.
       </p>
+      <Consequences of={`/tenants/${segment(tenant.id)}/cvlans/${segment(cvlan.id)}`} />
       <Field label={`Type ${cvlan.name} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>
   );

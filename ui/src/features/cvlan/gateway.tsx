@@ -7,12 +7,12 @@ import { FormDialog } from "../../kit/dialog";
 import { Field, Select } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { plural, words } from "../../lib/format";
+import { segment } from "../../live/list";
+import { Consequences } from "../consequences/list";
 import { gatewaySet, gatewayUnset, useGateway } from "../gateway";
 import { mayManageNetworks, mayReadCluster } from "../user/model";
 import { useVrouters } from "../vrouter/api";
 
-/** Devices that a warning names. */
-const NAMED_MAX = 20;
 /** Vrouters that play a gateway: the second takes over when the first fails. */
 const VROUTERS_MAX = 2;
 
@@ -41,7 +41,7 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
     );
   }
   const { endpoint, nodeId, deviceCount } = gateway;
-  const unset = () => dialogOpen((close) => <GatewayUnsetDialog {...{ cvlan, gateway }} onClose={close} />);
+  const unset = () => dialogOpen((close) => <GatewayUnsetDialog cvlan={cvlan} onClose={close} />);
   return (
     <span className="flex items-start gap-1">
       <span className="min-w-0 flex-1">
@@ -153,14 +153,11 @@ function Choices({ names: [first = "", second = ""], known, onChange }: ChoicesP
 
 interface UnsetProps {
   cvlan: Cvlan;
-  gateway: Gateway;
   onClose: () => void;
 }
 
-function GatewayUnsetDialog({ cvlan, gateway: { devices, deviceCount }, onClose }: UnsetProps) {
+function GatewayUnsetDialog({ cvlan, onClose }: UnsetProps) {
   const { refetch } = useGateway(cvlan);
-  const named = devices.slice(0, NAMED_MAX);
-  const more = deviceCount - named.length;
   return (
     <FormDialog
       title={`Take the gateway of ${cvlan.name} away?`}
@@ -174,12 +171,7 @@ function GatewayUnsetDialog({ cvlan, gateway: { devices, deviceCount }, onClose 
         onClose();
       }}
     >
-      {deviceCount > 0 && (
-        <p className="text-warn">
-          {deviceCount === 1 ? "This device has" : "These devices have"} no other way into {cvlan.name}:{" "}
-          <span className="wrap-anywhere">{[...named, ...(more > 0 ? [`${more} more`] : [])].join(", ")}</span>.
-        </p>
-      )}
+      <Consequences of={`/tenants/${segment(cvlan.tenantId)}/cvlans/${segment(cvlan.id)}/gateway`} />
       <p>
         Its key ends with it. The next gateway of {cvlan.name} has a new key, and each device behind it needs a new
         file.

@@ -7,6 +7,7 @@ import type { IconName } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { count, plural, words } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
+import { Consequences } from "../consequences/list";
 import { useGroups } from "../group";
 import { useNodesRefresh } from "../node/api";
 import { CHANGED_MAX, type Change, GROUPED_MAX, nodesChange } from "./change";
@@ -126,6 +127,9 @@ function ManyDialog({ tenant, nodes, what, onClose, onDone }: ManyProps) {
       }}
     >
       <p className="wrap-anywhere text-muted">{names(nodes)}</p>
+      {(what === "delete" || what === "disable") && (
+        <Consequences of={{ tenantId: tenant.id, nodes: nodes.map(({ id }) => id), disable: what === "disable" }} />
+      )}
       <Fields {...{ tenant, what, typed, total }} onType={(part) => setTyped((before) => ({ ...before, ...part }))} />
     </FormDialog>
   );
@@ -198,7 +202,7 @@ function Fields({ tenant, what, typed, total, onType }: FieldsProps) {
     <>
       <p>
         The other machines drop them at once, their certificates stop working, and their routes end. To come back, each
-        needs a new token.
+        needs an active token.
       </p>
       {total !== "1" && (
         <Field label={`Type ${total} to confirm`} value={typed.total} onChange={(text) => onType({ total: text })} />

@@ -1,6 +1,7 @@
 import type { Node } from "../../api/types";
 import { FormDialog } from "../../kit/dialog";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
+import { Consequences } from "../consequences/list";
 import { nodeDelete, useNodesRefresh } from "./api";
 
 export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () => void }) {
@@ -25,8 +26,9 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
         {device ? "The" : "Its certificate stops working at once, the"} other machines of the network drop it, and{" "}
         <span className="mono">{node.ipv4 || node.ipv6}</span> becomes free again later.
       </p>
+      <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: false }} />
       <p className="text-muted">
-        To come back, {device ? "it has to be added again" : "the machine needs a new token"}.
+        To come back, {device ? "it has to be added again" : "the machine needs an active token"}.
       </p>
     </FormDialog>
   );

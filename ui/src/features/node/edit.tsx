@@ -3,6 +3,7 @@ import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
 import { Field } from "../../kit/field";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
+import { Consequences } from "../consequences/list";
 import { useGateway } from "../gateway";
 import { nodeRead, nodeUpdate, useNodesRefresh } from "./api";
 import { NODE_TEXTS } from "./fields";
@@ -106,6 +107,7 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
           enabled again.
         </p>
       )}
+      {!enable && <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: true }} />}
     </FormDialog>
   );
 }

@@ -5,6 +5,8 @@ import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
+import { segment } from "../../live/list";
+import { Consequences } from "../consequences/list";
 import { useUsers } from "../user/api";
 import { tenantCreate, tenantDelete, useTenants } from "./api";
 
@@ -73,6 +75,7 @@ export function TenantDeleteDialog({ tenant, onClose }: { tenant: Tenant; onClos
       }}
     >
       <p>It has no networks and no users. Its groups and tokens are deleted with it.</p>
+      <Consequences of={`/tenants/${segment(tenant.id)}`} />
       <Field label={`Type ${tenant.slug} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>
   );

@@ -45,12 +45,13 @@ export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]
   });
 }
 
-export type TokenState = "active" | "expired" | "used up";
+export type TokenState = "active" | "expired" | "used up" | "unusable";
 
 /** A token expires by the clock, without an event. */
 export function tokenState(token: Token, now: number): TokenState {
   if (token.expiresAt && Date.parse(token.expiresAt) <= now) return "expired";
-  return token.uses >= token.maxUses ? "used up" : "active";
+  if (token.uses >= token.maxUses) return "used up";
+  return token.status === "cvlan_deleted" ? "unusable" : "active";
 }
 
 /** Scope: [tenant id]. Each node that joins with a token counts as a use. */
@@ -66,6 +67,8 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
     });
   }
   if (deleted) return itemRemove(items, deleted.tokenId);
+  const cvlanId = event.cvlan?.deleted?.cvlanId;
+  if (cvlanId) return items.map((item) => (item.cvlanId === cvlanId ? { ...item, status: "cvlan_deleted" } : item));
   const tokenId = event.node?.created?.enrolment?.tokenId;
   return tokenId ? itemChange(items, tokenId, (item) => ({ ...item, uses: item.uses + 1 })) : items;
 };

@@ -9,7 +9,7 @@ const USERS_MAX = 10_000;
 
 /** "" stands for the users of the whole cluster. */
 const usersPath = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/users` : "/users");
-const userPath = ({ tenantId, id }: User) => `${usersPath(tenantId)}/${segment(id)}`;
+export const userPath = ({ tenantId, id }: User) => `${usersPath(tenantId)}/${segment(id)}`;
 
 export const useUsers = (tenantId: string, enabled: boolean) =>
   useQuery({

@@ -5,9 +5,11 @@ import { CopyIcon } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { Fact } from "../../kit/panel";
+import { deleteWithCreated } from "../consequences/api";
+import { Consequences } from "../consequences/list";
 import { useTenants } from "../tenant/api";
 import { loginHref } from "./account";
-import { userCreate, userDelete, userPassword, userRole, useUsers } from "./api";
+import { userCreate, userDelete, userPassword, userPath, userRole, useUsers } from "./api";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
 import { isLastSuperadmin } from "./model";
 import { PASSWORD_NONE, passwordDraw, passwordReady, passwordText } from "./password";
@@ -184,6 +186,7 @@ function PasswordDialog({ user, onClose }: UserDialogProps) {
 
 function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
   const refusal = useRefusal(user);
+  const [withCreated, setWithCreated] = useState(false);
   return (
     <FormDialog
       title={`Delete ${user.name}?`}
@@ -193,7 +196,7 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await userDelete(user, reason);
+        await (withCreated ? deleteWithCreated(userPath(user), reason) : userDelete(user, reason));
         onClose();
       }}
     >
@@ -204,6 +207,7 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
           {user.name}, {user.role}, is logged out everywhere, and cannot log in again.
         </p>
       )}
+      <Consequences of={userPath(user)} revoke={{ checked: withCreated, onChange: setWithCreated }} />
     </FormDialog>
   );
 }

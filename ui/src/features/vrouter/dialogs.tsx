@@ -1,14 +1,15 @@
 import { useState } from "react";
 import { keysCreate } from "../../api/session";
 import type { Wire } from "../../api/types";
-import type { Gateway, VRouter, VRouterAddResponse } from "../../gen/cvlan/v1/vrouter";
+import type { VRouter, VRouterAddResponse } from "../../gen/cvlan/v1/vrouter";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Choice, Field } from "../../kit/field";
-import { Dot, Waiting } from "../../kit/panel";
-import { ProblemBox } from "../../kit/problem";
+import { Dot } from "../../kit/panel";
 import { timeFull } from "../../lib/format";
-import { useVrouterGateways, useVrouters, vrouterAdd, vrouterDrain, vrouterRemove } from "./api";
+import { segment } from "../../live/list";
+import { Consequences } from "../consequences/list";
+import { useVrouters, vrouterAdd, vrouterDrain, vrouterRemove } from "./api";
 import { startCommands } from "./model";
 
 const LIFETIMES = [
@@ -121,13 +122,12 @@ export function VRouterDrainDialog({ vrouter, onClose }: { vrouter: VRouter; onC
 export function VRouterRemoveDialog({ vrouter, onClose }: { vrouter: VRouter; onClose: () => void }) {
   const { id, name, state } = vrouter;
   const [typed, setTyped] = useState("");
-  const gateways = useVrouterGateways(id);
   return (
     <FormDialog
       title={`Remove vrouter ${name}?`}
       action="Remove vrouter"
       danger
-      ready={typed === name && gateways.data !== undefined}
+      ready={typed === name}
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
@@ -135,9 +135,7 @@ export function VRouterRemoveDialog({ vrouter, onClose }: { vrouter: VRouter; on
         onClose();
       }}
     >
-      {gateways.isPending && <Waiting rows={1} />}
-      <ProblemBox error={gateways.data ? undefined : gateways.error} onRetry={() => void gateways.refetch()} />
-      {gateways.data && <Loss gateways={gateways.data.items} name={name} />}
+      <Consequences of={`/vrouters/${segment(id)}`} />
       <p>
         {state === "joined"
           ? "Its program stops. To return, it has to join again with a new token."
@@ -145,27 +143,5 @@ export function VRouterRemoveDialog({ vrouter, onClose }: { vrouter: VRouter; on
       </p>
       <Field label={`Type ${name} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>
-  );
-}
-
-/** The networks that lose their gateway. */
-function Loss({ gateways, name }: { gateways: readonly Gateway[]; name: string }) {
-  const lost = gateways.filter(({ vrouters }) => vrouters.every((vrouter) => vrouter === name));
-  if (lost.length === 0) return null;
-  return (
-    <div className="text-warn">
-      <p>These networks lose their gateway, and the devices behind it do not reach them:</p>
-      <ul
-        // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard scrolls a long list
-        tabIndex={0}
-        className="mt-1 max-h-32 list-inside list-disc overflow-auto"
-      >
-        {lost.map(({ cvlanId, cvlan, tenant }) => (
-          <li key={cvlanId}>
-            {tenant} / {cvlan}
-          </li>
-        ))}
-      </ul>
-    </div>
   );
 }

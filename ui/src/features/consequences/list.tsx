@@ -1,0 +1,38 @@
+import { ProblemBox } from "../../kit/problem";
+import { plural } from "../../lib/format";
+import { type Subject, useConsequences } from "./api";
+import { consequenceSentences, revocable } from "./model";
+
+interface Props {
+  of: Subject;
+  /** For a user or an API key: offers to revoke what it created, with `deleteWithCreated`. */
+  revoke?: { checked: boolean; onChange: (checked: boolean) => void };
+}
+
+/** What a deletion affects. An error here does not block the dialog: a lost machine has to be locked out in any case. */
+export function Consequences({ of, revoke }: Props) {
+  const { data, error, refetch } = useConsequences(of);
+  if (error) return <ProblemBox error={error} onRetry={() => void refetch()} />;
+  if (!data) return <p className="text-muted">Checking what this affects…</p>;
+  const sentences = [
+    ...consequenceSentences(data.items),
+    ...(data.omitted > 0 ? [`Not listed: ${plural(data.omitted, "more resource")}.`] : []),
+    ...(data.incomplete ? ["The audit record is incomplete, so this account may have created more."] : []),
+  ];
+  if (sentences.length === 0) return null;
+  return (
+    <>
+      <ul aria-label="Consequences" className="grid gap-1.5 wrap-anywhere text-warn">
+        {sentences.map((sentence) => (
+          <li key={sentence}>{sentence}</li>
+        ))}
+      </ul>
+      {revoke && revocable(data.items).length > 0 && (
+        <label className="flex items-center gap-2 touch:min-h-11">
+          <input type="checkbox" checked={revoke.checked} onChange={(event) => revoke.onChange(event.target.checked)} />
+          Also delete these users, API keys and tokens, and disable these machines
+        </label>
+      )}
+    </>
+  );
+}

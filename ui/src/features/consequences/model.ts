@@ -1,0 +1,72 @@
+/** The controller's list of what a deletion affects, as sentences. */
+import type { Consequence } from "../../gen/cvlan/v1/consequence";
+import { count, plural, short, timeFull } from "../../lib/format";
+
+/** Maximum number of resources that one sentence names. */
+const NAMED_MAX = 20;
+
+const KINDS: Readonly<Record<string, string>> = { api_key: "API key", node: "machine", member: "controller" };
+
+function label({ kind, name, tenant, role }: Consequence): string {
+  if (kind === "route") return `the route to ${name}`;
+  if (kind === "gateway") return `the gateway of ${tenant} / ${name}`;
+  if (kind === "token") return `token ${short(name)}`;
+  return `${KINDS[kind] ?? kind} ${name}${role ? ` (${role})` : ""}`;
+}
+
+function names(items: readonly Consequence[], name = label): string {
+  const more = items.length - NAMED_MAX;
+  return [...items.slice(0, NAMED_MAX).map(name), ...(more > 0 ? [`${count(more)} more`] : [])].join(", ");
+}
+
+type Sentences = (items: readonly Consequence[]) => string[];
+
+const joined =
+  (start: string, name = label): Sentences =>
+  (items) => [`${start}: ${names(items, name)}.`];
+
+const each =
+  (sentence: (item: Consequence) => string): Sentences =>
+  (items) => [
+    ...items.slice(0, NAMED_MAX).map(sentence),
+    ...(items.length > NAMED_MAX ? [`The same applies to ${count(items.length - NAMED_MAX)} more.`] : []),
+  ];
+
+const rule = ({ kind, name, action, cause }: Consequence) =>
+  `${kind === "test" ? "Test" : "Rule"} ${name} (${action}) refers to ${cause}`;
+
+/** In the order of display: what opens access comes first. */
+const EFFECTS: Readonly<Record<string, Sentences>> = {
+  blocks: each((item) => `${rule(item)}. Change it before you delete the group.`),
+  unmatched: each((item) => `${rule(item)}, and will not match a replacement.`),
+  enrols_again: each(
+    (item) =>
+      `${item.cause} can enrol again: ${label(item)} is active for ${plural(item.usesLeft, "more machine")} until ${timeFull(item.expiresAt)}. Revoke that token.`,
+  ),
+  // One sentence for each kind, so that many machines hide no user.
+  outlives: (items) =>
+    [...new Set(items.map(({ kind }) => kind))].map(
+      (kind) => `Created with this account, and still active: ${names(items.filter((item) => item.kind === kind))}.`,
+    ),
+  password_set: joined("This account, or one that it created, set the password of"),
+  role_set: joined("This account, or one that it created, set the role of"),
+  loses_member: each((item) =>
+    item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
+  ),
+  deleted: joined("Also deleted"),
+  suspended: joined("Out of service"),
+  loses_gateway: joined("Devices that lose their only path into the network", ({ name }) => name),
+  loses_exit: joined("Devices that lose their exit node", ({ name }) => name),
+  unusable: joined("No machine can enrol any more with"),
+};
+
+export function consequenceSentences(items: readonly Consequence[]): string[] {
+  return Object.entries(EFFECTS).flatMap(([effect, sentences]) => {
+    const found = items.filter((item) => item.effect === effect);
+    return found.length > 0 ? sentences(found) : [];
+  });
+}
+
+/** The items that a client can revoke after the deletion of their creator. */
+export const revocable = (items: readonly Consequence[]): Consequence[] =>
+  items.filter(({ effect, remedy }) => effect === "outlives" && ["delete", "disable"].includes(remedy));
