@@ -59,9 +59,15 @@ step("a tenant's auditor sees only that tenant's keys, without buttons; a member
   }
 });
 
-step("a deleted key is refused", async () => {
+step("the deletion lists the user that the key created, and ends both", async () => {
+  const users = `/tenants/${slug}/users`;
+  assert.equal((await withKey("POST", users, { name: "heir", role: "tenantadmin", password })).status(), 201);
   await line("deploy").getByRole("button", { name: "Delete API key deploy" }).click();
+  await dialog().getByRole("list", { name: "Consequences" }).getByText("user heir").waitFor();
+  await dialog().getByRole("checkbox").check();
   await dialog().getByRole("button", { name: "Delete key" }).click();
+  await dialog().waitFor({ state: "detached" });
   await line("deploy").waitFor({ state: "detached" });
+  assert.deepEqual((await elsewhere("GET", users)).items.map(({ name }) => name).sort(), ["auditor", "member"]);
   assert.equal((await withKey("GET", "/me")).status(), 401);
 });

@@ -10,7 +10,7 @@ const API_KEYS_MAX = 1_000;
 
 /** "" stands for the keys of the whole cluster. */
 const keysPath = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/api-keys` : "/api-keys");
-const keyPath = ({ tenantId, id }: ApiKey) => `${keysPath(tenantId)}/${segment(id)}`;
+export const apiKeyPath = ({ tenantId, id }: ApiKey) => `${keysPath(tenantId)}/${segment(id)}`;
 
 export const useApiKeys = (tenantId: string) =>
   useQuery({
@@ -30,5 +30,5 @@ export const apiKeyCreate = async (tenantId: string, body: ApiKeyCreateRequest, 
   (await requestJson<ApiKeyCreateResponse>("POST", keysPath(tenantId), { body, keys })).body;
 
 export async function apiKeyDelete(key: ApiKey, reason: string): Promise<void> {
-  await request("DELETE", keyPath(key), { reason });
+  await request("DELETE", apiKeyPath(key), { reason });
 }
