@@ -3,8 +3,8 @@
 use crate::Global;
 use crate::client::{Client, LIST_MAX, encoded, segment};
 use crate::complete::{cvlans, nodes, targets};
-use crate::device_config::warn_after_route_change;
 use crate::consequences::Consequences;
+use crate::device_config::warn_after_route_change;
 use crate::failure::Failure;
 use crate::print::{Column, Names, Noun, talk, text, time, with_fault};
 use crate::prompt::confirm;

@@ -88,7 +88,8 @@ pub(super) async fn retire_former(
     force: bool,
 ) -> Result<Answer<Rules>, Problem> {
     let replaced_ms = app.log.head().machine.system.ca.former.as_ref().map(|ca| ca.replaced_ms);
-    let answer = app.command(meta.clone(), Command::System(SystemCommand::CaRetire { force })).await?;
+    let answer =
+        app.command(meta.clone(), Command::System(SystemCommand::CaRetire { force })).await?;
     // The authority is retired in any case, and no machine can join with these tokens.
     if let Some(replaced_ms) = replaced_ms
         && let Err(problem) = revoke_tokens(app, meta, replaced_ms).await

@@ -84,7 +84,9 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
     assert!(!read.contains("too-late"), "an event after the deletion: {read}");
 
     // What is no key says so: it was not copied whole.
-    let bare = |key: &str| controller.request(Method::GET, "/api/v1/me").header("x-api-key", key);
+    let bare = |key: &str| {
+        controller.request(Method::GET, "/api/v1/me").header("x-api-key", key.as_bytes())
+    };
     for cut in [&audit.token[..40], "cvk_", "hello", "\u{e4}"] {
         send(bare(cut)).await.problem(401, "api_key_malformed");
     }

@@ -13,7 +13,7 @@ async fn keyed(
     key: &str,
     body: Option<&Value>,
 ) -> Answer {
-    let mut request = session.request(method, path).header("idempotency-key", key);
+    let mut request = session.request(method, path).header("idempotency-key", key.as_bytes());
     if let Some(body) = body {
         request = request.json(body);
     }
