@@ -57,4 +57,6 @@ if [ -n "$before" ] && [ "$(node)" = "$before" ]; then
   echo "cvlan: this machine is the same node as before. A token does not move it to another CVLAN; for that, run cvlancli leave --yes, then a new line" >&2
 fi
 cvlan-ctrl status -o json | grep -q '"connected": true' || fail "this machine is not connected"
+# A machine that was registered before would keep a new token for some more seconds.
+rm -f /etc/cvlan/token
 cvlan-ctrl status -o json | grep -q '"data_plane": "[^"]' || fail "this machine has joined, but its tunnel does not run; settings are in /etc/cvlan/machine.env"

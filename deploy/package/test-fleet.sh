@@ -2,6 +2,7 @@
 # From nothing to a ping, and updates that work or take themselves back, on computers with systemd:
 # deploy/package/test-fleet.sh PACKAGES. The folder PACKAGES has the .deb files of the version 1.0, which test.sh makes.
 # It tests one rollback and one update. With CVLAN_SOAK it tests updates under every fault, a rollout and a cluster.
+# shellcheck disable=SC2016 # the computers' shells expand the quoted commands
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 packages=$(realpath "$1")
@@ -69,6 +70,11 @@ join anchor
 join good
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
+
+# Earlier versions have left the token file behind. The next start of the service removes it.
+must good '[ ! -e /etc/cvlan/token ]'
+must anchor "echo $(grep -o 'cvj_[^ ]*' <<<"$line") >/etc/cvlan/token && chmod 400 /etc/cvlan/token &&
+  systemctl restart cvlan-ctrl && [ ! -e /etc/cvlan/token ]"
 
 old=$(on good 'cvland --version' | cut -d' ' -f2)
 new=9${old:1}
@@ -168,6 +174,16 @@ case_fleet() {
   is_back fleet2 "a rollout stops after two machines"
   must fleet3 '[ ! -e /var/lib/cvlan-update/asked ]'
 }
+case_gateway() {
+  computer_add edge 10.99.0.100/24
+  must edge "dpkg -i /shared/cvlan-gateway_1.0_*.deb && printf '%s\n' CVLAN_ENDPOINT=10.99.0.100:51820 \
+    CVLAN_JOIN_TOKEN=$(on ctl 'cvlanctl vrouter add edge -o name') >/etc/cvlan/vrouter.env && systemctl enable --now vrouterd"
+  until_on ctl 'cvlanctl gateway set edge'
+  # A join that takes more than 10 seconds leaves the token until the next start.
+  must edge 'systemctl restart vrouterd && [ "$(cat /etc/cvlan/vrouter.env)" = CVLAN_ENDPOINT=10.99.0.100:51820 ]'
+  until_on edge 'ls /run/wireguard/*.sock'
+  echo "a gateway runs"
+}
 
 if [ -z "${CVLAN_SOAK-}" ]; then
   # The broken version fails a short health check, too. The rollback installs the script with the real limits again.
@@ -180,6 +196,7 @@ if [ -z "${CVLAN_SOAK-}" ]; then
   until_on good 'cvlan-ctrl status --check'
   case_good
   case_phone
+  case_gateway
   exit
 fi
 
@@ -211,13 +228,7 @@ must ctl "cvlanctl node upgrade --to $new --again fleet1 fleet2 fleet3"
 said ctl "runs $new (3 of 3)"
 echo "a rollout of a version that works reaches all machines"
 
-# A gateway, whose tunnels `wg show` finds.
-computer_add edge 10.99.0.100/24
-must edge "dpkg -i /shared/cvlan-gateway_1.0_*.deb && printf '%s\n' CVLAN_ENDPOINT=10.99.0.100:51820 \
-  CVLAN_JOIN_TOKEN=$(on ctl 'cvlanctl vrouter add edge -o name') >/etc/cvlan/vrouter.env && systemctl enable --now vrouterd"
-until_on ctl 'cvlanctl gateway set edge'
-until_on edge 'ls /run/wireguard/*.sock'
-echo "a gateway runs"
+case_gateway
 
 # Two more controllers. The line for machines works while the first one is off.
 for number in 2 3; do

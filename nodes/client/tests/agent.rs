@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod authority;
+mod local_host;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -469,6 +470,10 @@ impl Agent {
     }
 
     fn start_with(folder: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Self {
+        Self(Self::command(folder, token, settings).spawn().unwrap())
+    }
+
+    fn command(folder: &Path, token: Option<&str>, settings: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-ctrl"));
         command
             .arg("--state-dir")
@@ -481,7 +486,8 @@ impl Agent {
         if let Some(token) = token {
             command.args(["--token", token]);
         }
-        Self(command.stdin(Stdio::null()).spawn().unwrap())
+        command.stdin(Stdio::null());
+        command
     }
 
     async fn ends(&mut self) -> Option<i32> {

@@ -31,24 +31,25 @@ struct Answer {
 /// Takes the CA and the controllers from a token that a joined vrouter has not seen. Its identity stays.
 ///
 /// Each token counts once, so a token that stays in the settings does not bring back a retired CA.
-pub(crate) fn trust_new_token(store: &mut Store, own: Uuid, token: &str) -> Result<(), StoreError> {
+/// Returns false if the token is malformed, and true if it is used up.
+pub(crate) fn trust_new_token(store: &mut Store, own: Uuid, token: &str) -> Result<bool, StoreError> {
     let claims = match vrouter_token_parse(token) {
         Ok(claims) => claims,
         Err(error) => {
             tracing::warn!("this vrouter has joined, and its token is ignored: {error}");
-            return Ok(());
+            return Ok(false);
         }
     };
     let id = Uuid::from_slice(&claims.vrouter_id).unwrap_or_default();
     if id == own || store.enrolment()?.is_some_and(|enrolment| enrolment.token_id == id) {
-        return Ok(());
+        return Ok(true);
     }
     tracing::warn!(
         "this vrouter keeps its identity, and takes only the CA and the controllers from the new token. \
          To join as another vrouter, stop it and remove its state directory"
     );
     trust_token(store, &claims.ca_spki_sha256, &claims.urls)?;
-    store.token_set(id)
+    store.token_set(id).map(|()| true)
 }
 
 /// Joins with a token. Goes on until a controller accepts or refuses.

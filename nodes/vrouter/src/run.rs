@@ -62,12 +62,22 @@ pub async fn run(settings: &Settings, plane: impl VRouterPlane) -> Result<Exit> 
     exit
 }
 
+/// Signals the systemd unit to delete the join token from the settings file, which this process cannot write.
+fn mark_token_used(settings: &Settings) {
+    if cvlan_link::daemon::is_service()
+        && let Err(error) = std::fs::write(settings.socket.with_file_name("token-used"), "")
+    {
+        tracing::warn!("the used join token stays in the settings; delete it there: {error}");
+    }
+}
+
 /// Who this vrouter is; it joins where it has not yet.
 async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identity, Exit>> {
     match (store.identity()?, &settings.join_token) {
         (Some(identity), token) => {
-            if let Some(token) = token {
-                trust_new_token(store, identity.node_id, token)?;
+            if let Some(token) = token
+ && trust_new_token(store, identity.node_id, token)? {
+ mark_token_used(settings);
             }
             return Ok(Ok(identity));
         }
@@ -83,7 +93,7 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
                 }
             };
             match done {
-                Ok(()) => {}
+                Ok(()) => mark_token_used(settings),
                 Err(
                     error @ (EnrolError::Refused { .. } | EnrolError::Token(_) | EnrolError::NoUrl),
                 ) => {

@@ -66,6 +66,9 @@ struct Run {
     /// File with the registration token; - reads standard input.
     #[arg(long, env = "CVLAN_TOKEN_FILE")]
     token_file: Option<PathBuf>,
+    /// Remove the token file after the registration. /etc/cvlan/token is always removed.
+    #[arg(long)]
+    remove_token_file: bool,
     /// Folder of state.db.
     #[arg(long, env = "CVLAN_STATE_DIR", default_value = "/var/lib/cvlan")]
     state_dir: PathBuf,
@@ -164,6 +167,7 @@ fn settings(run: Run) -> Settings {
     Settings {
         token: run.token,
         token_file: run.token_file,
+        remove_token_file: run.remove_token_file,
         state_dir: run.state_dir,
         ctrl_socket: run.ctrl_socket.unwrap_or_else(beside),
         cvland_socket: run.cvland_socket,

@@ -21,6 +21,7 @@ mod offers;
 mod online;
 mod run;
 pub mod status;
+mod token_file;
 pub(crate) mod upgrade;
 
 use cvlan_core::id::Checkpoint;

@@ -3,7 +3,7 @@
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
 use super::names::{HostsFile, Names};
 use super::status::{self, Status};
-use super::{Question, Shared, controllers, exit, health, offers, online};
+use super::{Question, Shared, controllers, exit, health, offers, online, token_file};
 use crate::ctrl::upgrade::UpgradeWish;
 use anyhow::{Context, Result, bail};
 use cvlan_core::name::{TEXT_MAX, secret_pasted, text_shown};
@@ -25,20 +25,15 @@ use cvlan_system::network_watch::{NETWORK_GONE, NetworkWatch, Watch, container_n
 use ipnet::IpNet;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
-use uuid::Uuid;
 
 /// How long the data daemon may take to end the tunnel.
 const DOWN_MAX: Duration = Duration::from_secs(5);
-/// The longest token file that is read.
-const TOKEN_FILE_MAX: u64 = 64 << 10;
 
 /// How long the service manager waits for the registration.
 const READY_MAX: Duration = Duration::from_secs(10);
@@ -55,6 +50,8 @@ pub struct Settings {
     pub token: Option<String>,
     /// File with the registration token.
     pub token_file: Option<PathBuf>,
+    /// Remove that file after the registration. The service's token file is removed in any case.
+    pub remove_token_file: bool,
     /// Folder of state.db.
     pub state_dir: PathBuf,
     /// Where the data daemon listens.
@@ -119,6 +116,8 @@ enum FollowEnd {
 pub async fn run(settings: &Settings) -> Result<Exit> {
     let mut store = Store::open(&settings.state_dir)?;
     let token = match token_read(settings) {
+        // An empty file is the remainder of a removed token.
+        Ok(Some(token)) if token.is_empty() && store.identity()?.is_some() => None,
         Ok(token) => token,
         // A registered machine needs none, and the file of the first one may be gone.
         Err(_) if store.identity()?.is_some() || store.has_left()? => None,
@@ -127,6 +126,7 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
     match (&token, store.identity()?) {
         (Some(token), Some(_)) => enrol::controllers_take(&mut store, token)?,
         (token, None) if store.has_left()? && !is_new(&store, token.as_deref())? => {
+            discard_used_token(&store, settings, token.as_deref())?;
             tracing::error!("{HAS_LEFT}");
             return Ok(Exit::Deleted);
         }
@@ -168,22 +168,26 @@ async fn ready(enrolled: &Notify) -> Infallible {
 }
 
 fn token_read(settings: &Settings) -> Result<Option<String>> {
-    let text = match (&settings.token, &settings.token_file) {
-        (Some(token), _) => token.clone(),
-        (None, Some(path)) => {
-            let mut bytes = Vec::new();
-            // Behind ssh, standard input is a socket, which cannot be opened by its path.
-            let file: io::Result<Box<dyn Read>> = match path.to_str() {
-                Some("-" | "/dev/stdin") => Ok(Box::new(io::stdin())),
-                _ => File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
-            };
-            let read = file.and_then(|file| file.take(TOKEN_FILE_MAX).read_to_end(&mut bytes));
-            read.with_context(|| format!("token file {}", path.display()))?;
-            cvlan_link::text::decode(&bytes)
-        }
-        (None, None) => return Ok(None),
-    };
-    Ok(Some(secret_pasted(&text)))
+    match (&settings.token, &settings.token_file) {
+        (Some(token), _) => Ok(Some(secret_pasted(token))),
+        (None, Some(path)) => token_file::read(path).map(Some),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Removes the token file if this machine has used its token. A new token stays: a deleted node may need it.
+fn discard_used_token(
+    store: &Store,
+    settings: &Settings,
+    token: Option<&str>,
+) -> Result<(), StoreError> {
+    if let (Some(path), Some(token)) = (&settings.token_file, token)
+        && enrol::token_check(token).is_ok()
+        && enrol::new_token(store, token)?.is_none()
+    {
+        token_file::discard(path, token, settings.remove_token_file);
+    }
+    Ok(())
 }
 
 /// Registers where that is needed, and follows. A deleted node joins again if the machine was
@@ -205,10 +209,11 @@ async fn work(
         {
             return Ok(exit);
         }
+        // The unit deletes an emptied token file as soon as the daemon is ready.
+        discard_used_token(&store, settings, token.as_deref())?;
         enrolled.notify_one();
-        let new = new_token(&store)?;
-        let FollowEnd::Deleted(detail) = follow_until_gone(store, settings, listener, new).await?
-        else {
+        let followed = follow_until_gone(store, settings, listener, token.as_deref());
+        let FollowEnd::Deleted(detail) = followed.await? else {
             tracing::info!("this machine has left its CVLAN");
             return Ok(Exit::Deleted);
         };
@@ -299,7 +304,7 @@ async fn follow_until_gone(
     store: Store,
     settings: &Settings,
     listener: &UnixListener,
-    new_token: Option<Uuid>,
+    token: Option<&str>,
 ) -> Result<FollowEnd> {
     let socket = settings.cvland_socket.as_path();
     let info = tokio::select! {
@@ -368,7 +373,7 @@ async fn follow_until_gone(
         error = feed(&shared.store, &shared.queue, &mut cvland, &running_tx) => End::Store(error),
         error = renew(&controller, &shared.store) => End::Store(error),
         error = watch_signing_authority(&shared) => End::Store(error),
-        error = remember_token(&shared, new_token) => End::Store(error),
+        error = remember_token(&shared, settings, token) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared) => End::Store(error),
         error = offers::report_offers(&shared, &controller, &settings.offers) => End::Store(error),
@@ -403,8 +408,13 @@ pub(crate) async fn down(socket: &Path, names: &Names) {
 
 /// Remembers a new token when its controllers know the node. From then on the token does not bring
 /// the node back: a deletion counts.
-async fn remember_token(shared: &Shared, new: Option<Uuid>) -> StoreError {
-    let Some(token) = new else { return std::future::pending().await };
+async fn remember_token(shared: &Shared, settings: &Settings, token: Option<&str>) -> StoreError {
+    let new = token.map(|token| enrol::new_token(&shared.store.borrow(), token));
+    let id = match new {
+        Some(Ok(Some(id))) => id,
+        Some(Err(error)) => return error,
+        Some(Ok(None)) | None => return std::future::pending().await,
+    };
     let mut live = shared.live.clone();
     loop {
         let _ = live.wait_for(|live| live.connected).await;
@@ -414,8 +424,10 @@ async fn remember_token(shared: &Shared, new: Option<Uuid>) -> StoreError {
             break;
         }
     }
-    let known = shared.store.borrow_mut().token_set(token);
-    match known {
+    let known = shared.store.borrow_mut().token_set(id);
+    let discarded =
+        known.and_then(|()| discard_used_token(&shared.store.borrow(), settings, token));
+    match discarded {
         Ok(()) => std::future::pending().await,
         Err(error) => error,
     }
