@@ -172,7 +172,7 @@ servers_make() {
   SUMS=$sums perl -pe 's/\@SUMS\@/$ENV{SUMS}/' "$here/machine.sh" >"$install/machine.sh"
   package cvlan-controller "CVLAN controller, and cvlanctl to manage it" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
-    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: set the controller up with: cvlan-api setup NAME, the name by which machines reach it" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
+    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: set the controller up with: cvlan-api setup NAME, the name by which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
     '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it and /etc/cvlan/api.env by hand" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \

@@ -64,13 +64,19 @@ computer_crash() { # NAME
   for root in $(cgroup_roots); do find "$root/$lan-$1" -depth -type d -exec rmdir {} + 2>/dev/null || true; done
 }
 
+computer_remove() { # NAME
+  local folder=$work/computers/$1
+  [ ! -e "$folder/supervisor" ] || computer_crash "$1"
+  umount "$folder/root" 2>/dev/null || true
+  # The kernel removes the interfaces of a deleted namespace later, and a new computer may need the name before that.
+  ip -n "$lan" link delete "to-$1" 2>/dev/null || true
+  ip netns delete "$lan-$1" 2>/dev/null || true
+  rm -rf --one-file-system "$folder"
+}
+
 computers_remove() {
   local folder
-  for folder in "$work"/computers/*/; do
-    [ ! -e "$folder/supervisor" ] || computer_crash "$(basename "$folder")"
-    umount "$folder/root" 2>/dev/null || true
-    ip netns delete "$lan-$(basename "$folder")" 2>/dev/null || true
-  done
+  for folder in "$work"/computers/*/; do computer_remove "$(basename "$folder")"; done
   ip netns delete "$lan" 2>/dev/null || true
   rm -rf --one-file-system "$work/computers"
 }

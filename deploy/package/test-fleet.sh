@@ -184,6 +184,26 @@ case_gateway() {
   until_on edge 'ls /run/wireguard/*.sock'
   echo "a gateway runs"
 }
+# The drill of docs/backup.md. A new computer replaces ctl, and has its name and address afterwards.
+case_restore() {
+  local password=a-password-for-the-drill login
+  must ctl "{ sed -n 's/.*\"password\": *\"\([^\"]*\)\".*/\1/p' /var/lib/cvlan-api/keys/bootstrap; echo $password; } |
+    cvlanctl passwd --password-stdin"
+  must ctl 'cd /shared && cp -r /var/lib/cvlan-api/keys safe-keys && cvlanctl log keys -o name >voters.keys &&
+    cvlanctl cluster backup --to cvlan.cvbackup --keys voters.keys'
+  computer_remove ctl
+  computer_add ctl 10.99.0.1/24
+  must ctl 'cd /shared && dpkg -i cvlan-controller_1.0_*.deb &&
+    cvlan-api restore --from cvlan.cvbackup --keys safe-keys --voters voters.keys --data-dir /var/lib/cvlan-api'
+  must ctl 'cvlan-api setup 10.99.0.1 --tenant unwanted --backup-dir /var/backups/cvlan'
+  login=$(grep '^cvlanctl login ' "$work/ctl.out") || failed ctl "setup printed no login command"
+  must ctl "test -e /etc/cvlan/api.env && systemctl is-enabled cvlan-api && echo $password | $login --password-stdin"
+  must ctl 'cvlanctl log verify && [ "$(cvlanctl tenant list -o name)" = main ]'
+  until_on ctl 'ls /var/backups/cvlan/*.cvbackup'
+  must anchor 'systemctl restart cvlan-ctrl'
+  until_on anchor 'cvlan-ctrl status | grep "connected to"'
+  echo "a restored controller runs after setup"
+}
 
 if [ -z "${CVLAN_SOAK-}" ]; then
   # The broken version fails a short health check, too. The rollback installs the script with the real limits again.
@@ -197,6 +217,7 @@ if [ -z "${CVLAN_SOAK-}" ]; then
   case_good
   case_phone
   case_gateway
+  case_restore
   exit
 fi
 

@@ -85,7 +85,7 @@ Examples:
   CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net      as root: a further controller
 
 It writes the settings into /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines need to reach port 8444 (TCP and UDP),
-people port 8443. If it stops half-way, run it again.")]
+people port 8443. If it stops half-way, run it again. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),
     /// Look at the settings
     Config {

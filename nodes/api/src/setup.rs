@@ -18,6 +18,8 @@ const SETTINGS: &str = "/etc/cvlan/api.env";
 /// The folder of the unit.
 const DATA: &str = "/var/lib/cvlan-api";
 const UNIT: &str = "cvlan-api";
+/// Exists while the data directory has only the empty cluster of a failed `setup`.
+const UNFINISHED: &str = "/run/cvlan-api-setup-unfinished";
 
 /// `cvlan-api setup`
 #[derive(Args)]
@@ -58,24 +60,49 @@ impl Setup {
             );
         }
         self.gateway.check(settings.joins())?;
+        let keys = Keys::of(&Path::new(DATA).join("keys"));
+        let has_cluster = keys.identity()?.is_some() && !Path::new(UNFINISHED).exists();
+        let was_running = systemctl(&["is-active", "--quiet", UNIT]).is_ok();
         let is_new = settings.write(Path::new(SETTINGS))?;
         eprintln!("{SETTINGS} {}", if is_new { "is written" } else { "is there already" });
         let url = settings.api_url();
-        let started = service_start(is_new).and_then(|()| {
-            eprintln!("the controller runs at {url}");
-            if settings.joins() { Ok(()) } else { self.log_in(url) }
-        });
-        if let Err(error) = started {
+        if let Err(error) = service_start(is_new) {
             if is_new {
-                // The next run may come with other settings.
-                run(Command::new("systemctl").args(["disable", "--quiet", "--now", UNIT]))?;
-                fs::remove_file(SETTINGS).context(SETTINGS)?;
-                eprintln!("the controller is stopped again, and {SETTINGS} is removed");
+                roll_back(has_cluster, was_running)?;
             }
             return Err(error);
         }
+        eprintln!("the controller runs at {url}");
         if settings.joins() {
+            let _ = fs::remove_file(UNFINISHED);
             eprintln!("it has joined its cluster; `cvlanctl cluster status` shows when it votes");
+            return Ok(ExitCode::SUCCESS);
+        }
+        let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
+        let pin = Ca::read(&CertificateDer::from_pem_slice(pem.as_bytes())?)?.fingerprint();
+        // The file is missing after a restore, and after a change of the first password.
+        let first = keys.json_read::<BootstrapFile>(BOOTSTRAP)?;
+        let login = first.map(|first| self.log_in(url, &pin, &first));
+        let is_logged_in = matches!(login, Some(Ok(())));
+        match login {
+            Some(Err(error)) if has_cluster => eprintln!("{error:#}"),
+            Some(Err(error)) => {
+                if is_new {
+                    roll_back(has_cluster, was_running)?;
+                }
+                return Err(error);
+            }
+            Some(Ok(())) | None => {}
+        }
+        let _ = fs::remove_file(UNFINISHED);
+        if !is_logged_in {
+            eprintln!("{DATA} contains an existing cluster, so no tenant or network is created.");
+            if !is_new && succeeds(&["-t", &self.tenant, "cvlan", "get", &self.cvlan]) {
+                let gateway = self.gateway.run(&self.host, &self.cvlan, cvlanctl);
+                return self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS);
+            }
+            eprintln!("Log in with:");
+            println!("cvlanctl login {url} --ca-pin {pin}");
             return Ok(ExitCode::SUCCESS);
         }
         self.network_make()?;
@@ -84,21 +111,16 @@ impl Setup {
             "\nThe web page is at {url}. Log in as admin, with the password that this shows:\n  \
              sudo grep '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
         );
-        let create = ["token", "create", "--install", "--expires", "24h", "--max-uses", "10"];
-        run(cvlanctl().args(["-t", &self.tenant]).args(create).args(["--cvlan", &self.cvlan]))?;
-        gateway.map(|()| ExitCode::SUCCESS)
+        self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS)
     }
 
-    fn log_in(&self, url: &str) -> anyhow::Result<()> {
-        let keys = Keys::open(Path::new(DATA))?;
-        let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
-        let pin = Ca::read(&CertificateDer::from_pem_slice(pem.as_bytes())?)?.fingerprint();
-        let Some(first) = keys.json_read::<BootstrapFile>(BOOTSTRAP)? else {
-            // The first password no longer works, so an administrator has changed it, and has a login.
-            return run(cvlanctl().arg("status").stdout(Stdio::null()))
-                .context("cvlanctl is not logged in (hint: cvlanctl login)");
-        };
-        let login = ["login", url, "--ca-pin", &pin, "--name", &first.user];
+    fn print_install_command(&self) -> anyhow::Result<()> {
+        let create = ["token", "create", "--install", "--expires", "24h", "--max-uses", "10"];
+        run(cvlanctl().args(["-t", &self.tenant]).args(create).args(["--cvlan", &self.cvlan]))
+    }
+
+    fn log_in(&self, url: &str, pin: &str, first: &BootstrapFile) -> anyhow::Result<()> {
+        let login = ["login", url, "--ca-pin", pin, "--name", &first.user];
         run(cvlanctl().args(login).env("CVLAN_PASSWORD", &first.password)).with_context(|| {
             format!("cvlanctl cannot log in (hint: does {} lead to this computer?)", self.host)
         })
@@ -107,15 +129,11 @@ impl Setup {
     /// Makes the tenant and the CVLAN that are missing.
     fn network_make(&self) -> anyhow::Result<()> {
         let (tenant, cvlan) = (self.tenant.as_str(), self.cvlan.as_str());
-        let is_there = |args: &[&str]| {
-            let asked = cvlanctl().args(args).stdout(Stdio::null()).stderr(Stdio::null()).status();
-            asked.is_ok_and(|status| status.success())
-        };
-        if !is_there(&["tenant", "get", tenant]) {
+        if !succeeds(&["tenant", "get", tenant]) {
             run(cvlanctl().args(["tenant", "create", tenant]).stdout(Stdio::null()))?;
         }
         run(cvlanctl().args(["context", "tenant", tenant]))?;
-        if !is_there(&["cvlan", "get", cvlan]) {
+        if !succeeds(&["cvlan", "get", cvlan]) {
             let create = ["cvlan", "create", cvlan, "--ipv6", "auto"];
             run(cvlanctl().args(create).stdout(Stdio::null()))?;
         }
@@ -131,6 +149,32 @@ fn service_start(has_new_settings: bool) -> anyhow::Result<()> {
     run(Command::new("systemctl").args(["enable", "--quiet", UNIT]))
         .and_then(|()| run(Command::new("systemctl").args([start, UNIT])))
         .with_context(|| format!("the controller did not start (hint: journalctl -u {UNIT})"))
+}
+
+/// Removes the settings that this run has written, so that the next run can have other ones.
+fn roll_back(has_cluster: bool, was_running: bool) -> anyhow::Result<()> {
+    fs::remove_file(SETTINGS).context(SETTINGS)?;
+    if !has_cluster {
+        fs::write(UNFINISHED, "").context(UNFINISHED)?;
+    }
+    if was_running {
+        systemctl(&["restart", UNIT])?;
+        eprintln!("{SETTINGS} is removed, and the controller runs with its previous settings");
+    } else {
+        systemctl(&["disable", "--quiet", "--now", UNIT])?;
+        eprintln!("the controller is stopped again, and {SETTINGS} is removed");
+    }
+    Ok(())
+}
+
+fn systemctl(args: &[&str]) -> anyhow::Result<()> {
+    run(Command::new("systemctl").args(args))
+}
+
+/// Returns true if `cvlanctl` succeeds with these arguments. Its output is discarded.
+fn succeeds(args: &[&str]) -> bool {
+    let status = cvlanctl().args(args).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    status.is_ok_and(|status| status.success())
 }
 
 /// `cvlanctl` for the user who typed the command: with sudo, the user who called sudo and not root.
