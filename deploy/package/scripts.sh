@@ -68,8 +68,8 @@ END
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
 [ ! -d /run/systemd/system ] || systemctl stop cvlan-upgrade.path || true
-# The names of machines that can no longer be reached. The file is written in place, because it may be mounted.
-names=$(sed '/^# BEGIN .* - names of a CVLAN, kept by cvlan-ctrl$/,/^# END /d' /etc/hosts) && printf '%s\n' "$names" >/etc/hosts || true
+# The names would lead to machines that are unreachable.
+cvlan-ctrl remove-names || true
 END
 esac
 

@@ -34,8 +34,9 @@ dpkg -P cvlan cvlan-controller cvlan-gateway >/dev/null 2>&1
 lacks /var/lib/cvlan
 has /var/lib/cvlan-api
 
-# rpm: the same scripts, called with numbers.
+# rpm: the same scripts, called with numbers. The block has lost its last line, and an administrator's entry follows.
 names_add
+sed -i 's/^# END cvlan0$/192.0.2.7 ldap.example/' /etc/hosts
 rpm -i --nodeps cvlan-1.0.*.rpm
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 rpm -U --nodeps cvlan-1.1.*.rpm
@@ -45,3 +46,5 @@ grep -q db.office.internal /etc/hosts
 rpm -e cvlan
 lacks /usr/bin/cvland
 [ "$(grep -c cvlan /etc/hosts)" = 0 ]
+[ "$(grep -c office.internal /etc/hosts)" = 0 ]
+grep -qx '192.0.2.7 ldap.example' /etc/hosts

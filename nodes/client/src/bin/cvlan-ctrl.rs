@@ -1,6 +1,6 @@
 //! `cvlan-ctrl`: the control daemon of a machine.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use cvlan_client::ctrl::{self, Exit, HostsFile, Settings, status};
 use cvlan_core::address::prefix_parse;
@@ -55,6 +55,9 @@ struct Cli {
 enum Command {
     /// Shows node, addresses, checkpoint and peers.
     Status(Status),
+    /// Removes the names of CVLANs from the hosts file; the package runs this when it is removed.
+    #[command(hide = true)]
+    RemoveNames,
 }
 
 #[derive(Args)]
@@ -146,6 +149,10 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             // A reader that has seen enough is no error.
             let _ = std::io::stdout().write_all(text.as_bytes());
             Ok(if args.check && !status.is_well() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        }
+        Some(Command::RemoveNames) => {
+            ctrl::remove_names(&cli.run.state_dir).context("the names stay in /etc/hosts")?;
+            Ok(ExitCode::SUCCESS)
         }
         None => {
             if let Err(error) = proxy::set(cli.run.proxy.as_deref()) {

@@ -40,7 +40,7 @@ use uuid::Uuid;
 
 pub use exit::exit_choose;
 pub use leave::leave;
-pub use names::HostsFile;
+pub use names::{HostsFile, remove_names};
 pub use run::{Exit, Settings, run};
 
 /// How long a daemon may take to answer.

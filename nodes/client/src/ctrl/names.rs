@@ -12,7 +12,7 @@ use cvlan_proto::v1;
 use cvlan_system::interfaces::interface_exists;
 use cvlan_system::name_table::{FileWatch, NameBlock, NameTable, file_of_system};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -208,6 +208,16 @@ pub(crate) fn written_remove(store: &mut Store) -> Result<(), StoreError> {
         }
     }
     Ok(())
+}
+
+/// Removes all blocks from /etc/hosts, and this machine's blocks from other files, before the package is removed.
+pub fn remove_names(state_dir: &Path) -> io::Result<()> {
+    // A damaged state must not keep the names in /etc/hosts.
+    let store = Store::open_to_read(state_dir).ok().flatten();
+    for block in store.and_then(|store| store.hosts_blocks().ok()).unwrap_or_default() {
+        remove(&block);
+    }
+    NameBlock::remove_all(Path::new("/etc/hosts"))
 }
 
 fn table(block: &HostsBlock) -> NameBlock {

@@ -14,6 +14,7 @@ use cvlan_core::name::DOMAIN;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
+use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -99,6 +100,16 @@ impl NameBlock {
         Self { path, device: device.to_owned() }
     }
 
+    /// Removes the blocks of all devices from the file `path`.
+    pub fn remove_all(path: &Path) -> io::Result<()> {
+        let any = Self::new(path.to_owned(), "");
+        let text =
+            any.open(false)?.map(|mut file| read(&mut file)).transpose()?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let mut devices = text.lines().filter_map(device_of);
+        devices.try_for_each(|device| Self::new(path.to_owned(), device).remove())
+    }
+
     /// Makes the block what `lines` makes of the rest of the file.
     fn set(&self, lines: impl Fn(&[u8]) -> Vec<String>) -> io::Result<()> {
         self.set_alone(lines, |_, _| false)
@@ -160,19 +171,41 @@ impl NameBlock {
         text.get(from..to).unwrap_or_default()
     }
 
-    /// All but the block. Where it has no end its lines are known by their domain, and the last of them
-    /// may be half there.
+    /// Returns the text without this block.
     fn without(&self, text: &[u8]) -> Vec<u8> {
         let lines = lines_of(text);
         let Some((begin, end)) = self.marks(&lines) else { return text.to_owned() };
-        let domain = format!(".{DOMAIN}");
-        let is_other = |at: usize, line: &[u8]| match end {
-            Some(end) => at < begin || at > end,
-            None if at <= begin => at < begin,
-            None => line.ends_with(b"\n") && !line.trim_ascii_end().ends_with(domain.as_bytes()),
-        };
-        let others = lines.iter().enumerate().filter(|(at, line)| is_other(*at, line));
+        let following = lines.get(begin + 1..).unwrap_or_default();
+        let last = end.unwrap_or_else(|| begin + self.count_unterminated(following));
+        let others = lines.iter().enumerate().filter(|(at, _)| !(begin..=last).contains(at));
         others.flat_map(|(_, line)| *line).copied().collect()
+    }
+
+    /// Returns how many of the lines after the BEGIN mark belong to a block whose END mark is missing.
+    /// These are consecutive entries of one CVLAN. A crash may have truncated the last line of the file.
+    fn count_unterminated(&self, lines: &[&[u8]]) -> usize {
+        let end = format!("{END}{}", self.device);
+        let suffix = format!(".{DOMAIN}");
+        let mut first_cvlan = None;
+        let is_own = |line: &&&[u8]| {
+            let text = String::from_utf8_lossy(line);
+            let is_complete = line.ends_with(b"\n");
+            let (address, name) = text.trim_end().split_once(' ').unwrap_or((text.trim_end(), ""));
+            if name.is_empty() || address == "#" {
+                let is_address = address.chars().all(|c| c.is_ascii_hexdigit() || ".:".contains(c));
+                return !is_complete && (is_address || end.starts_with(&*text));
+            }
+            if address.parse::<IpAddr>().is_err() || name.contains(char::is_whitespace) {
+                return false;
+            }
+            let cvlan = name.split('.').nth(1).unwrap_or_default();
+            let expected: &String = first_cvlan.get_or_insert_with(|| cvlan.to_owned());
+            match is_complete {
+                true => name.ends_with(&suffix) && expected == cvlan,
+                false => expected.starts_with(cvlan),
+            }
+        };
+        lines.iter().take_while(is_own).count()
     }
 }
 
@@ -270,6 +303,35 @@ mod tests {
         );
         block("cvlan1").remove().unwrap();
         assert_eq!(text(), format!("{SYSTEM}\n10.0.0.9 mine\n"));
+    }
+
+    #[test]
+    fn a_block_without_its_end_mark_takes_no_other_line_along() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("hosts");
+        NameBlock::remove_all(&path).unwrap();
+        assert!(!path.exists());
+        let begin = |device: &str| format!("{}{device}{}\n", BEGIN[0], BEGIN[1]);
+        let own = "10.20.0.3 db.office.internal\nfd00::4 web.office.acme.internal\n";
+        let second = format!("{}10.9.0.1 a.lab.internal\n# END cvlan1\n", begin("cvlan1"));
+        for (after, kept) in [
+            ("192.0.2.7 ldap.example\n192.0.2.8 backup.example\n", None),
+            ("192.0.2.8 backup.example", None),
+            ("192.0.2.9 wiki.corp.internal\n", None),
+            ("192.0.2.9 nas nas.office.internal\n", None),
+            ("\n192.0.2.9 nas.office.internal\n", None),
+            ("# printers\n192.0.2.9 laser", None),
+            ("# printers", None),
+            ("10.20.0.5 mail.off", Some("")),
+            ("10.20.", Some("")),
+            ("# END cv", Some("")),
+            (second.as_str(), Some("")),
+        ] {
+            fs::write(&path, format!("{SYSTEM}\n{}{own}{after}", begin("cvlan0"))).unwrap();
+            NameBlock::remove_all(&path).unwrap();
+            let expected = format!("{SYSTEM}\n{}", kept.unwrap_or(after));
+            assert_eq!(fs::read_to_string(&path).unwrap(), expected, "{after:?}");
+        }
     }
 
     #[test]
