@@ -36,9 +36,10 @@ spec:
           securityContext:
             runAsUser: 0
             capabilities: {drop: [ALL]}
-          # The web server starts once the machine is in its CVLAN.
+          # The web server starts once the pod's tunnel is up.
           startupProbe:
-            exec: {command: [/usr/bin/cvlan-ctrl, status, --check]}
+            exec: {command: [/usr/bin/cvlan-ctrl, status, --ready]}
+            timeoutSeconds: 10
             periodSeconds: 2
             failureThreshold: 150
           volumeMounts:

@@ -119,6 +119,10 @@ struct Status {
     /// End with 1 unless changes come and packets go: for health checks.
     #[arg(long)]
     check: bool,
+    /// Exit with 1 unless this machine's tunnel is up, whatever the state of controllers and peers: for startup
+    /// probes.
+    #[arg(long)]
+    ready: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -148,7 +152,8 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
             };
             // A reader that has seen enough is no error.
             let _ = std::io::stdout().write_all(text.as_bytes());
-            Ok(if args.check && !status.is_well() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+            let fails = (args.check && !status.is_well()) || (args.ready && !status.is_ready());
+            Ok(if fails { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Some(Command::RemoveNames) => {
             ctrl::remove_names(&cli.run.state_dir).context("the names stay in /etc/hosts")?;

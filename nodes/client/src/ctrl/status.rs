@@ -214,6 +214,11 @@ impl Status {
             && self.warnings.iter().all(|warning| warning.networks.is_empty())
     }
 
+    /// Returns true if this machine's tunnel is up. The state of controllers and peers does not matter.
+    pub fn is_ready(&self) -> bool {
+        !self.addresses.is_empty() && self.data_plane.as_ref().is_some_and(|runs| !runs.is_empty())
+    }
+
     /// Adds how the stream is doing.
     pub fn live_add(&mut self, live: &Live) {
         self.running = true;
@@ -526,6 +531,26 @@ mod tests {
             let db = BTreeSet::from(["db".to_owned()]);
             status.online_add(&db, &db);
             assert!(status.peers[0].reason.contains(reason), "{:?}", status.peers);
+        }
+    }
+
+    #[test]
+    fn readiness_depends_on_the_own_tunnel_alone() {
+        let broken = PeerStatus { path: UNREACHED.into(), ..PeerStatus::default() };
+        let up = Status {
+            addresses: vec!["10.0.0.2/24".into()],
+            data_plane: Some("a.1".into()),
+            connected: true,
+            ..Status::default()
+        };
+        for (status, is_ready) in [
+            (up.clone(), true),
+            (Status { connected: false, peers: vec![broken], ..up.clone() }, true),
+            (Status { data_plane: None, ..up.clone() }, false),
+            (Status { data_plane: Some(String::new()), ..up.clone() }, false),
+            (Status { addresses: Vec::new(), ..up }, false),
+        ] {
+            assert_eq!(status.is_ready(), is_ready, "{status:?}");
         }
     }
 
