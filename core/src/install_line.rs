@@ -12,17 +12,20 @@ pub const SCRIPT: &str = "/install/machine.sh";
 /// Seconds that the line waits for one controller.
 const CONNECT_MAX_S: u32 = 10;
 
-/// The line, for a shell of root. `urls` are the controllers' ports for machines; the first that has the script counts.
+/// Returns the install command. `urls` are the controllers' ports for machines; the first that has the script counts.
+///
+/// The command starts with `true`, because `sudo for …` is a syntax error. The script gets its own text as an argument,
+/// and runs that through sudo if it is not root. `sudo sh -c '…'` around everything would log the token.
 pub fn install_line(script: &str, secret: &str, urls: &[String]) -> String {
     // A shell's `$(…)` leaves out the line ends at the end.
     let hash = hex::encode(Sha256::digest(script.trim_end_matches('\n')));
     let quoted = |url: &String| format!("'{}'", url.replace('\'', r"'\''"));
     let urls = urls.iter().map(quoted).collect::<Vec<_>>().join(" ");
     format!(
-        "for u in {urls}; do s=$(curl -fsSk --connect-timeout {CONNECT_MAX_S} \"$u{SCRIPT}\") && \
+        "true; for u in {urls}; do s=$(curl -fsSk --connect-timeout {CONNECT_MAX_S} \"$u{SCRIPT}\") && \
          {{ printf %s \"$s\" | sha256sum | grep -q ^{hash} && break; \
          echo \"$u has another version than this line; cvlanctl token create --install makes a new line\" >&2; }}; \
-         s=; done; [ -n \"$s\" ] && echo {secret} | sh -c \"$s\" cvlan \"$u\""
+         s=; done; [ -n \"$s\" ] && echo {secret} | sh -c \"$s\" cvlan \"$u\" \"$s\""
     )
 }
 
@@ -56,6 +59,16 @@ mod tests {
         check(&["a", "b"], Some("a"), false);
         check(&["down", "[2001:db8::1]"], Some("[2001:db8::1]"), false);
         check(&["altered", "b"], Some("b"), true);
+    }
+
+    #[test]
+    fn sudo_in_front_of_the_line_works_and_does_not_see_the_token() {
+        let script = "read -r token; echo $token | sh -c \"${2##*#}\" #cat";
+        let line = install_line(script, "cvj_abc", &["https://a:8444".to_owned()]);
+        let text =
+            format!("curl() {{ echo '{script}'; }}; sudo() {{ echo \"sudo $*\"; }}\nsudo {line}");
+        let output = Command::new("sh").args(["-c", &text]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "sudo true\ncvj_abc\n", "{output:?}");
     }
 
     #[test]

@@ -1,11 +1,35 @@
 #!/bin/sh
 # Installs CVLAN on this machine and joins a network. `cvlanctl token create --install` prints the line that calls it, with
-# the controller's URL as the argument and the token on standard input.
+# the controller's URL and this script's text as arguments, and the token on standard input.
 set -eu
 url=$1
 fail() { echo "cvlan: $*" >&2; exit 1; }
-[ "$(id -u)" = 0 ] || fail "run this line as root"
+# Seconds to wait for another package manager, such as unattended-upgrades at the first boot.
+lock_wait=900
 read -r token || fail "no token came through the pipe; copy the whole line"
+if [ "$(id -u)" != 0 ]; then
+  { [ $# -ge 2 ] && command -v sudo >/dev/null; } || fail "run this line as root"
+  # sudo clears the environment and logs its arguments, so the token and the proxy go through the pipe.
+  printf '%s\n' "$token" "${https_proxy:-${HTTPS_PROXY-}}" "${no_proxy:-${NO_PROXY-}}" | sudo sh -c "$2" cvlan "$url"
+  exit
+fi
+if read -r proxy && read -r exceptions && [ -n "$proxy" ]; then export https_proxy="$proxy" no_proxy="$exceptions"; fi
+
+# Runs dpkg or rpm, and repeats that while another process holds the package database's lock.
+install_package() {
+  waited=0
+  until output=$(LC_ALL=C DEBIAN_FRONTEND=noninteractive "$@" 2>&1 >/dev/null); do
+    case $output in
+      *'locked by another process'* | *'transaction lock'*'temporarily unavailable'*) ;;
+      *) echo "$output" >&2; fail "$1 could not install the package" ;;
+    esac
+    [ $waited -lt $lock_wait ] || fail "another package manager has run for $lock_wait seconds; run this line again when it has finished"
+    [ $waited -gt 0 ] || echo "cvlan: waiting for another package manager, for up to $lock_wait seconds" >&2
+    sleep 2
+    waited=$((waited + 2))
+  done
+  [ -z "$output" ] || echo "$output" >&2
+}
 
 if command -v dpkg >/dev/null; then kind=deb; elif command -v rpm >/dev/null; then kind=rpm; else kind=tar.gz; fi
 name=cvlan.$(uname -m).$kind
@@ -36,8 +60,8 @@ if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
   echo "cvlan: the proxy of this shell is now in $settings" >&2
 fi
 case $kind in
-  deb) DEBIAN_FRONTEND=noninteractive dpkg --force-confold -i "$work/$name" >/dev/null || fail "dpkg could not install the package" ;;
-  rpm) rpm -U --replacepkgs "$work/$name" || fail "rpm could not install the package" ;;
+  deb) install_package dpkg --force-confold -i "$work/$name" ;;
+  rpm) install_package rpm -U --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
     [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl"

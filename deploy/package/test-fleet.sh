@@ -67,7 +67,20 @@ line=$(grep curl "$work/ctl.out") || failed ctl "setup printed no line"
 at=1
 join() { computer_add "$1" "10.99.0.$((++at))/24"; must "$1" "$line"; }
 join anchor
-join good
+# A user without privileges types sudo in front of the command, while another package manager runs.
+computer_add good "10.99.0.$((++at))/24"
+must good 'useradd -m ann && install -m 4755 /usr/bin/setpriv /usr/local/bin/become &&
+  printf "%s\n" "#!/bin/sh" "exec become --reuid 0 --regid 0 --clear-groups --reset-env \"\$@\"" >/usr/local/bin/sudo &&
+  chmod 755 /usr/local/bin/sudo && systemd-run -q --unit busy sh -c "sleep 100000 | dpkg --set-selections"'
+until_on good 'grep "POSIX.* $(pgrep -x dpkg || echo none) " /proc/locks'
+echo "sudo $line" >"$work/shared/line"
+on good 'runuser -u ann -- sh </shared/line' >"$work/good.out" 2>&1 &
+until grep -sq 'waiting for another package manager' "$work/good.out"; do
+  kill -0 $! 2>/dev/null || failed good "the install command did not wait for dpkg"
+  sleep 0.3
+done
+on good 'systemctl stop busy'
+wait $! || failed good "the install command with sudo"
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
 

@@ -120,7 +120,7 @@ question("How do I add a machine?", 1, async () => {
   await page.getByRole("dialog", { name: "Let machines in" }).waitFor();
   await page.keyboard.press("Enter");
   const made = page.getByRole("dialog", { name: "A machine for office" });
-  await made.getByText(/^\$ for u in 'https:.*curl .*\/install\/machine\.sh.* echo cvj_\S+ \| sh -c/).waitFor();
+  await made.getByText(/^\$ true; for u in 'https:.*curl .*\/install\/machine\.sh.* echo cvj_\S+ \| sh -c/).waitFor();
 });
 
 question("How do I cut off a stolen laptop?", 3, async () => {
