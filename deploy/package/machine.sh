@@ -61,7 +61,8 @@ if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
 fi
 case $kind in
   deb) install_package dpkg --force-confold -i "$work/$name" ;;
-  rpm) install_package rpm -U --replacepkgs "$work/$name" ;;
+  # RPM 6 requires an OpenPGP signature by default. The hash above has authenticated the package.
+  rpm) install_package rpm -U --nosignature --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
     [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl"

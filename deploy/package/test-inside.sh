@@ -37,9 +37,13 @@ has /var/lib/cvlan-api
 # rpm: the same scripts, called with numbers. The block has lost its last line, and an administrator's entry follows.
 names_add
 sed -i 's/^# END cvlan0$/192.0.2.7 ldap.example/' /etc/hosts
-rpm -i --nodeps cvlan-1.0.*.rpm
+# RPM 6 has this default. The commands are those of the install command and of the update.
+mkdir -p /etc/rpm && echo '%_pkgverify_level all' >/etc/rpm/macros.verify
+if rpm -i --nodeps cvlan-1.0.*.rpm 2>/dev/null; then echo "rpm accepts an unsigned package" >&2; exit 1; fi
+rpm_of() { grep -o 'rpm -U [^"]*' "$1"; }
+$(rpm_of /tmp/machine.sh) --nodeps cvlan-1.0.*.rpm
 has /etc/systemd/system/multi-user.target.wants/cvland.service
-rpm -U --nodeps cvlan-1.1.*.rpm
+$(rpm_of /usr/lib/cvlan/update) --nodeps cvlan-1.1.*.rpm
 cvland --version | grep -q '^cvland '
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 grep -q db.office.internal /etc/hosts

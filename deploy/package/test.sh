@@ -21,6 +21,6 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$work/upper,workdir=$work/overl
   { skip "no overlay of this computer's files, so the packages' scripts were not tried"; exit 0; }
 cp "$work"/packages/cvlan* "$work/root/tmp"
 tar -C "$work/root/usr/local" --strip-components=1 -xzf "$archive"
-cp deploy/package/test-inside.sh "$work/root/tmp"
+cp deploy/package/{test-inside,machine}.sh "$work/root/tmp"
 chroot "$work/root" /bin/bash /tmp/test-inside.sh || fail "see above"
 deploy/package/test-fleet.sh "$work/packages"
