@@ -39,7 +39,7 @@ ln "$tree/bin/"{cvland,cvlancli}
 for program in "$tree"/bin/*; do
   [ -n "$own" ] || SOURCE_DATE_EPOCH=$made deploy/package/man.sh "$program" "$tree/share/man/man1"
 done
-install -m 644 deploy/systemd/*.service "$tree/lib/systemd/system"
+install -m 644 deploy/systemd/*.{service,path} "$tree/lib/systemd/system"
 for program in cvlanctl cvlancli vrouterctl; do
   [ -z "$own" ] || continue
   # The scripts call the program as it is called here: by its name.

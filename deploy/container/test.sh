@@ -18,3 +18,16 @@ helm lint --strict --quiet helm "${values[@]}"
 for more in replicas=1 replicas=3 replicas=5,founded=true,spread=preferred; do
   helm template cvlan helm "${values[@]}" --set "$more" | kubernetes -
 done
+
+# Port 80 of the Service leads to the port on which the controller answers ACME challenges.
+check_acme() { # VALUES PORT
+  local chart part
+  chart=$(helm template cvlan helm "${values[@]}" --set "settings.CVLAN_ACME_DOMAIN=vpn.example,$1")
+  kubernetes - <<<"$chart"
+  for part in '{name: acme, port: 80, targetPort: acme}' "{name: acme, containerPort: $2}" ":$2\"" 'name: CVLAN_ACME_LISTEN'; do
+    [ "$(grep -cF "$part" <<<"$chart")" = 1 ] || { echo "with $1 the chart must contain this once: $part" >&2; exit 1; }
+  done
+}
+check_acme ipFamilyPolicy=PreferDualStack 8080
+check_acme settings.CVLAN_ACME_LISTEN=0.0.0.0:8081 8081
+if helm template cvlan helm "${values[@]}" | grep -i acme; then echo "the chart opens port 80 without ACME" >&2; exit 1; fi

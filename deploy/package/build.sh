@@ -38,6 +38,7 @@ tree_make() { # NAME UNITS PROGRAMS
       [ ! -e "$page" ] || install -m 644 "$page" "$tree/usr/share/man/man1"
     done
   done
+  [ "$1" != cvlan-gateway ] || install -m 644 "$work/archive/lib/systemd/system/vrouterd-wg."* "$tree/usr/lib/systemd/system"
   for unit in $2; do
     sed 's|/usr/local/bin|/usr/bin|' "$work/archive/lib/systemd/system/$unit" >"$tree/usr/lib/systemd/system/$unit"
   done
@@ -173,7 +174,7 @@ servers_make() {
   package cvlan-controller "CVLAN controller, and cvlanctl to manage it" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
     'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: set the controller up with: cvlan-api setup NAME, the name by which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
-    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it and /etc/cvlan/api.env by hand" >&2' ""
+    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d by hand" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \
     '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway starts with settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \

@@ -15,15 +15,17 @@ if [ "$(id -u)" != 0 ]; then
 fi
 if read -r proxy && read -r exceptions && [ -n "$proxy" ]; then export https_proxy="$proxy" no_proxy="$exceptions"; fi
 
+# Without the package, no agent would ever remove the token.
+give_up() { rm -f /etc/cvlan/token; fail "$@"; }
 # Runs dpkg or rpm, and repeats that while another process holds the package database's lock.
 install_package() {
   waited=0
   until output=$(LC_ALL=C DEBIAN_FRONTEND=noninteractive "$@" 2>&1 >/dev/null); do
     case $output in
       *'locked by another process'* | *'transaction lock'*'temporarily unavailable'*) ;;
-      *) echo "$output" >&2; fail "$1 could not install the package" ;;
+      *) echo "$output" >&2; give_up "$1 could not install the package" ;;
     esac
-    [ $waited -lt $lock_wait ] || fail "another package manager has run for $lock_wait seconds; run this line again when it has finished"
+    [ $waited -lt $lock_wait ] || give_up "another package manager has run for $lock_wait seconds; run this line again when it has finished"
     [ $waited -gt 0 ] || echo "cvlan: waiting for another package manager, for up to $lock_wait seconds" >&2
     sleep 2
     waited=$((waited + 2))
@@ -65,12 +67,14 @@ case $kind in
   rpm) install_package rpm -U --nosignature --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
-    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl"
+    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
     systemctl daemon-reload && systemctl enable -q cvland cvlan-ctrl ;;
 esac
 # `cvlancli update` needs it for the way back.
 [ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
-[ -d /run/systemd/system ] || fail "the package is installed; systemd does not run here: start cvland, then cvlan-ctrl"
+[ -d /run/systemd/system ] || fail "the package is installed; systemd does not run here: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
+# The package has started nothing if policy-rc.d forbids that.
+[ $kind = tar.gz ] || systemctl start cvlan-upgrade.path || true
 # The service is ready when the machine is registered. If it is refused, its status has the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }
 for _ in 1 2 3 4 5 6 7 8 9 10; do

@@ -6,6 +6,22 @@ set -euo pipefail
 out=$1 units=$2 programs=$3 start=$4 purge=$5
 mkdir -p "$out"
 
+# Debian Policy 9.3.3: an administrator's policy-rc.d decides whether a package may start or stop a service.
+policy_function() {
+  cat <<'END'
+is_allowed() { # UNIT ACTION
+  [ -x /usr/sbin/policy-rc.d ] || return 0
+  # An administrator has asked for this update, and its health check needs the installed version to run.
+  [ ! -e /var/lib/cvlan-update/trial ] || case $1 in cvland.* | cvlan-ctrl.*) return 0 ;; esac
+  verdict=0
+  /usr/sbin/policy-rc.d "$1" "$2" || verdict=$?
+  [ $verdict = 101 ] || return 0
+  echo "cvlan: policy-rc.d forbids the $2 of $1" >&2
+  return 1
+}
+END
+}
+
 cat >"$out/preinst" <<END
 #!/bin/sh
 units="$units"
@@ -25,6 +41,7 @@ cat >"$out/postinst" <<END
 #!/bin/sh
 set -e
 units="$units" programs="$programs"
+$(policy_function)
 END
 cat >>"$out/postinst" <<'END'
 # dpkg names the version from which it upgrades, also after a removal.
@@ -40,6 +57,12 @@ for file in "$@"; do
   echo "cvlan: $file was installed from an archive; it is now $file.old" >&2
 done
 END
+case $units in *cvlan-api*)
+  cat >>"$out/postinst" <<'END'
+# The command prints the reason if the service has to stay with root.
+[ -e /etc/systemd/system/cvlan-api.service.d/10-user.conf ] || /usr/bin/cvlan-api service-user || true
+END
+esac
 cat >>"$out/postinst" <<END
 [ -z "\$first" ] || { $start; } || exit 0
 END
@@ -47,11 +70,12 @@ cat >>"$out/postinst" <<'END'
 [ -z "$first" ] || systemctl enable $units >/dev/null 2>&1 || true
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload
-[ ! -e /usr/lib/systemd/system/cvlan-upgrade.path ] || case $units in *cvlan-ctrl*) systemctl start cvlan-upgrade.path || true ;; esac
+[ ! -e /usr/lib/systemd/system/cvlan-upgrade.path ] || case $units in *cvlan-ctrl*) ! is_allowed cvlan-upgrade.path start || systemctl start cvlan-upgrade.path || true ;; esac
 set --
 for unit in $units; do
   if [ -e "/run/$unit.off" ]; then rm "/run/$unit.off"; continue; fi
-  if systemctl is-enabled -q "$unit" || systemctl is-active -q "$unit"; then set -- "$@" "$unit"; fi
+  if systemctl is-active -q "$unit"; then action=restart; elif systemctl is-enabled -q "$unit"; then action=start; else continue; fi
+  if is_allowed "$unit" $action; then set -- "$@" "$unit"; fi
 done
 # The old programs have run until now, so traffic stops only for the restart. Waiting for a service that does not get
 # ready would hold the package manager.
@@ -63,11 +87,18 @@ cat >"$out/prerm" <<END
 set -e
 # An upgrade stops nothing.
 case "\$1" in remove | 0) ;; *) exit 0 ;; esac
-[ ! -d /run/systemd/system ] || systemctl stop $units || true
+$(policy_function)
+stop_units() {
+  [ -d /run/systemd/system ] || return 0
+  allowed=
+  for unit in "\$@"; do if is_allowed "\$unit" stop; then allowed="\$allowed \$unit"; fi; done
+  [ -z "\$allowed" ] || systemctl stop \$allowed || true
+}
+stop_units $units
 END
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
-[ ! -d /run/systemd/system ] || systemctl stop cvlan-upgrade.path || true
+stop_units cvlan-upgrade.path
 # The names would lead to machines that are unreachable.
 cvlan-ctrl remove-names || true
 END

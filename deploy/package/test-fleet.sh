@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # From nothing to a ping, and updates that work or take themselves back, on computers with systemd:
 # deploy/package/test-fleet.sh PACKAGES. The folder PACKAGES has the .deb files of the version 1.0, which test.sh makes.
-# It tests one rollback and one update. With CVLAN_SOAK it tests updates under every fault, a rollout and a cluster.
+# It tests one rollback, one update, a gateway, a restore and the controller's user.
+# With CVLAN_SOAK it tests updates under every fault, a rollout and a cluster.
 # shellcheck disable=SC2016 # the computers' shells expand the quoted commands
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -107,14 +108,18 @@ is_back() { # MACHINE CASE
     cvlan-ctrl status | grep -q 'connected to'" || failed "$1" "$2: the old version does not run"
 }
 
+forbid_services='printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d'
 case_good() {
   ! on good 'cvlancli update /shared/cvlan-controller_1.0_*.deb' >"$work/good.out" 2>&1 || failed good "another package was taken"
   said good "is not the package cvlan"
   ! on good 'apt-mark hold cvlan && cvlancli update /shared/good.deb' >"$work/good.out" 2>&1 || failed good "a hold was ignored"
   said good "is held"
   must good 'apt-mark unhold cvlan'
+  # An explicit update restarts the services in spite of policy-rc.d.
+  must good "$forbid_services"
   must good 'cvlancli update /shared/good.deb'
   said good "updated: cvlan-ctrl $new"
+  must good 'cmp "/proc/$(systemctl show -p MainPID --value cvland)/exe" /usr/bin/cvland'
   must good 'cmp /var/lib/cvlan-update/installed /shared/good.deb && cvlancli ping anchor --count 1'
   echo "an update that works stays"
 }
@@ -194,8 +199,49 @@ case_gateway() {
   until_on ctl 'cvlanctl gateway set edge'
   # A join that takes more than 10 seconds leaves the token until the next start.
   must edge 'systemctl restart vrouterd && [ "$(cat /etc/cvlan/vrouter.env)" = CVLAN_ENDPOINT=10.99.0.100:51820 ]'
-  until_on edge 'ls /run/wireguard/*.sock'
+  until_on edge 'test -S /run/wireguard/gateway51820.sock && [ "$(stat -c "%U:%G %a" /run/wireguard)" = "root:root 755" ]'
+  must edge '[ "$(stat -L -c %a /run/wireguard/gateway51820.sock)" = 600 ]'
+  # policy-rc.d forbids the restart of an upgrade.
+  must edge "$forbid_services"' && before=$(pgrep -x vrouterd) && dpkg -i /shared/cvlan-gateway_1.0_*.deb &&
+    [ -z "$(systemctl list-jobs --no-legend vrouterd.service)" ] && [ "$(pgrep -x vrouterd)" = "$before" ]'
+  said edge "policy-rc.d forbids the restart of vrouterd.service"
   echo "a gateway runs"
+}
+# Waits until the controller is ready and runs as this user, who owns all its data.
+runs_as() { # MACHINE USER
+  until_on "$1" '[ -z "$(systemctl list-jobs --no-legend cvlan-api.service)" ] && curl -fs http://127.0.0.1:9443/readyz'
+  must "$1" "[ \$(ps -o user:20= -p \$(systemctl show -p MainPID --value cvlan-api)) = $2 ] &&
+    [ -z \"\$(find /var/lib/cvlan-api ! -user $2)\" ]"
+}
+# An upgrade from a version whose service runs as root, and the rollback. RELEASED=FILE names a real package of such a version.
+case_service_user() {
+  if [ -n "${RELEASED-}" ]; then
+    cp "$RELEASED" "$work/shared/root.deb"
+  else
+    dpkg-deb -R "$work"/shared/cvlan-controller_1.0_*.deb "$work/tree"
+    sed -i 's/^Version: .*/Version: 0.9/' "$work/tree/DEBIAN/control"
+    sed -i '/cvlan-api service-user/d' "$work/tree/DEBIAN/postinst"
+    rm -r "$work/tree/usr/share/cvlan/install/"*
+    dpkg-deb --root-owner-group -Znone -b "$work/tree" "$work/shared/root.deb" >/dev/null
+    rm -r "$work/tree"
+  fi
+  computer_add solo 10.99.0.99/24
+  must solo 'dpkg -i /shared/root.deb && install -d -m 700 /var/backups/cvlan &&
+    printf "%s\n" CVLAN_NODE_LISTEN=0.0.0.0:443 CVLAN_BACKUP_DIR=/var/backups/cvlan >/etc/cvlan/api.env &&
+    systemctl enable --now cvlan-api && cp /var/lib/cvlan-api/keys/ca.key first.key'
+  runs_as solo root
+  must solo 'dpkg -i /shared/cvlan-controller_1.0_*.deb'
+  said solo "CVLAN_BACKUP_DIR: cvlan-api cannot write /var/backups/cvlan"
+  runs_as solo root
+  must solo 'chown -R cvlan-api: /var/backups/cvlan && dpkg -i /shared/cvlan-controller_1.0_*.deb'
+  runs_as solo cvlan-api
+  must solo 'dpkg -i /shared/root.deb'
+  runs_as solo cvlan-api
+  must solo 'systemctl stop cvlan-api && cvlan-api views rebuild --data-dir /var/lib/cvlan-api && systemctl start cvlan-api &&
+    cmp first.key /var/lib/cvlan-api/keys/ca.key'
+  runs_as solo cvlan-api
+  computer_remove solo
+  echo "the controller's data belongs to its own user, also after a rollback"
 }
 # The drill of docs/backup.md. A new computer replaces ctl, and has its name and address afterwards.
 case_restore() {
@@ -212,6 +258,9 @@ case_restore() {
   login=$(grep '^cvlanctl login ' "$work/ctl.out") || failed ctl "setup printed no login command"
   must ctl "test -e /etc/cvlan/api.env && systemctl is-enabled cvlan-api && echo $password | $login --password-stdin"
   must ctl 'cvlanctl log verify && [ "$(cvlanctl tenant list -o name)" = main ]'
+  runs_as ctl cvlan-api
+  # This computer has no CA certificates.
+  must ctl 'cvlan-api ready'
   until_on ctl 'ls /var/backups/cvlan/*.cvbackup'
   must anchor 'systemctl restart cvlan-ctrl'
   until_on anchor 'cvlan-ctrl status | grep "connected to"'
@@ -231,6 +280,7 @@ if [ -z "${CVLAN_SOAK-}" ]; then
   case_phone
   case_gateway
   case_restore
+  case_service_user
   exit
 fi
 

@@ -12,6 +12,8 @@ names_add
 # dpkg: first installation, upgrade, removal, purge.
 for package in cvlan cvlan-controller cvlan-gateway; do dpkg -i ${package}_1.0_*.deb >/dev/null 2>>said; done
 grep -q 'cvlan-api setup NAME' said
+getent passwd cvlan-api >/dev/null
+grep -qx User=cvlan-api /etc/systemd/system/cvlan-api.service.d/10-user.conf
 for program in cvland cvlanctl vrouterd; do
   lacks /usr/local/bin/$program
   has /usr/local/bin/$program.old

@@ -30,12 +30,16 @@ machines:
   nodePort: 30444
   annotations: {}
 
+# PreferDualStack gives the Services for administrators and machines IPv4 and IPv6 addresses. Empty: the cluster's default.
+ipFamilyPolicy: ""
+
 storage:
   size: 10Gi
   # Empty: the cluster's default class. Take one with fast and local disks; each change waits for two of them.
   className: ""
 
 # Further settings of the controller (`cvlan-api --help`): {CVLAN_HISTORY_DAYS: "30"}
+# With CVLAN_ACME_DOMAIN, the Service of people.url also gets port 80, for the ACME server.
 settings: {}
 
 # Networks of the proxies that may name a client's address, if a load balancer sends the PROXY protocol.

@@ -24,6 +24,7 @@ use tracing_subscriber::prelude::*;
 
 mod offline;
 mod ready;
+mod service_user;
 mod setup;
 mod setup_gateway;
 mod setup_settings;
@@ -87,6 +88,12 @@ Examples:
 It writes the settings into /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines need to reach port 8444 (TCP and UDP),
 people port 8443. If it stops half-way, run it again. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),
+    /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
+    ServiceUser {
+        /// Do not check that this user can access the files that /etc/cvlan/api.env names
+        #[arg(long)]
+        force: bool,
+    },
     /// Look at the settings
     Config {
         #[command(subcommand)]
@@ -216,6 +223,12 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         });
     }
+    if let Some(Sub::ServiceUser { force }) = &cli.command {
+        return service_user::run(*force).unwrap_or_else(|error| {
+            said(error);
+            ExitCode::FAILURE
+        });
+    }
     let options = match configured(&cli) {
         Ok(configured) => configured,
         Err(error) => {
@@ -280,7 +293,7 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
     let code = runtime.block_on(async {
         match cli.command {
             // `main` has done it: it needs none of the settings.
-            Some(Sub::Setup(_)) => Ok(ExitCode::SUCCESS),
+            Some(Sub::Setup(_) | Sub::ServiceUser { .. }) => Ok(ExitCode::SUCCESS),
             None => controller(options).await.map_err(with_hint),
             Some(Sub::Config { what: ConfigSub::Check }) => config_check(&options),
             Some(Sub::Ready) => ready::check(options.metrics_listen).await,

@@ -1,7 +1,7 @@
 //! `cvlan-api ready`: asks the controller that runs beside this process whether it is ready.
 
 use anyhow::Context;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ const ANSWER_TIME: Duration = Duration::from_secs(3);
 
 /// Prints the answer of `/readyz`; failure unless that is "ready".
 pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
-    match metrics.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => metrics.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(ip) if ip.is_unspecified() => metrics.set_ip(Ipv6Addr::LOCALHOST.into()),
-        IpAddr::V4(_) | IpAddr::V6(_) => {}
+    // `[::]` accepts IPv4 too, and many containers have no `::1`.
+    if metrics.ip().is_unspecified() {
+        metrics.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     // The client wants one, although it speaks plain HTTP here.
     let _ = cvlan_api::base::tls::crypto_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().timeout(ANSWER_TIME).build()?;
+    // By default the client loads the system's CA certificates, and fails on a system without them.
+    let client = reqwest::Client::builder().tls_certs_only([]);
+    let client = client.no_proxy().timeout(ANSWER_TIME).build()?;
     let asked = async {
         let answer = client.get(format!("http://{metrics}/readyz")).send().await?;
         let is_ready = answer.status().is_success();

@@ -1,6 +1,7 @@
 //! `cvlan-api setup NAME`: from an installed package to the line that brings machines in.
 
 use crate::setup_gateway::GatewayOffer;
+use crate::service_user::{self, DATA, SETTINGS};
 use crate::setup_settings::ServiceSettings;
 use anyhow::{Context, bail};
 use clap::Args;
@@ -14,9 +15,6 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
-const SETTINGS: &str = "/etc/cvlan/api.env";
-/// The folder of the unit.
-const DATA: &str = "/var/lib/cvlan-api";
 const UNIT: &str = "cvlan-api";
 /// Exists while the data directory has only the empty cluster of a failed `setup`.
 const UNFINISHED: &str = "/run/cvlan-api-setup-unfinished";
@@ -66,7 +64,7 @@ impl Setup {
         let is_new = settings.write(Path::new(SETTINGS))?;
         eprintln!("{SETTINGS} {}", if is_new { "is written" } else { "is there already" });
         let url = settings.api_url();
-        if let Err(error) = service_start(is_new) {
+        if let Err(error) = service_start(is_new, was_running) {
             if is_new {
                 roll_back(has_cluster, was_running)?;
             }
@@ -142,7 +140,11 @@ impl Setup {
 }
 
 /// Starts the controller, and waits until it is ready.
-fn service_start(has_new_settings: bool) -> anyhow::Result<()> {
+fn service_start(has_new_settings: bool, is_running: bool) -> anyhow::Result<()> {
+    // Settings that were copied from a lost computer may name directories that are missing here.
+    if has_new_settings || !is_running {
+        service_user::choose()?;
+    }
     run(Command::new("systemctl").arg("daemon-reload"))?;
     // A controller that runs has not read settings that are new.
     let start = if has_new_settings { "restart" } else { "start" };

@@ -16,3 +16,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "cvlan.member" -}}
 {{ include "cvlan.name" .root }}-{{ .number }}.{{ include "cvlan.name" .root }}-members:8445
 {{- end }}
+
+{{- /* The listener for ACME's HTTP-01 challenges; empty without ACME. The pod has no capability to bind port 80. */}}
+{{- define "cvlan.acmeListen" -}}
+{{- if .Values.settings.CVLAN_ACME_DOMAIN }}{{ .Values.settings.CVLAN_ACME_LISTEN | default "[::]:8080" }}{{ end }}
+{{- end }}

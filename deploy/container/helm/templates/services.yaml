@@ -22,9 +22,15 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.people.serviceType }}
+  {{- with .Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   selector: {{- include "cvlan.selector" . | nindent 4 }}
   ports:
     - {name: people, port: 8443, targetPort: people}
+    {{- if include "cvlan.acmeListen" . }}
+    - {name: acme, port: 80, targetPort: acme}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -36,6 +42,9 @@ metadata:
   {{- end }}
 spec:
   type: NodePort
+  {{- with .Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   # Keeps the machines' addresses, which they ask for by UDP. Only Kubernetes nodes with a controller answer.
   externalTrafficPolicy: Local
   # Without a leader no controller is ready, but all still relay packets.

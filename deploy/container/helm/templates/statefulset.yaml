@@ -79,7 +79,11 @@ spec:
             - name: CVLAN_TRUSTED_PROXIES
               value: {{ join "," . | quote }}
             {{- end }}
-            {{- range $name, $value := .Values.settings }}
+            {{- with include "cvlan.acmeListen" . }}
+            - name: CVLAN_ACME_LISTEN
+              value: {{ . | quote }}
+            {{- end }}
+            {{- range $name, $value := omit .Values.settings "CVLAN_ACME_LISTEN" }}
             - name: {{ $name }}
               value: {{ $value | quote }}
             {{- end }}
@@ -89,6 +93,9 @@ spec:
             - {name: machines-udp, containerPort: 8444, protocol: UDP}
             - {name: members, containerPort: 8445}
             - {name: metrics, containerPort: 9443}
+            {{- with include "cvlan.acmeListen" . }}
+            - {name: acme, containerPort: {{ splitList ":" . | last }}}
+            {{- end }}
           # Until Kubernetes has told all nodes to send no new connections here.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
           # Reading a long log takes a while: up to an hour.

@@ -223,6 +223,25 @@ pub async fn open(
 /// 8200, section 5), of which 60 are headers.
 const SEGMENT_MAX: u32 = 1_220;
 
+/// Opens a socket for `address`. `[::]` stands for both families, and for `0.0.0.0` on a kernel without IPv6.
+fn socket_for(
+    address: SocketAddr,
+    open_ipv6: impl FnOnce() -> std::io::Result<TcpSocket>,
+) -> std::io::Result<(SocketAddr, TcpSocket)> {
+    if address.is_ipv4() {
+        return Ok((address, TcpSocket::new_v4()?));
+    }
+    let unsupported = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
+    match open_ipv6() {
+        Err(error)
+            if address.ip().is_unspecified() && error.raw_os_error() == Some(unsupported) =>
+        {
+            Ok(((Ipv4Addr::UNSPECIFIED, address.port()).into(), TcpSocket::new_v4()?))
+        }
+        socket => Ok((address, socket?)),
+    }
+}
+
 /// A port that is taken, and does not listen yet.
 struct Port {
     flag: &'static str,
@@ -233,7 +252,7 @@ struct Port {
 impl Port {
     fn bind(flag: &'static str, address: SocketAddr) -> Result<Self, StartError> {
         let bound = || -> std::io::Result<(SocketAddr, TcpSocket)> {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            let (address, socket) = socket_for(address, TcpSocket::new_v6)?;
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok((socket.local_addr()?, socket))
@@ -505,8 +524,8 @@ impl Here {
 /// An address that is listened on, as one that can be connected to from here.
 fn reachable(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
-        IpAddr::V4(a) if a.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(a) if a.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        // `[::]` accepts IPv4 too, and many containers have no `::1`.
+        ip if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         ip => ip,
     };
     SocketAddr::new(ip, listen.port())
@@ -624,5 +643,20 @@ impl Running {
             join_all(servers).await;
         }
         close(&self.app.log, self.app.views.clone(), self.peers).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::process::start::*;
+
+    #[test]
+    fn the_ipv6_wildcard_works_on_a_kernel_without_ipv6() {
+        let no_ipv6 = || Err(std::io::Error::from(rustix::io::Errno::AFNOSUPPORT));
+        let bound =
+            |text: &str| socket_for(text.parse().unwrap(), no_ipv6).map(|(at, _)| at.to_string());
+        assert_eq!(bound("[::]:8443").unwrap(), "0.0.0.0:8443");
+        assert!(bound("[2001:db8::1]:8443").is_err());
+        assert_eq!(reachable("[::]:8443".parse().unwrap()).to_string(), "127.0.0.1:8443");
     }
 }

@@ -7,6 +7,7 @@ use rustix::event::PollFlags;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,8 @@ use std::path::{Path, PathBuf};
 const FOLDER: &str = "/var/run/wireguard";
 /// How long a tool may take for its question.
 const QUESTION_MOST: Duration = Duration::from_secs(1);
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: i32 = 128;
 /// EOPNOTSUPP.
 const NOT_SUPPORTED: i32 = 95;
 
@@ -29,13 +32,13 @@ impl Tools {
     pub fn listen(name: &str) -> Option<Self> {
         let path = Path::new(FOLDER).join(format!("{name}.sock"));
         let bind = || -> io::Result<UnixListener> {
-            fs::create_dir_all(FOLDER)?;
+            fs::DirBuilder::new().recursive(true).mode(0o755).create(FOLDER)?;
             if UnixStream::connect(&path).is_ok() {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
             // Of a process that was killed.
             let _ = fs::remove_file(&path);
-            let listener = UnixListener::bind(&path)?;
+            let listener = bind_private(&path)?;
             listener.set_nonblocking(true)?;
             Ok(listener)
         };
@@ -47,6 +50,17 @@ impl Tools {
             }
         }
     }
+}
+
+/// Creates a socket with mode 0600 under any umask. On Linux, bind(2) takes the file's mode from the socket.
+fn bind_private(path: &Path) -> io::Result<UnixListener> {
+    use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+    let socket =
+        net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    rustix::fs::fchmod(&socket, rustix::fs::Mode::from_raw_mode(0o600))?;
+    net::bind(&socket, &SocketAddrUnix::new(path)?)?;
+    net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
 }
 
 impl Drop for Tools {
@@ -145,6 +159,18 @@ mod tests {
             peers[0].destination_set(Destination::Address(at));
         }
         planes
+    }
+
+    #[test]
+    fn only_the_owner_may_use_the_socket() {
+        use std::os::unix::fs::PermissionsExt;
+        let path = std::env::temp_dir().join(format!("cvlan-uapi-{}.sock", std::process::id()));
+        let _listener = bind_private(&path).unwrap();
+        let mode = fs::metadata(&path).unwrap().permissions().mode();
+        let connected = UnixStream::connect(&path);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(mode & 0o777, 0o600);
+        connected.unwrap();
     }
 
     #[test]

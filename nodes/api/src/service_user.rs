@@ -1,0 +1,220 @@
+//! `cvlan-api service-user`: runs the systemd service as an unprivileged user.
+//!
+//! The user is set in a drop-in under /etc that no package owns. An earlier version's unit runs as root without
+//! `CAP_DAC_OVERRIDE`, and could not read the migrated data. The drop-in outlives a rollback, so that version runs as
+//! the same user.
+
+use anyhow::{Context, ensure};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+/// The settings file of the unit.
+pub const SETTINGS: &str = "/etc/cvlan/api.env";
+/// The state directory of the unit.
+pub const DATA: &str = "/var/lib/cvlan-api";
+const USER: &str = "cvlan-api";
+const LOCAL_UNIT: &str = "/etc/systemd/system/cvlan-api.service";
+const DROP_INS: &str = "/etc/systemd/system/cvlan-api.service.d";
+/// Sorts before `override.conf`, so `systemctl edit` takes precedence.
+const DROP_IN: &str = "10-user.conf";
+
+/// The access to the file system that a setting requires.
+#[derive(Debug, PartialEq, Eq)]
+enum Access {
+    Read(PathBuf),
+    Write(PathBuf),
+    /// A writable directory, which is created if it is missing.
+    Directory(PathBuf),
+    /// The setting may depend on root in a way that no check finds.
+    Unknown,
+}
+
+/// Runs the command. With `force` it skips the checks.
+pub fn run(force: bool) -> anyhow::Result<ExitCode> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "this command creates a user and writes to {DROP_INS} (hint: sudo cvlan-api service-user)"
+    );
+    if !migrate(force)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    if Path::new("/run/systemd/system").exists() {
+        execute(Command::new("systemctl").arg("daemon-reload"))?;
+    }
+    eprintln!("cvlan-api: the service runs as the user {USER} from its next start");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Chooses the user for new settings. The service runs as root if the settings require that.
+pub fn choose() -> anyhow::Result<()> {
+    if !migrate(false)? && Path::new(DROP_INS).join(DROP_IN).exists() {
+        write_drop_in("root")?;
+    }
+    Ok(())
+}
+
+/// Returns false, and prints the reasons, if the service may not work as the unprivileged user.
+fn migrate(force: bool) -> anyhow::Result<bool> {
+    let settings = match fs::read(SETTINGS) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        read => read.context(SETTINGS)?,
+    };
+    let required = required_access(&String::from_utf8_lossy(&settings));
+    let obstacles = match create_user() {
+        Err(error) => vec![format!("the user cannot be created: {error:#}")],
+        Ok(()) if force => Vec::new(),
+        Ok(()) => required.iter().filter_map(check_access).chain(check_unit()).collect(),
+    };
+    if !obstacles.is_empty() {
+        eprintln!("cvlan-api: the service needs root, because it may not work as the user {USER}:");
+        obstacles.iter().for_each(|obstacle| eprintln!("  {obstacle}"));
+        eprintln!(
+            "Grant that access, run `cvlan-api service-user`, and restart the service. --force skips these checks."
+        );
+        return Ok(false);
+    }
+    for (_, access) in &required {
+        if let Access::Directory(path) = access
+            && !path.exists()
+        {
+            execute(Command::new("install").args(["-d", "-m", "700", "-o", USER, "--"]).arg(path))?;
+        }
+    }
+    write_drop_in(USER)?;
+    Ok(true)
+}
+
+fn create_user() -> anyhow::Result<()> {
+    if execute(Command::new("getent").args(["passwd", USER])).is_ok() {
+        return Ok(());
+    }
+    let options = ["--system", "--user-group", "--no-create-home", "--home-dir", "/nonexistent"];
+    execute(Command::new("useradd").args(options).args(["--shell", "/usr/sbin/nologin", USER]))
+}
+
+/// Returns each variable of an environment file with the access that it requires.
+fn required_access(settings: &str) -> Vec<(String, Access)> {
+    let mut required = Vec::new();
+    let lines = settings.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    for (name, value) in lines.filter_map(|line| line.split_once('=')) {
+        let (name, value) = (name.trim(), value.trim().trim_matches(['\'', '"']));
+        let written = |file: &str| {
+            let directory = Path::new(file).parent().unwrap_or(Path::new("/"));
+            vec![Access::Directory(directory.to_owned()), Access::Write(file.into())]
+        };
+        let accesses = match name {
+            _ if value.is_empty() => Vec::new(),
+            "CVLAN_DATA_DIR" if Path::new(value) == Path::new(DATA) => Vec::new(),
+            "CVLAN_DATA_DIR" | "CVLAN_BACKUP_DIR" | "CVLAN_HISTORY_EXPORT" => {
+                vec![Access::Directory(value.into())]
+            }
+            "CVLAN_SINK" => {
+                let files = value.split(' ').filter_map(|sink| sink.strip_prefix("file:"));
+                files.filter_map(|file| file.split('?').next()).flat_map(written).collect()
+            }
+            "CVLAN_CONFIG" => vec![Access::Unknown],
+            // PostgreSQL's local socket authenticates by the user's name, and the URL may name key files.
+            "CVLAN_VIEWS" if ["=/", "%2F", "%2f"].iter().any(|path| value.contains(path)) => {
+                vec![Access::Unknown]
+            }
+            _ if value.starts_with('/') => vec![Access::Read(value.into())],
+            _ => Vec::new(),
+        };
+        required.extend(accesses.into_iter().map(|access| (name.to_owned(), access)));
+    }
+    required
+}
+
+/// Returns the reason if the user lacks this access.
+fn check_access((name, access): &(String, Access)) -> Option<String> {
+    let (test, verb, path) = match access {
+        Access::Unknown => return Some(format!("{name} may name files that only root can use")),
+        Access::Read(path) | Access::Write(path) if !path.exists() => return None,
+        Access::Read(path) => ("-r", "read", path.as_path()),
+        Access::Directory(path) if !path.exists() => {
+            ("-x", "enter", path.ancestors().find(|parent| parent.exists())?)
+        }
+        Access::Write(path) | Access::Directory(path) => ("-w", "write", path.as_path()),
+    };
+    let tested = execute(Command::new("runuser").args(["-u", USER, "--", "test", test]).arg(path));
+    tested.err().map(|_| format!("{name}: {USER} cannot {verb} {}", path.display()))
+}
+
+/// Returns the reason if an administrator has changed the service before its first migration.
+fn check_unit() -> Option<String> {
+    if Path::new(DROP_INS).join(DROP_IN).exists() {
+        return None;
+    }
+    let drop_ins = fs::read_dir(DROP_INS).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut changes = drop_ins.chain([PathBuf::from(LOCAL_UNIT)]);
+    if let Some(file) = changes.find(|file| file.is_file()) {
+        return Some(format!("{} changes the unit, and may rely on root", file.display()));
+    }
+    // On NFS with root_squash, for example, the owner cannot be changed.
+    let is_foreign = fs::metadata(DATA).is_ok_and(|data| data.uid() != 0);
+    is_foreign.then(|| format!("{DATA} does not belong to root, so its owner may have to stay"))
+}
+
+fn write_drop_in(user: &str) -> anyhow::Result<()> {
+    let text = format!(
+        "# Written by `cvlan-api service-user`. Keep this file after a rollback: the data belongs to this user.\n\
+         [Service]\n\
+         User={user}\n\
+         AmbientCapabilities=CAP_NET_BIND_SERVICE\n\
+         # systemd sets the directory's owner. Offline commands that ran as root may have left files in it.\n\
+         ExecStartPre=-+/bin/chown -Rh --reference={DATA}/ {DATA}/\n"
+    );
+    let (file, draft) = (Path::new(DROP_INS).join(DROP_IN), Path::new(DROP_INS).join(".new"));
+    let write = || {
+        fs::create_dir_all(DROP_INS)?;
+        fs::set_permissions(DROP_INS, Permissions::from_mode(0o755))?;
+        fs::write(&draft, text)?;
+        fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
+        fs::File::open(&draft)?.sync_all()?;
+        fs::rename(&draft, &file)
+    };
+    write().with_context(|| file.display().to_string())
+}
+
+/// Runs a program quietly. The error has its diagnostics.
+fn execute(command: &mut Command) -> anyhow::Result<()> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let output = command.output().with_context(|| name.clone())?;
+    let reason = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{name} failed: {}", reason.trim());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Access::{Directory, Read, Unknown, Write};
+    use super::*;
+
+    #[test]
+    fn every_path_in_the_settings_is_checked() {
+        for (line, expected) in [
+            ("CVLAN_ADVERTISE_API=https://a.example:8443", vec![]),
+            ("# CVLAN_TLS_KEY=/root/key", vec![]),
+            ("CVLAN_CONFIG=", vec![]),
+            ("CVLAN_DATA_DIR=/var/lib/cvlan-api/", vec![]),
+            ("CVLAN_VIEWS=postgres://ann:x@db/net", vec![]),
+            ("CVLAN_DATA_DIR=/srv/cvlan", vec![Directory("/srv/cvlan".into())]),
+            (" CVLAN_BACKUP_DIR='/my backups'\r", vec![Directory("/my backups".into())]),
+            (
+                "CVLAN_TLS_KEY=\"/etc/ssl/private/a.key\"",
+                vec![Read("/etc/ssl/private/a.key".into())],
+            ),
+            (
+                "CVLAN_SINK='https://a.example file:/var/log/cvlan/events?keep=3'",
+                vec![Directory("/var/log/cvlan".into()), Write("/var/log/cvlan/events".into())],
+            ),
+            ("CVLAN_CONFIG=/etc/cvlan/api.yaml", vec![Unknown]),
+            ("CVLAN_VIEWS=postgres://root@db/net?host=/run/postgresql", vec![Unknown]),
+        ] {
+            let found = required_access(line).into_iter().map(|(_, access)| access);
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{line}");
+        }
+    }
+}
