@@ -85,6 +85,8 @@ wait $! || failed good "the install command with sudo"
 until_on good 'ping -c 1 -W 1 anchor.office.internal'
 echo "from nothing to a ping: $((SECONDS - begun)) s"
 
+must good 'runuser -u ann -- cvlancli peers anchor && ! runuser -u ann -- cvlancli leave --yes'
+
 # Earlier versions have left the token file behind. The next start of the service removes it.
 must good '[ ! -e /etc/cvlan/token ]'
 must anchor "echo $(grep -o 'cvj_[^ ]*' <<<"$line") >/etc/cvlan/token && chmod 400 /etc/cvlan/token &&

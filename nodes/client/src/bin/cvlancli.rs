@@ -28,6 +28,7 @@ Something does not work? Ask in this order:
   cvlancli netcheck         what do the routers around this machine let through?
   cvlancli support-bundle   everything at once as a file, for others; without keys
 
+Every user may run status, peers and nc. Commands that change this machine need root.
 Machines have names: db.office.internal is the machine db of the CVLAN office.
 Exit: 0 done, 1 failed or no answer, 2 usage."
 )]

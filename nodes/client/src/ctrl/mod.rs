@@ -19,6 +19,7 @@ mod machine_names;
 mod names;
 mod offers;
 mod online;
+mod public_status;
 mod run;
 pub mod status;
 mod token_file;

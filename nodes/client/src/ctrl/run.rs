@@ -3,7 +3,9 @@
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
 use super::names::{HostsFile, Names};
 use super::status::{self, Status};
-use super::{Question, Shared, controllers, exit, health, offers, online, token_file};
+use super::{
+    Question, Shared, controllers, exit, health, offers, online, public_status, token_file,
+};
 use crate::ctrl::upgrade::UpgradeWish;
 use anyhow::{Context, Result, bail};
 use cvlan_core::name::{TEXT_MAX, secret_pasted, text_shown};
@@ -150,7 +152,9 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         () = daemon::ended() => Ok(Exit::Asked),
         () = container_network_gone() => Err(anyhow::Error::msg(NETWORK_GONE)),
         never = ready(&enrolled) => match never {},
+        never = public_status::serve(&settings.ctrl_socket) => match never {},
     };
+    let _ = std::fs::remove_file(public_status::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(&settings.ctrl_socket);
     ended
 }

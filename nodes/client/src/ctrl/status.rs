@@ -1,6 +1,6 @@
 //! What a running, or stopped, control daemon says about itself. The JSON form is stable.
 
-use super::{ANSWER_MAX, Question, exit};
+use super::{ANSWER_MAX, Question, exit, public_status};
 use anyhow::{anyhow, bail};
 use cvlan_link::local::{
     self, CLOCK_LATE, Client, DIRECT, DropCounter, Dropped, LocalError, PeerState, RELAYED,
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::time::timeout;
 
 pub use cvlan_link::local::{AWAY, UNREACHED};
@@ -31,6 +31,18 @@ const DELETED: &str = "deleted";
 const NEW_MS: u64 = 5_000;
 /// The usual name of the data daemon's socket.
 const CVLAND_SOCKET: &str = "cvland.sock";
+/// The state directory and the control socket of the service.
+const SERVICE_STATE_DIR: &str = "/var/lib/cvlan";
+const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
+
+/// The user may not connect to the control socket.
+#[derive(Debug, thiserror::Error)]
+#[error("only root may change this machine or read its settings; put sudo before the command")]
+struct NotPermitted;
+
+fn is_denied(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied)
+}
 
 /// Everything there is to say.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -354,7 +366,12 @@ impl DaemonLocation {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
         }
-        let store = Store::open_to_read(&self.state_dir)?;
+        let store = match Store::open_to_read(&self.state_dir) {
+            Err(error) if is_denied(&error) && self.state_dir == Path::new(SERVICE_STATE_DIR) => {
+                return Ok(SERVICE_SOCKET.into());
+            }
+            store => store?,
+        };
         let daemon = store.as_ref().map(Store::daemon).transpose()?.unwrap_or_default();
         Ok(daemon.ctrl_socket.into())
     }
@@ -374,6 +391,11 @@ impl DaemonLocation {
             Ok(Err(error @ (LocalError::Format(_) | LocalError::Closed))) => {
                 Err(anyhow!("cvlan-ctrl: {error}"))
             }
+            Ok(Err(LocalError::Unreachable { source, .. }))
+                if source.kind() == ErrorKind::PermissionDenied =>
+            {
+                Err(NotPermitted.into())
+            }
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
@@ -385,12 +407,14 @@ impl DaemonLocation {
             return Ok(status);
         }
         let store = match Store::open_to_read(&self.state_dir) {
-            Err(StoreError::Io { path, source })
-                if source.kind() == ErrorKind::PermissionDenied =>
-            {
-                bail!(
-                    "{path}: {source}; only root may ask this machine, so put sudo before the command"
-                )
+            Err(error) if is_denied(&error) => match self.ctrl_socket() {
+                Ok(socket) => return public_status::read(&socket).await,
+                Err(_) => bail!(
+                    "{error}; name the daemon with --ctrl-socket, or put sudo before the command"
+                ),
+            },
+            Ok(None) if asked.as_ref().is_err_and(|error| error.is::<NotPermitted>()) => {
+                return public_status::read(&self.ctrl_socket()?).await;
             }
             store => store?,
         };

@@ -1,7 +1,7 @@
 //! `cvlancli nc`: standard input and output as a connection with a port in the CVLAN.
 
 use super::peers;
-use crate::ctrl::status::{DaemonLocation, of_store};
+use crate::ctrl::status::{DaemonLocation, Status, of_store};
 use anyhow::{Context, Result, bail};
 use cvlan_link::local::{Client, Reply, Request, StatusQuestion};
 use cvlan_link::store::Store;
@@ -21,19 +21,27 @@ const BUFFER_BYTES: usize = 1 << 16;
 
 /// Carries bytes until the other side has sent its last one.
 pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
-    let (host, addresses) = machine(daemon, host).unwrap_or_else(|| (host.to_owned(), Vec::new()));
-    let stream = match proxy(daemon).await {
+    let (status, proxy) = match Store::open_to_read(&daemon.state_dir) {
+        Ok(store) => (store.and_then(|store| of_store(&store).ok()), proxy(daemon).await),
+        // Other users may read neither the state nor cvland's socket.
+        Err(_) => {
+            let status = daemon.status().await.ok();
+            let proxy = status.as_ref().and_then(|status| status.proxy.parse::<SocketAddr>().ok());
+            (status, proxy)
+        }
+    };
+    let known = status.and_then(|status| machine(&status, host));
+    let (host, addresses) = known.unwrap_or_else(|| (host.to_owned(), Vec::new()));
+    let stream = match proxy {
         Some(proxy) => connect_by(proxy, &host, port),
         None => connect(&host, &addresses, port),
     };
     carry(stream.with_context(|| format!("{host}, port {port}"))?)
 }
 
-/// A machine of the CVLAN by its whole name, with its addresses. People who may not read the machine's state use the
-/// system's names.
-fn machine(daemon: &DaemonLocation, name: &str) -> Option<(String, Vec<IpAddr>)> {
-    let status = of_store(&Store::open_to_read(&daemon.state_dir).ok()??).ok()?;
-    let peer = peers::find(&status, &name.to_ascii_lowercase()).ok()?;
+/// Returns the full name and the addresses of a machine of the CVLAN.
+fn machine(status: &Status, name: &str) -> Option<(String, Vec<IpAddr>)> {
+    let peer = peers::find(status, &name.to_ascii_lowercase()).ok()?;
     let addresses = [&peer.ipv4, &peer.ipv6].into_iter().filter_map(|text| text.parse().ok());
     Some((format!("{}.{}.internal", peer.name, status.cvlan), addresses.collect()))
 }

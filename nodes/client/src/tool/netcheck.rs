@@ -48,6 +48,7 @@ struct Relay {
 
 /// Asks all controllers that the machine knows, and prints the result.
 pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> {
+    let proxy = proxy_of(daemon).await?;
     let store = Store::open_to_read(&daemon.state_dir)?;
     let urls = store.as_ref().map(Store::urls).transpose()?.unwrap_or_default();
     anyhow::ensure!(!urls.is_empty(), "this machine knows no controller: it is not enrolled");
@@ -62,7 +63,6 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
         relays.push(Relay { url, ..relay });
     }
     let seen: Vec<SocketAddr> = relays.iter().filter_map(|relay| relay.seen).collect();
-    let proxy = proxy_of(daemon).await?;
     let report = Report { nat: nat(&seen, is_own), proxy, relays };
     match format {
         Format::Json => print_json(&report),

@@ -40,3 +40,53 @@ fn the_token_file_stays_until_its_token_is_used() {
         door.abort();
     });
 }
+
+#[test]
+fn another_user_reads_the_status_without_secrets_and_changes_nothing() {
+    use std::os::unix::fs::PermissionsExt;
+    if !rustix::process::geteuid().is_root() {
+        return cvlan_testkit::skip("only root can run cvlancli as another user");
+    }
+    run(async {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        // The build directory may be closed to other users.
+        let program = folder.path().join("cvlancli");
+        let install = ["-m", "755", env!("CARGO_BIN_EXE_cvlancli")];
+        assert!(Command::new("install").args(install).arg(&program).status().unwrap().success());
+        let as_nobody = async |args: &[&str]| {
+            let mut command = tokio::process::Command::new(&program);
+            command.uid(65_534).gid(65_534).args(args);
+            command.arg("--state-dir").arg(folder.path().join("state"));
+            command.arg("--ctrl-socket").arg(folder.path().join("ctrl.sock"));
+            let output = command.output().await.unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            (output.status.success(), text)
+        };
+        let (controller, mut streams) = Controller::new(&[]);
+        let (port, door) = controller.open(0).await;
+        let _requests = plane(folder.path().join("cvland.sock"));
+        let token = controller.token(port);
+        let proxy = [("CVLAN_PROXY", "http://ann:hush-4711@proxy.test:3128")];
+        let agent = Agent::start_with(folder.path(), Some(&token), &proxy);
+        let mut stream = opened(&mut streams).await;
+        stream.hello().await;
+        named(folder.path(), &["n1.prod.internal"], &[]).await;
+
+        for args in [&["status", "-o", "json"][..], &["peers"], &["debug"]] {
+            let (is_done, text) = as_nobody(args).await;
+            assert!(is_done && text.contains("10.0.0.101"), "{args:?}: {text}");
+            assert!(!text.contains("hush-4711") && !text.contains(&token), "{args:?}: {text}");
+        }
+        for args in [&["leave", "--yes"][..], &["exit", "off"], &["config"], &["netcheck"]] {
+            let (is_done, text) = as_nobody(args).await;
+            assert!(!is_done && text.contains("put sudo before"), "{args:?}: {text}");
+        }
+        let shown = status(folder.path()).await;
+        assert!(shown.running && shown.name == "m1", "{shown:?}");
+        drop(agent);
+        let (is_done, text) = as_nobody(&["status"]).await;
+        assert!(!is_done && text.contains("cvlan-ctrl does not answer"), "{text}");
+        door.abort();
+    });
+}

@@ -22,11 +22,11 @@ const CALL_MAX: Duration = Duration::from_secs(30);
 /// How long a tool may take over its question, and over the answer.
 const QUESTION_MAX: Duration = Duration::from_secs(5);
 
-/// Listens at `path` (mode 0600; its folder is made 0700 where it is missing). A socket that a dead
+/// Listens at `path` (mode 0600; its folder is made 0755 where it is missing). A socket that a dead
 /// daemon left is replaced; one that answers is not.
 pub fn listen(path: &Path) -> Result<UnixListener, LocalError> {
     if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
         made.map_err(|error| unusable(path, &error))?;
     }
     match std::os::unix::net::UnixStream::connect(path) {
