@@ -63,8 +63,11 @@ offer() { must ctl "cd /usr/share/cvlan/install; cp /shared/$1.deb cvlan.$(uname
 # Two commands on the controller, and one on each machine.
 begun=$SECONDS
 must ctl 'dpkg -i /shared/cvlan-controller_1.0_*.deb'
-must ctl 'cvlan-api setup 10.99.0.1'
+# As with sudo. Both users get a context, and every user may read the CA certificate.
+must ctl 'useradd -m ann && SUDO_USER=ann cvlan-api setup 10.99.0.1'
 line=$(grep curl "$work/ctl.out") || failed ctl "setup printed no line"
+must ctl 'cvlanctl cvlan get office && runuser -l ann -c "cvlanctl cvlan get office &&
+  curl -fsS --cacert /run/cvlan-api/ca.pem https://10.99.0.1:8443/install/version"'
 at=1
 join() { computer_add "$1" "10.99.0.$((++at))/24"; must "$1" "$line"; }
 join anchor

@@ -114,6 +114,7 @@ fn required_access(settings: &str) -> Vec<(String, Access)> {
                 let files = value.split(' ').filter_map(|sink| sink.strip_prefix("file:"));
                 files.filter_map(|file| file.split('?').next()).flat_map(written).collect()
             }
+            "CVLAN_CA_EXPORT" => written(value),
             "CVLAN_CONFIG" => vec![Access::Unknown],
             // PostgreSQL's local socket authenticates by the user's name, and the URL may name key files.
             "CVLAN_VIEWS" if ["=/", "%2F", "%2f"].iter().any(|path| value.contains(path)) => {

@@ -121,7 +121,9 @@ impl Setup {
         let login = ["login", url, "--ca-pin", pin, "--name", &first.user];
         run(cvlanctl().args(login).env("CVLAN_PASSWORD", &first.password)).with_context(|| {
             format!("cvlanctl cannot log in (hint: does {} lead to this computer?)", self.host)
-        })
+        })?;
+        run_for_root(&login, Some(&first.password));
+        Ok(())
     }
 
     /// Makes the tenant and the CVLAN that are missing.
@@ -131,6 +133,7 @@ impl Setup {
             run(cvlanctl().args(["tenant", "create", tenant]).stdout(Stdio::null()))?;
         }
         run(cvlanctl().args(["context", "tenant", tenant]))?;
+        run_for_root(&["context", "tenant", tenant], None);
         if !succeeds(&["cvlan", "get", cvlan]) {
             let create = ["cvlan", "create", cvlan, "--ipv6", "auto"];
             run(cvlanctl().args(create).stdout(Stdio::null()))?;
@@ -188,12 +191,32 @@ fn cvlanctl() -> Command {
     command
 }
 
+/// Repeats a change of the sudo user's context for root, so that `sudo cvlanctl` works too.
+fn run_for_root(args: &[&str], password: Option<&str>) {
+    // With that variable both users have the same file, which root must not take over.
+    if person_behind_sudo().is_none() || std::env::var_os("CVLAN_CONTEXT_DIR").is_some() {
+        return;
+    }
+    let Some(home) = home_of("root") else { return };
+    let program = std::env::current_exe().unwrap_or_default().with_file_name("cvlanctl");
+    let mut command = Command::new(program);
+    command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
+    command.envs(password.map(|password| ("CVLAN_PASSWORD", password)));
+    if run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_err() {
+        eprintln!("root's context cannot be written, so run cvlanctl without sudo");
+    }
+}
+
 /// The name and the home of the user who called sudo.
 fn person_behind_sudo() -> Option<(String, String)> {
     let user = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty() && user != "root")?;
-    let entry = Command::new("getent").args(["passwd", "--", &user]).output().ok()?;
-    let home = String::from_utf8(entry.stdout).ok()?.split(':').nth(5)?.to_owned();
+    let home = home_of(&user)?;
     Some((user, home))
+}
+
+fn home_of(user: &str) -> Option<String> {
+    let entry = Command::new("getent").args(["passwd", "--", user]).output().ok()?;
+    Some(String::from_utf8(entry.stdout).ok()?.split(':').nth(5)?.to_owned())
 }
 
 fn run(command: &mut Command) -> anyhow::Result<()> {

@@ -651,7 +651,9 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         assert_eq!(agent.ends().await, Some(4));
         let shown = status(folder.path()).await;
         assert_eq!((shown.status.as_str(), shown.peers.len()), ("deleted", 0));
-        assert!(shown.to_string().starts_with("deleted: deleted; start cvlan-ctrl"), "{shown}");
+        let text = shown.to_string();
+        assert!(text.starts_with("deleted: to join again, run a new install command"), "{text}");
+        assert_eq!(["deleted", "new token"].map(|part| text.matches(part).count()), [1, 1]);
         door.abort();
     });
 }

@@ -85,6 +85,8 @@ settings! {
     tls_cert: PathBuf, "CVLAN_TLS_CERT", "FILE";
     /// The private key of --tls-cert, PEM; both files are read again when they change
     tls_key: PathBuf, "CVLAN_TLS_KEY", "FILE";
+    /// Keep a world-readable copy of the cluster's CA certificate in this file
+    ca_export: PathBuf, "CVLAN_CA_EXPORT", "FILE";
     /// Get a certificate for browsers from an ACME server, such as Let's Encrypt, for these DNS names, and renew it.
     /// Port 80 of the names has to lead to --acme-listen
     acme_domain: Vec<String>, "CVLAN_ACME_DOMAIN", "NAME" [value_delimiter = ','] yaml "one_or_many";
@@ -347,6 +349,7 @@ impl Settings {
             data_dir: path("--data-dir", self.data_dir, folder)?,
             tls_cert: path("--tls-cert", self.tls_cert, file)?,
             tls_key: path("--tls-key", self.tls_key, file)?,
+            ca_export: path("--ca-export", self.ca_export, file)?,
             acme_domain: list(self.acme_domain),
             acme_directory: text(self.acme_directory),
             acme_contact: text(self.acme_contact),

@@ -290,7 +290,8 @@ async fn assemble(
     let at =
         Addresses { admin: admin.address, agent: agent.address, metrics: metrics.address, cluster };
     let ca_pem = member.ready.ca.pem().to_owned();
-    ca_publish(&options.data_dir, &member.ready.ca).map_err(IdentityError::from)?;
+    ca_publish(&options.data_dir, options.shown.ca_export.as_deref(), &member.ready.ca)
+        .map_err(IdentityError::from)?;
     let (own, password) = (member.own.clone(), member.ready.password.clone());
     let app = Arc::new(application(options, member, at).await?);
     let mut jobs = Vec::new();
@@ -390,6 +391,7 @@ async fn application(
         },
         site: Site {
             data: options.data_dir.clone(),
+            ca_export: options.shown.ca_export.clone(),
             install: options.install_dir.clone(),
             node_urls: advertised(&options.advertise_node, at.agent),
             api_urls: advertised(&options.advertise_api, at.admin),

@@ -11,6 +11,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
 use sha2::{Digest, Sha256};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -60,16 +61,32 @@ pub fn ca_kept(keys: &Keys) -> Result<Option<Arc<Ca>>, IdentityError> {
     Ok(Some(Arc::new(Ca::from_pem(&pem).map_err(|e| keys.damaged_ca(e))?)))
 }
 
-/// Writes DATA/ca.pem, which people copy to other machines. A file that is right is left alone: so a full disk does not keep
-/// the controller from starting.
-pub fn ca_publish(data: &Path, ca: &Ca) -> Result<(), KeysError> {
+/// Writes DATA/ca.pem, which administrators copy to other machines, and the same to the file `export`.
+pub fn ca_publish(data: &Path, export: Option<&Path>, ca: &Ca) -> Result<(), KeysError> {
     const FILE: &str = "ca.pem";
     let pem = ca.roots_pem();
-    if std::fs::read(data.join(FILE)).is_ok_and(|there| there == pem.as_bytes()) {
-        return Ok(());
+    if let Some(file) = export
+        && let Err(error) = write_public(file, &pem)
+    {
+        tracing::warn!(
+            "--ca-export {}: {error}; name a file in a writable directory",
+            file.display()
+        );
     }
-    let failed = |source| KeysError::Io { file: FILE.to_owned(), source };
-    file_write(data, FILE, pem.as_bytes(), 0o644).map_err(failed)
+    write_public(&data.join(FILE), &pem)
+        .map_err(|source| KeysError::Io { file: FILE.to_owned(), source })
+}
+
+/// Writes a world-readable file. A file with the right content is not rewritten, so the controller starts on a full disk.
+fn write_public(file: &Path, text: &str) -> std::io::Result<()> {
+    if !std::fs::read(file).is_ok_and(|there| there == text.as_bytes()) {
+        let file = std::path::absolute(file)?;
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        file_write(file.parent().unwrap_or(&file), &name, text.as_bytes(), 0o644)?;
+    }
+    // The umask has removed the access of other users. Some file systems have no modes.
+    let _ = std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644));
+    Ok(())
 }
 
 /// This member's own key: made, and durable, where there is none.

@@ -115,6 +115,8 @@ pub struct Copies {
 pub struct Site {
     /// DATA, with the log.
     pub data: PathBuf,
+    /// A second, world-readable copy of DATA/ca.pem.
+    pub ca_export: Option<PathBuf>,
     /// Folder of what new machines fetch.
     pub install: PathBuf,
     /// Where machines reach it.

@@ -42,6 +42,8 @@ const READY_MAX: Duration = Duration::from_secs(10);
 /// The data daemon answers within this at a usual start.
 const CVLAND_LATE: Duration = Duration::from_secs(1);
 const CVLAND_AWAITED: &str = "cvlan-ctrl waits for cvland, which does not answer; see its log";
+const DELETED_REMEDY: &str = "to join again, run a new install command (`cvlanctl token create --install`), or \
+    start cvlan-ctrl with a new token";
 /// A stream that lasts so long shows that the controller knows the node.
 const KNOWN_AFTER: Duration = Duration::from_secs(10);
 
@@ -108,8 +110,8 @@ pub enum Exit {
 
 /// How following ended.
 enum FollowEnd {
-    /// The controller has deleted the node, and says so.
-    Deleted(String),
+    /// The controller has deleted the node.
+    Deleted,
     /// People have asked for it here.
     Left,
 }
@@ -217,23 +219,18 @@ async fn work(
         discard_used_token(&store, settings, token.as_deref())?;
         enrolled.notify_one();
         let followed = follow_until_gone(store, settings, listener, token.as_deref());
-        let FollowEnd::Deleted(detail) = followed.await? else {
+        let FollowEnd::Deleted = followed.await? else {
             tracing::info!("this machine has left its CVLAN");
             return Ok(Exit::Deleted);
         };
         store = Store::open(&settings.state_dir)?;
         if new_token(&store)?.is_none() {
-            let advice = match &token {
-                Some(_) => "this machine has had its token already, and needs another one",
-                None => "start cvlan-ctrl with a new token: --token-file FILE",
-            };
-            let detail = format!("{detail}; {advice}: `cvlanctl token create` makes one");
-            tracing::error!("{detail}");
+            tracing::error!("this node was deleted; {DELETED_REMEDY}");
             // For people who ask after the end.
-            store.refusal_set(Some(&detail))?;
+            store.refusal_set(Some(DELETED_REMEDY))?;
             return Ok(Exit::Deleted);
         }
-        tracing::warn!("{detail}; the machine joins again with its new token");
+        tracing::warn!("this node was deleted; the machine joins again with its new token");
         store.forget()?;
     }
 }
@@ -394,9 +391,9 @@ async fn follow_until_gone(
     };
     match end {
         End::Store(error) => Err(error.into()),
-        End::Deleted(detail) => {
+        End::Deleted(_) => {
             down(socket, &names).await;
-            Ok(FollowEnd::Deleted(detail))
+            Ok(FollowEnd::Deleted)
         }
     }
 }

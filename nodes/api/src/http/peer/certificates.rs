@@ -274,7 +274,8 @@ async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
         if let Some(secrets) = secrets {
             security.cluster_keys.signer_set(secrets.signer);
         }
-        ca_publish(&app.site.data, &ca).map_err(Problem::internal)?;
+        ca_publish(&app.site.data, app.site.ca_export.as_deref(), &ca)
+            .map_err(Problem::internal)?;
         tracing::info!(fingerprint = ca.fingerprint(), "this certificate authority signs");
         Ok(())
     });
