@@ -219,7 +219,11 @@ mod tests {
         assert_eq!(says(&mut w, 1, &[(7, true, 1)]), 1, "the phone has its new file");
         assert!(phone(&w).1);
         let fault = v1::Fault { code: "port_taken".into(), ..v1::Fault::default() };
-        let nodes = vec![v1::NodeFaults { node_id: node(900).text(), faults: vec![fault] }];
+        let nodes = vec![v1::NodeFaults {
+            node_id: node(900).text(),
+            faults: vec![fault],
+            peer_changed: None,
+        }];
         let nodes = v1::PresenceFaultsChanged { nodes };
         w.ok(Command::Presence(PresenceCommand::Faults { tenant, member: MemberId(1), nodes }));
         assert!(!phone(&w).1, "the gateway is connected, and forwards nothing");

@@ -1,7 +1,7 @@
 //! `cvlan-api setup NAME`: from an installed package to the line that brings machines in.
 
-use crate::setup_gateway::GatewayOffer;
 use crate::service_user::{self, DATA, SETTINGS};
+use crate::setup_gateway::GatewayOffer;
 use crate::setup_settings::ServiceSettings;
 use anyhow::{Context, bail};
 use clap::Args;

@@ -32,7 +32,11 @@ struct Answer {
 ///
 /// Each token counts once, so a token that stays in the settings does not bring back a retired CA.
 /// Returns false if the token is malformed, and true if it is used up.
-pub(crate) fn trust_new_token(store: &mut Store, own: Uuid, token: &str) -> Result<bool, StoreError> {
+pub(crate) fn trust_new_token(
+    store: &mut Store,
+    own: Uuid,
+    token: &str,
+) -> Result<bool, StoreError> {
     let claims = match vrouter_token_parse(token) {
         Ok(claims) => claims,
         Err(error) => {

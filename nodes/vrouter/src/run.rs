@@ -76,8 +76,9 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
     match (store.identity()?, &settings.join_token) {
         (Some(identity), token) => {
             if let Some(token) = token
- && trust_new_token(store, identity.node_id, token)? {
- mark_token_used(settings);
+                && trust_new_token(store, identity.node_id, token)?
+            {
+                mark_token_used(settings);
             }
             return Ok(Ok(identity));
         }

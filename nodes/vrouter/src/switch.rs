@@ -39,6 +39,7 @@ fn now_ms() -> u64 {
 pub struct CvlanSwitch {
     table: Arc<RwLock<Table>>,
     errors: Arc<Mutex<Errors>>,
+    drops: Arc<DropCounters>,
     dns: Dns,
     exits: Exits,
 }
@@ -60,7 +61,6 @@ struct Table {
 struct Errors {
     since: Option<Instant>,
     sent: u32,
-    drops: Arc<DropCounters>,
 }
 
 impl CvlanSwitch {
