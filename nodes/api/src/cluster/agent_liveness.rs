@@ -38,6 +38,11 @@ impl Liveness {
         self.acked.borrow().is_some()
     }
 
+    /// Returns true if the agent is ahead of the log, as after lost events. It would seem to acknowledge every nonce.
+    pub fn is_ahead_of(&self, head: Checkpoint) -> bool {
+        self.acked.borrow().is_some_and(|(at, _)| at.epoch == head.epoch && at.seq > head.seq)
+    }
+
     /// The vrouter at the other end; `None` for a machine, and before the first acknowledgement.
     pub fn vrouter(&self) -> Option<VRouterId> {
         self.acked.borrow().and_then(|(_, vrouter)| vrouter)

@@ -131,7 +131,7 @@ pub async fn probe_here(app: &App, request: &IdentityProbe) -> Holder {
     let Some((holder, tenant)) = app.streams.liveness(node).zip(tenant) else {
         return Holder::Absent;
     };
-    if !holder.can_probe() {
+    if !holder.can_probe() || holder.is_ahead_of(app.log.head().checkpoint()) {
         return Holder::Unknown;
     }
     if holder.vrouter() != request.vrouter_id.parse().ok() {

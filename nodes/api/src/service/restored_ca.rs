@@ -30,10 +30,8 @@ fn is_renewable(
     renewable_ms: u64,
     offline_since_ms: Option<u64>,
 ) -> bool {
-    restored_ms.is_some_and(|restored_ms| {
-        now_ms < restored_ms.saturating_add(renewable_ms)
-            && offline_since_ms.is_none_or(|ms| restored_ms < ms.saturating_add(renewable_ms))
-    })
+    let is_recent = |ms: u64| now_ms < ms.saturating_add(renewable_ms);
+    restored_ms.is_some_and(is_recent) && offline_since_ms.is_none_or(is_recent)
 }
 
 /// Repeats in a restored log the CA rotation that the restored keys show.
@@ -55,8 +53,10 @@ pub async fn adopt(app: &App) -> Result<(), Problem> {
             "the certificate authority of the restored keys replaces that of the backup"
         );
     }
-    // The keys have no cross certificate if the backup's CA was retired.
-    if system().ca.former.as_ref().is_some_and(|former| former.cross_certificate.is_empty()) {
+    // The keys name no former CA if it was retired after the backup.
+    let is_retired =
+        own.former().is_none() && own.der().as_ref() == system().ca_certificate.as_slice();
+    if is_retired && system().ca.former.is_some() {
         ca::retire_former(app, Meta::default(), true).await?;
     }
     Ok(())
@@ -95,7 +95,8 @@ mod tests {
                 None,
                 false,
             ),
-            ("offline for less than a lifetime", 1_050, Some(1_000), Some(901), true),
+            ("offline for less than a lifetime", 1_050, Some(1_000), Some(951), true),
+            ("expired after the restore", 1_050, Some(1_000), Some(950), false),
             ("expired before the restore", 1_050, Some(1_000), Some(900), false),
         ] {
             assert_eq!(

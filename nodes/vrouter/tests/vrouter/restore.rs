@@ -307,6 +307,11 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
     network.until_healthy().await;
     assert_eq!(network.identities().map(|one| one.node_id), ids);
 
+    if keys == Keys::Latest && changes.last() == Some(&Change::CaRetired) {
+        let ca = network.get("/cluster/ca").await;
+        assert_eq!(ca["formerFingerprint"], "", "the retired CA is back");
+    }
+
     // A CA that the restore lost goes at once, or with the next retirement if a token brought back the first CA.
     if needs_tokens {
         network.apply(Change::CaReplaced).await;
@@ -339,6 +344,7 @@ restores! {
     before_a_retirement: [] backup [CaReplaced, CaRetired], OfBackup;
     before_a_retirement_and_a_new_cluster_key_with_the_latest_keys: [] backup [ClusterKey, CaReplaced, CaRetired], Latest;
     between_a_new_ca_and_the_retirement: [CaReplaced] backup [CaRetired], OfBackup;
+    between_a_new_ca_and_the_retirement_with_the_latest_keys: [CaReplaced] backup [CaRetired], Latest;
     before_a_second_rotation_with_the_latest_keys: [CaReplaced] backup [CaRetired, CaReplaced], Latest;
     before_a_new_cluster_key: [] backup [ClusterKey], OfBackup;
     before_a_new_address: [] backup [ControllerAddress], OfBackup;
