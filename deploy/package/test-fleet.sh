@@ -134,6 +134,8 @@ case_phone() {
   must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && cvlan-api setup 10.99.0.1 --gateway && cvlanctl node create phone'
   said ctl "^Endpoint = 10.99.0.1:51900"
   until_on anchor 'cvlancli ping gateway --count 1'
+  # case_gateway gives this CVLAN another gateway.
+  must ctl 'cvlanctl gateway unset --yes'
   echo "setup starts a gateway for phones"
 }
 case_dead() {
