@@ -22,6 +22,7 @@ use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
+mod data_owner;
 mod offline;
 mod ready;
 mod service_user;
@@ -286,6 +287,20 @@ fn strangers() -> Vec<String> {
 }
 
 fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
+    // The owner of the data directory may have no access to these files.
+    let trusted = match &cli.command {
+        Some(Sub::Log { what: LogSub::Verify { keys, held } }) => {
+            offline::TrustedInputs::read(keys.as_deref(), held)?
+        }
+        _ => offline::TrustedInputs::default(),
+    };
+    let runs_as_owner = matches!(
+        cli.command,
+        Some(Sub::Log { .. } | Sub::Rebuild { .. } | Sub::Views { .. } | Sub::Admin { .. })
+    );
+    if runs_as_owner && let Some(owner) = data_owner::DataOwner::of(&options.data_dir) {
+        owner.drop_privileges(&options.data_dir)?;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -301,8 +316,8 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
                 offline::restore(&options, &from, &keys, voters.as_deref()).await
             }
             Some(Sub::Rebuild { yes, from }) => offline::rebuild(&options, &from, yes).await,
-            Some(Sub::Log { what: LogSub::Verify { keys, held } }) => {
-                offline::log_verify(&options, keys.as_deref(), &held).await
+            Some(Sub::Log { what: LogSub::Verify { .. } }) => {
+                offline::log_verify(&options, trusted).await
             }
             Some(Sub::Log { what: LogSub::Stats }) => offline::log_stats(&options).await,
             Some(Sub::Log { what: LogSub::Events { from } }) => {

@@ -1,6 +1,7 @@
 //! Work on a controller's folder while it does not run. The folder is locked as the controller
 //! locks it.
 
+use crate::data_owner::{DataOwner, refuse_symlinks};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use cvlan_api::base::clock::now_ms;
@@ -86,17 +87,27 @@ impl Roots {
     }
 }
 
-pub async fn log_verify(
-    options: &Options,
-    keys: Option<&Path>,
-    held: &[PathBuf],
-) -> anyhow::Result<ExitCode> {
-    let known = verifiers(keys)?;
-    let read = |path: &PathBuf| {
-        let bytes = std::fs::read(path).with_context(|| path.display().to_string())?;
-        Ok((path.clone(), held_read(&bytes).with_context(|| path.display().to_string())?))
-    };
-    let mut compared = held.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+/// The contents of the files that `log verify` compares the log with.
+#[derive(Default)]
+pub struct TrustedInputs {
+    known: Vec<Verifier>,
+    held: Vec<(PathBuf, TreeHead)>,
+}
+
+impl TrustedInputs {
+    pub fn read(keys: Option<&Path>, held: &[PathBuf]) -> anyhow::Result<Self> {
+        let known = verifiers(keys)?;
+        let read = |path: &PathBuf| {
+            let bytes = std::fs::read(path).with_context(|| path.display().to_string())?;
+            Ok((path.clone(), held_read(&bytes).with_context(|| path.display().to_string())?))
+        };
+        Ok(Self { known, held: held.iter().map(read).collect::<anyhow::Result<Vec<_>>>()? })
+    }
+}
+
+pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Result<ExitCode> {
+    let TrustedInputs { known, held } = trusted;
+    let mut compared = held.clone();
     let signed =
         if known.is_empty() { None } else { Some(newest_signed(&options.data_dir, &known)?) };
     compared.extend(signed.iter().map(|(path, head, _)| (path.clone(), head.clone())));
@@ -304,12 +315,20 @@ pub async fn restore(
 ) -> anyhow::Result<ExitCode> {
     let known = verifiers(voters)?;
     let data = &options.data_dir;
+    // The backup and the keys may be readable by root alone, so this command keeps its privileges.
+    let owner = DataOwner::of(data);
+    if owner.is_some() {
+        refuse_symlinks(data)?;
+    }
     let restored = restore::restored(from, keys, data, options.log_store, known).await.map_err(
         |e| match e {
             RestoreError::Log(e @ OpenError::Locked { .. }) => super::with_hint(e.into()),
             e => e.into(),
         },
     )?;
+    if let Some(owner) = owner {
+        owner.chown_contents(data)?;
+    }
     let (backup, member) = (&restored.backup, restored.member);
     let signed = match &backup.signers {
         Some(names) => names.join(", "),

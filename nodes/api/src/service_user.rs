@@ -4,6 +4,7 @@
 //! `CAP_DAC_OVERRIDE`, and could not read the migrated data. The drop-in outlives a rollback, so that version runs as
 //! the same user.
 
+use crate::data_owner::contents;
 use anyhow::{Context, ensure};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -65,7 +66,10 @@ fn migrate(force: bool) -> anyhow::Result<bool> {
     let obstacles = match create_user() {
         Err(error) => vec![format!("the user cannot be created: {error:#}")],
         Ok(()) if force => Vec::new(),
-        Ok(()) => required.iter().filter_map(check_access).chain(check_unit()).collect(),
+        Ok(()) => {
+            let check = |needed| check_access(needed).or_else(|| check_data_owner(needed));
+            required.iter().filter_map(check).chain(check_unit()).collect()
+        }
     };
     if !obstacles.is_empty() {
         eprintln!("cvlan-api: the service needs root, because it may not work as the user {USER}:");
@@ -143,6 +147,34 @@ fn check_access((name, access): &(String, Access)) -> Option<String> {
     tested.err().map(|_| format!("{name}: {USER} cannot {verb} {}", path.display()))
 }
 
+/// Returns the reason if a custom data directory has another user's file. The unit corrects only the default directory.
+fn check_data_owner((name, access): &(String, Access)) -> Option<String> {
+    let Access::Directory(data) = access else { return None };
+    if name != "CVLAN_DATA_DIR" || !data.exists() {
+        return None;
+    }
+    match user_id().and_then(|uid| find_foreign_file(data, uid)) {
+        Ok(file) => {
+            file.map(|file| format!("{name}: {} does not belong to {USER}", file.display()))
+        }
+        Err(error) => Some(format!("{name}: {error:#}")),
+    }
+}
+
+fn user_id() -> anyhow::Result<u32> {
+    let output = Command::new("id").args(["-u", USER]).output().context("id")?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.trim().parse::<u32>().with_context(|| format!("the user {USER} has no ID"))
+}
+
+/// Returns a path that does not belong to `uid`: the directory itself, or anything in it.
+fn find_foreign_file(data: &Path, uid: u32) -> anyhow::Result<Option<PathBuf>> {
+    if fs::metadata(data)?.uid() != uid {
+        return Ok(Some(data.to_owned()));
+    }
+    Ok(contents(data)?.into_iter().find(|(_, found)| found.uid() != uid).map(|(path, _)| path))
+}
+
 /// Returns the reason if an administrator has changed the service before its first migration.
 fn check_unit() -> Option<String> {
     if Path::new(DROP_INS).join(DROP_IN).exists() {
@@ -192,6 +224,21 @@ fn execute(command: &mut Command) -> anyhow::Result<()> {
 mod tests {
     use super::Access::{Directory, Read, Unknown, Write};
     use super::*;
+
+    #[test]
+    fn a_file_of_another_user_is_found() {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("SKIPPED: only root can give a file to another user");
+            return;
+        }
+        let data = tempfile::tempdir().unwrap();
+        let file = data.path().join("keys/cluster");
+        fs::create_dir(data.path().join("keys")).unwrap();
+        fs::write(&file, "").unwrap();
+        assert_eq!(find_foreign_file(data.path(), 0).unwrap(), None);
+        std::os::unix::fs::chown(&file, Some(65_534), None).unwrap();
+        assert_eq!(find_foreign_file(data.path(), 0).unwrap(), Some(file));
+    }
 
     #[test]
     fn every_path_in_the_settings_is_checked() {

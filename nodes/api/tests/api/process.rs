@@ -461,6 +461,23 @@ async fn every_acknowledged_write_survives_kill_9_on_sled_at_scale() {
     killed_under_load("sled").await;
 }
 
+#[test]
+fn root_runs_offline_commands_as_the_owner_of_the_data() {
+    use std::os::unix::fs::MetadataExt;
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("SKIPPED: only root can switch to another user");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    Process::start(dir.path(), free_ports()).kill();
+    let given = Command::new("chown").args(["-R", "65534:65534"]).arg(dir.path()).status();
+    assert!(given.unwrap().success());
+    let output = binary(dir.path()).args(["views", "rebuild"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let views = std::fs::metadata(dir.path().join("cvlan-data/views.db")).unwrap();
+    assert_eq!((views.uid(), views.gid()), (65_534, 65_534));
+}
+
 /// A log stays with what it was begun with, whatever is asked for later, and all tools find it
 /// there.
 #[test]
