@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const SETTINGS: &str = "/etc/cvlan/vrouter.env";
+const STATE: &str = "/var/lib/private/cvlan-vrouter";
 const UNIT: &str = "vrouterd";
 /// The name of the vrouter.
 const VROUTER: &str = "controller";
@@ -114,7 +115,12 @@ fn start(host: &str, port: u16, cvlan: &str, cvlanctl: fn() -> Command) -> anyho
              this command again)"
         ),
     }
-    let hint = || format!("vrouterd has not joined (hint: journalctl -u {UNIT})");
+    let hint = || {
+        format!(
+            "vrouterd has not joined (hint: journalctl -u {UNIT}; if {STATE} is from an earlier vrouter, stop {UNIT}, \
+         delete that directory, and run this command again)"
+        )
+    };
     output(Command::new("systemctl").args(["enable", "--now", UNIT])).with_context(hint)?;
     let set =
         ["gateway", "set", "--cvlan", cvlan, VROUTER, "--columns", "endpoint", "--no-headers"];

@@ -31,7 +31,7 @@ struct Answer {
 /// Takes the CA and the controllers from a token that a joined vrouter has not seen. Its identity stays.
 ///
 /// Each token counts once, so a token that stays in the settings does not bring back a retired CA.
-/// Returns false if the token is malformed, and true if it is used up.
+/// Returns true if the token is this vrouter's own. Another token is needed to join if this vrouter was removed.
 pub(crate) fn trust_new_token(
     store: &mut Store,
     own: Uuid,
@@ -46,14 +46,14 @@ pub(crate) fn trust_new_token(
     };
     let id = Uuid::from_slice(&claims.vrouter_id).unwrap_or_default();
     if id == own || store.enrolment()?.is_some_and(|enrolment| enrolment.token_id == id) {
-        return Ok(true);
+        return Ok(id == own);
     }
     tracing::warn!(
         "this vrouter keeps its identity, and takes only the CA and the controllers from the new token. \
          To join as another vrouter, stop it and remove its state directory"
     );
     trust_token(store, &claims.ca_spki_sha256, &claims.urls)?;
-    store.token_set(id).map(|()| true)
+    store.token_set(id).map(|()| false)
 }
 
 /// Joins with a token. Goes on until a controller accepts or refuses.
@@ -126,5 +126,29 @@ fn identity(enrolment: Enrolment, answer: Answer) -> Identity {
         device_key: enrolment.device_key,
         certificate: answer.certificate,
         ca_chain: answer.ca_chain.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cvlan_core::vrouter::vrouter_token_make;
+
+    #[test]
+    fn only_the_own_token_is_used_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::open_vrouter(&directory.path().join("state")).unwrap();
+        let claims = |id: u8| v1::VRouterTokenClaims {
+            vrouter_id: vec![id; 16],
+            secret: vec![7; 32],
+            ca_spki_sha256: vec![8; 32],
+            urls: vec!["https://192.0.2.1:8444".into()],
+        };
+        enrolment_begin(&mut store, &claims(2)).unwrap();
+        let own = Uuid::from_bytes([1; 16]);
+        for (id, wanted) in [(1, true), (2, false)] {
+            let token = vrouter_token_make(&claims(id));
+            assert_eq!(trust_new_token(&mut store, own, &token).unwrap(), wanted, "{id}");
+        }
     }
 }
