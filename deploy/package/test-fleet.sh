@@ -271,6 +271,9 @@ case_restore() {
   until_on ctl 'ls /var/backups/cvlan/*.cvbackup'
   must anchor 'systemctl restart cvlan-ctrl'
   until_on anchor 'cvlan-ctrl status | grep "connected to"'
+  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && cvlan-api setup 10.99.0.1 --backup-dir /var/backups/cvlan --gateway'
+  said ctl "already has a gateway"
+  said ctl "cvlanctl vrouter remove controller"
   echo "a restored controller runs after setup"
 }
 

@@ -101,6 +101,7 @@ impl Setup {
             }
             eprintln!("Log in with:");
             println!("cvlanctl login {url} --ca-pin {pin}");
+            self.gateway.print_login_required();
             return Ok(ExitCode::SUCCESS);
         }
         self.network_make()?;

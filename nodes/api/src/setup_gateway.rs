@@ -57,6 +57,27 @@ impl GatewayOffer {
         Ok(())
     }
 
+    /// Reports that a requested gateway has to wait for a login.
+    pub fn print_login_required(&self) {
+        if self.is_requested() {
+            eprintln!("The gateway is not set up yet. Log in, then run this command again.");
+            self.print_lost_vrouter_remedy();
+        }
+    }
+
+    /// A restored cluster still lists the vrouter of the lost host.
+    fn print_lost_vrouter_remedy(&self) {
+        if self.is_requested() && !Path::new(SETTINGS).exists() {
+            eprintln!(
+                "This host has no vrouter. If the gateway was lost with the previous host, replace it:\n  \
+                 1. Log in with cvlanctl.\n  \
+                 2. cvlanctl vrouter remove {VROUTER}\n  \
+                 3. Run this command again.\n  \
+                 4. For each device: cvlanctl node config NAME --new-key"
+            );
+        }
+    }
+
     /// Starts the gateway if a flag or the user asks for it. `cvlanctl` is logged in, and has the tenant selected.
     pub fn run(&self, host: &str, cvlan: &str, cvlanctl: fn() -> Command) -> anyhow::Result<()> {
         let may_ask = !self.no_gateway && io::stdin().is_terminal() && io::stderr().is_terminal();
@@ -65,6 +86,7 @@ impl GatewayOffer {
         }
         if output(cvlanctl().args(["gateway", "get", "--cvlan", cvlan])).is_ok() {
             eprintln!("CVLAN {cvlan} already has a gateway");
+            self.print_lost_vrouter_remedy();
             return Ok(());
         }
         let port = self.gateway_port.unwrap_or(DEFAULT_PORT);
