@@ -10,6 +10,7 @@ use cvlan_api::security::ca::Ca;
 use cvlan_api::security::key_files::{BOOTSTRAP, Keys};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
 use std::fs;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
@@ -95,8 +96,11 @@ impl Setup {
         let _ = fs::remove_file(UNFINISHED);
         if !is_logged_in {
             eprintln!("{DATA} contains an existing cluster, so no tenant or network is created.");
-            if !is_new && succeeds(&["-t", &self.tenant, "cvlan", "get", &self.cvlan]) {
-                let gateway = self.gateway.run(&self.host, &self.cvlan, cvlanctl);
+            if !is_new
+                && has_context_for(url)
+                && succeeds(&["-t", &self.tenant, "cvlan", "get", &self.cvlan])
+            {
+                let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
                 return self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS);
             }
             eprintln!("Log in with:");
@@ -105,7 +109,7 @@ impl Setup {
             return Ok(ExitCode::SUCCESS);
         }
         self.network_make()?;
-        let gateway = self.gateway.run(&self.host, &self.cvlan, cvlanctl);
+        let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
         eprintln!(
             "\nThe web page is at {url}. Log in as admin, with the password that this shows:\n  \
              sudo grep '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
@@ -175,6 +179,43 @@ fn roll_back(has_cluster: bool, was_running: bool) -> anyhow::Result<()> {
 
 fn systemctl(args: &[&str]) -> anyhow::Result<()> {
     run(Command::new("systemctl").args(args))
+}
+
+/// The output of `cvlanctl context list -o json`.
+#[derive(Deserialize)]
+struct ContextList {
+    items: Vec<ListedContext>,
+}
+
+#[derive(Deserialize)]
+struct ListedContext {
+    name: String,
+    current: bool,
+    url: String,
+    /// The cluster's other controllers. A failover swaps `url` with one of them.
+    urls: Vec<String>,
+}
+
+impl ContextList {
+    /// Returns true if the context in use has this URL. `chosen` overrides the current context.
+    fn points_at(&self, url: &str, chosen: Option<&str>) -> bool {
+        let url = url.trim_end_matches('/');
+        let mut items = self.items.iter();
+        let used = items.find(|item| chosen.map_or(item.current, |name| name == item.name));
+        used.is_some_and(|used| {
+            used.urls.iter().chain([&used.url]).any(|known| known.eq_ignore_ascii_case(url))
+        })
+    }
+}
+
+/// Returns true if `cvlanctl` talks to this controller's cluster.
+fn has_context_for(url: &str) -> bool {
+    let Ok(listed) = cvlanctl().args(["context", "list", "-o", "json"]).output() else {
+        return false;
+    };
+    let chosen = std::env::var("CVLAN_CONTEXT").ok().filter(|name| !name.trim().is_empty());
+    serde_json::from_slice::<ContextList>(&listed.stdout)
+        .is_ok_and(|list| list.points_at(url, chosen.as_deref()))
 }
 
 /// Returns true if `cvlanctl` succeeds with these arguments. Its output is discarded.
@@ -257,6 +298,24 @@ fn host_read(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_context_of_another_cluster_is_not_used() {
+        let listed = r#"{"items": [
+            {"name": "a", "current": true, "url": "https://a1:8443", "urls": ["https://a2:8443"]},
+            {"name": "b", "current": false, "url": "https://b:8443", "urls": []}
+        ]}"#;
+        let list: ContextList = serde_json::from_str(listed).unwrap();
+        for (url, chosen, wanted) in [
+            ("https://a1:8443", None, true),
+            ("https://A2:8443/", None, true),
+            ("https://b:8443", None, false),
+            ("https://b:8443", Some("b"), true),
+            ("https://a1:8443", Some("b"), false),
+        ] {
+            assert_eq!(list.points_at(url, chosen), wanted, "{url} {chosen:?}");
+        }
+    }
 
     #[test]
     fn hosts_are_names_and_addresses_that_others_reach() {

@@ -78,13 +78,19 @@ impl GatewayOffer {
         }
     }
 
-    /// Starts the gateway if a flag or the user asks for it. `cvlanctl` is logged in, and has the tenant selected.
-    pub fn run(&self, host: &str, cvlan: &str, cvlanctl: fn() -> Command) -> anyhow::Result<()> {
+    /// Starts the gateway if a flag or the user asks for it. `cvlanctl` is logged in to this cluster.
+    pub fn run(
+        &self,
+        host: &str,
+        tenant: &str,
+        cvlan: &str,
+        cvlanctl: fn() -> Command,
+    ) -> anyhow::Result<()> {
         let may_ask = !self.no_gateway && io::stdin().is_terminal() && io::stderr().is_terminal();
         if !self.is_requested() && !may_ask {
             return Ok(());
         }
-        if output(cvlanctl().args(["gateway", "get", "--cvlan", cvlan])).is_ok() {
+        if output(cvlanctl().args(["-t", tenant, "gateway", "get", "--cvlan", cvlan])).is_ok() {
             eprintln!("CVLAN {cvlan} already has a gateway");
             self.print_lost_vrouter_remedy();
             return Ok(());
@@ -93,7 +99,8 @@ impl GatewayOffer {
         if !self.is_requested() && !offer(port)? {
             return Ok(());
         }
-        start(host, port, cvlan, cvlanctl).context("the controller runs, but its gateway does not")
+        start(host, port, tenant, cvlan, cvlanctl)
+            .context("the controller runs, but its gateway does not")
     }
 }
 
@@ -120,7 +127,13 @@ fn is_installed() -> bool {
 }
 
 /// A second run continues where the first one stopped.
-fn start(host: &str, port: u16, cvlan: &str, cvlanctl: fn() -> Command) -> anyhow::Result<()> {
+fn start(
+    host: &str,
+    port: u16,
+    tenant: &str,
+    cvlan: &str,
+    cvlanctl: fn() -> Command,
+) -> anyhow::Result<()> {
     let exists = output(cvlanctl().args(["vrouter", "get", VROUTER])).is_ok();
     match (Path::new(SETTINGS).exists(), exists) {
         (false, false) => {
@@ -144,8 +157,18 @@ fn start(host: &str, port: u16, cvlan: &str, cvlanctl: fn() -> Command) -> anyho
         )
     };
     output(Command::new("systemctl").args(["enable", "--now", UNIT])).with_context(hint)?;
-    let set =
-        ["gateway", "set", "--cvlan", cvlan, VROUTER, "--columns", "endpoint", "--no-headers"];
+    let set = [
+        "-t",
+        tenant,
+        "gateway",
+        "set",
+        "--cvlan",
+        cvlan,
+        VROUTER,
+        "--columns",
+        "endpoint",
+        "--no-headers",
+    ];
     let mut endpoint = output(cvlanctl().args(set));
     for _ in 0..JOIN_POLLS_MAX {
         if endpoint.is_ok() {
