@@ -144,7 +144,10 @@ pub async fn bootstrap(
     let (head, status) = (log.head(), log.status());
     let system = &head.machine.system;
     let kept = keys.ca_pem()?.map(|pem| Ca::from_pem(&pem)).transpose()?;
-    let is_behind = kept.as_ref().is_some_and(|kept| kept.is_ahead(system));
+    let is_restored = keys.restored_ms()?.is_some();
+    let is_behind = kept
+        .as_ref()
+        .is_some_and(|kept| kept.is_ahead(system) || is_restored && kept.shows_retirement(system));
     // The rest of the log comes from the others.
     let ca = Arc::new(kept.filter(|_| is_behind).map_or_else(|| Ca::of(system), Ok)?);
     match (keys.cluster()?, keys.ca_key()?) {

@@ -53,10 +53,7 @@ pub async fn adopt(app: &App) -> Result<(), Problem> {
             "the certificate authority of the restored keys replaces that of the backup"
         );
     }
-    // The keys name no former CA if it was retired after the backup.
-    let is_retired =
-        own.former().is_none() && own.der().as_ref() == system().ca_certificate.as_slice();
-    if is_retired && system().ca.former.is_some() {
+    if own.shows_retirement(&system()) {
         ca::retire_former(app, Meta::default(), true).await?;
     }
     Ok(())

@@ -86,6 +86,11 @@ impl Ca {
         !known.any(|certificate| **certificate == *self.der)
     }
 
+    /// Returns true if this is the log's CA without the former one, which the log has not retired yet.
+    pub fn shows_retirement(&self, system: &SystemState) -> bool {
+        *self.der == *system.ca_certificate && self.former.is_none() && system.ca.former.is_some()
+    }
+
     /// Returns true if this CA is newer than that of the log, and trusts no CA that the log lacks.
     pub fn can_succeed(&self, system: &SystemState) -> bool {
         let replaced = &system.ca_certificate;
