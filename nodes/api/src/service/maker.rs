@@ -47,6 +47,19 @@ pub async fn of(
     Ok(found)
 }
 
+/// The maker of one resource, or `None` if the view fails. Clients read a resource before they
+/// revoke it, so that read must not depend on the view.
+pub async fn of_one(app: &App, home: TenantId, id: Option<Uuid>) -> Option<v1::Maker> {
+    let id = id?;
+    match of(app, home, std::iter::once(id)).await {
+        Ok(mut makers) => makers.remove(&id),
+        Err(problem) => {
+            tracing::warn!("the creator of {id} is not shown: {}", problem.detail);
+            None
+        }
+    }
+}
+
 /// A rebuilt audit view grows backwards. Waits for it while the log has older events than the view.
 async fn makings(app: &App, home: TenantId, ids: Vec<Uuid>) -> Result<Vec<Making>, Problem> {
     let deadline = Instant::now() + WAIT;

@@ -64,8 +64,7 @@ pub async fn list(
 pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
     let member = head.machine.member_find(name).ok_or_else(member_unknown)?;
     let waiting = (!member.is_in()).then(|| member.id.uuid());
-    let created_by =
-        maker::of(app, TenantId::default(), waiting.into_iter()).await?.into_values().next();
+    let created_by = maker::of_one(app, TenantId::default(), waiting).await;
     let body = v1::Member { created_by, ..seen(app, head, &app.log.status(), member) };
     Ok(Output::read(head, body).revision(member.revision.0))
 }

@@ -61,9 +61,8 @@ pub async fn get(
     id: &str,
 ) -> Result<Output<v1::Token>, Problem> {
     let token = find(home, id)?;
-    let mut makers = maker::of(app, home.record.id, [token.id.0].into_iter()).await?;
-    let body =
-        v1::Token { created_by: makers.remove(&token.id.0), ..home.token_proto(token, now_ms()) };
+    let created_by = maker::of_one(app, home.record.id, Some(token.id.0)).await;
+    let body = v1::Token { created_by, ..home.token_proto(token, now_ms()) };
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 

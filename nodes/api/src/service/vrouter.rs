@@ -65,8 +65,7 @@ pub async fn get(
 ) -> Result<Output<v1::VRouter>, Problem> {
     let vrouter = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?;
     let waiting = vrouter.joined.is_none().then_some(vrouter.id.0);
-    let created_by =
-        maker::of(app, TenantId::default(), waiting.into_iter()).await?.into_values().next();
+    let created_by = maker::of_one(app, TenantId::default(), waiting).await;
     let body = v1::VRouter { created_by, ..shown(app, &head.machine, vrouter) };
     Ok(Output::read(head, body).revision(vrouter.revision.0))
 }

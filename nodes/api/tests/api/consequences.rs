@@ -97,7 +97,7 @@ async fn lists_show_what_a_token_would_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_creator_of_a_token_is_shown_at_once_or_the_read_fails() {
+async fn the_creator_of_a_token_is_shown_at_once_or_omitted_while_the_view_is_down() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -113,5 +113,15 @@ async fn the_creator_of_a_token_is_shown_at_once_or_the_read_fails() {
     }
     let views = controller.running.app().views.clone();
     tokio::task::spawn_blocking(move || views.stop()).await.unwrap();
-    admin.get(&create_token().await).await.problem(503, "view_behind");
+    let path = create_token().await;
+    // Each read waits for the view first, so they run concurrently.
+    let (token, vrouter, member) = tokio::join!(
+        admin.get(&path),
+        admin.get("/vrouters/new"),
+        admin.get("/cluster/members/new")
+    );
+    for response in [token, vrouter, member] {
+        assert_eq!(response.expect(200).json()["createdBy"], Value::Null);
+    }
+    admin.delete(&path).await.expect(204);
 }
