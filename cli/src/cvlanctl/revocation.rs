@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// Maximum number of times that the list is read and revoked. One list has 1,000 items of a kind.
 const ROUNDS_MAX: usize = 300;
 
-/// What is revoked without a question.
+/// What is revoked without a separate question.
 #[derive(Args, Clone, Copy)]
 pub struct Revoke {
     /// Also delete the API keys and tokens that it created, which otherwise stay valid
@@ -27,6 +27,9 @@ pub struct Revoke {
     /// that any of them added
     #[arg(long)]
     cascade: bool,
+    /// The administrator has seen the list of `--cascade` and confirmed it.
+    #[arg(skip)]
+    is_confirmed: bool,
 }
 
 /// Which part of the list matters.
@@ -48,6 +51,8 @@ enum Tier {
 }
 
 impl Tier {
+    const ALL: [Self; 4] = [Self::Credentials, Self::Users, Self::Nodes, Self::Manual];
+
     fn of(item: &Consequence) -> Self {
         match item.remedy.as_str() {
             "delete" if item.kind != "user" && !item.through_user => Self::Credentials,
@@ -107,8 +112,13 @@ impl Creator {
         // A view that is down must not keep a leaked credential alive, so its error comes last.
         let before = self.list(client, global).await.ok();
         let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
-        Consequences(ConsequenceList { omitted: 0, ..before.unwrap_or_default() }).warn();
-        confirm(question, yes)?;
+        Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
+        let revoke = if revoke.cascade && !yes {
+            self.confirm_cascade(question, before.as_ref(), Scope::All, revoke)?
+        } else {
+            confirm(question, yes)?;
+            revoke
+        };
         // The caller can revoke nothing after its own deletion.
         let settles_first = is_caller && global.if_revision.is_none();
         if settles_first {
@@ -122,6 +132,59 @@ impl Creator {
         self.settle(client, global, Scope::All, (revoke, !yes)).await
     }
 
+    /// Confirms a demotion with `--cascade` on a terminal. Returns the flags for [`Self::settle`].
+    pub async fn confirm_demotion(
+        &self,
+        client: &mut Client,
+        global: &Global,
+        (question, scope): (&str, Scope),
+        (revoke, yes): (Revoke, bool),
+    ) -> Result<Revoke, Failure> {
+        if yes || !revoke.cascade || !is_dialogue() {
+            return Ok(revoke);
+        }
+        let list = self.list(client, global).await.ok();
+        self.confirm_cascade(question, list.as_ref(), scope, revoke)
+    }
+
+    /// Prints what `--cascade` revokes, then confirms `question` with the counts added.
+    fn confirm_cascade(
+        &self,
+        question: &str,
+        list: Option<&ConsequenceList>,
+        scope: Scope,
+        revoke: Revoke,
+    ) -> Result<Revoke, Failure> {
+        let Some(list) = list else {
+            talk(&format!(
+                "warning: cannot list what {} created; --cascade will ask separately",
+                self.name
+            ));
+            confirm(question, false)?;
+            return Ok(Revoke { cascade: false, ..revoke });
+        };
+        let mut counts = BTreeMap::<(&str, &str), usize>::new();
+        for tier in Tier::ALL {
+            let items = select(list, scope, &[tier]);
+            if !items.is_empty() {
+                self.show(tier, &items, tier != Tier::Manual);
+            }
+            for item in items.into_iter().filter(|_| tier != Tier::Manual) {
+                *counts.entry((item.remedy.as_str(), plural_noun(item))).or_default() += 1;
+            }
+        }
+        self.warn_if_partial(list);
+        let mut parts = vec![question.to_owned()];
+        for ((remedy, nouns), count) in counts {
+            parts.push(format!("{remedy} {}", plural(count, nouns.trim_end_matches('s'))));
+        }
+        if list.omitted > 0 {
+            parts.push(format!("revoke up to {} more", list.omitted));
+        }
+        confirm(&parts.join(", "), false)?;
+        Ok(Revoke { is_confirmed: true, ..revoke })
+    }
+
     /// Lists what still grants access, and revokes what the flags or the administrator choose.
     pub async fn settle(
         &self,
@@ -133,13 +196,22 @@ impl Creator {
         // --if-revision was about the creator.
         client.expect_any();
         let list = self.list(client, global).await?;
+        if revoke.is_confirmed {
+            let tiers = [Tier::Credentials, Tier::Users, Tier::Nodes];
+            return self.revoke(client, global, list, (scope, tiers.as_slice())).await;
+        }
         let mut chosen = Vec::new();
-        for tier in [Tier::Credentials, Tier::Users, Tier::Nodes, Tier::Manual] {
+        for tier in Tier::ALL {
             let items = select(&list, scope, &[tier]);
             if !items.is_empty() && self.choose(tier, &items, revoke, may_ask)? {
                 chosen.push(tier);
             }
         }
+        self.warn_if_partial(&list);
+        self.revoke(client, global, list, (scope, &chosen)).await
+    }
+
+    fn warn_if_partial(&self, list: &ConsequenceList) {
         if list.omitted > 0 {
             talk(&format!("{} not listed", plural(list.omitted as usize, "more resource")));
         }
@@ -149,7 +221,6 @@ impl Creator {
                 self.name
             ));
         }
-        self.revoke(client, global, list, (scope, &chosen)).await
     }
 
     /// Prints the items of a tier. Returns true if they are to be revoked.
@@ -163,8 +234,22 @@ impl Creator {
         if tier == Tier::Credentials && revoke.with_tokens {
             return Ok(true);
         }
-        let (heading, question, flag) = tier.words();
+        let (_, question, flag) = tier.words();
         let is_flagged = revoke.cascade && tier != Tier::Manual;
+        self.show(tier, items, is_flagged);
+        if is_flagged || tier == Tier::Manual {
+            return Ok(is_flagged);
+        }
+        let is_chosen = may_ask && is_dialogue() && ask(question)?;
+        if !is_chosen {
+            talk(&format!("run these commands to revoke them; next time, {flag} does so at once"));
+        }
+        Ok(is_chosen)
+    }
+
+    /// Prints the items of a tier, each with its command unless a flag revokes it.
+    fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
+        let (heading, ..) = tier.words();
         talk(&format!("{} {heading}:", self.name));
         // Nodes can be thousands. A credential is never left out: each is a way back in.
         let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
@@ -179,14 +264,6 @@ impl Creator {
         if items.len() > shown {
             talk(&format!("  and {} more", items.len() - shown));
         }
-        if is_flagged || tier == Tier::Manual {
-            return Ok(is_flagged);
-        }
-        let is_chosen = may_ask && is_dialogue() && ask(question)?;
-        if !is_chosen {
-            talk(&format!("run these commands to revoke them; next time, {flag} does so at once"));
-        }
-        Ok(is_chosen)
     }
 
     /// Reads the list again after each round: a user may create a key while the command runs.

@@ -50,6 +50,9 @@ pub enum Verb {
         role: Role,
         #[command(flatten)]
         revoke: Revoke,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         whose: Whose,
     },
@@ -192,17 +195,24 @@ impl Verb {
                 let item = found.map_err(|f| whose.explained(&home, &command, f))?;
                 NOUN.sheet(global, &item, &none)
             }
-            Self::Role { target, role, revoke, whose } => {
+            Self::Role { target, role, mut revoke, yes, whose } => {
                 let home = whose.home(&mut client, global).await?;
                 let found = find_whole(&mut client, &NOUN, &home, &target.target).await;
                 let command = format!("role {} {}", target.target, role.name());
                 let item = found.map_err(|f| whose.explained(&home, &command, f))?;
                 let path = format!("{home}/users/{}", segment(&text(&item, "id"))?);
+                let creator = Creator::new(&home, NOUN.path, &item)?;
+                if let Some(scope) = role.ends() {
+                    let question =
+                        format!("give user {} the role {}", NOUN.name_of(&item), role.name());
+                    revoke = creator
+                        .confirm_demotion(&mut client, global, (&question, scope), (revoke, yes))
+                        .await?;
+                }
                 let user = client.patch(&path, json!({"role": role.name()})).await?;
                 NOUN.row(global, &user, &none)?;
                 let Some(scope) = role.ends() else { return Ok(()) };
-                let creator = Creator::new(&home, NOUN.path, &user)?;
-                creator.settle(&mut client, global, scope, (revoke, true)).await
+                creator.settle(&mut client, global, scope, (revoke, !yes)).await
             }
             Self::Passwd { target, password_stdin, whose } => {
                 let home = whose.home(&mut client, global).await?;

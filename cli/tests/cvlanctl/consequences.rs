@@ -130,6 +130,17 @@ fn all_that_a_key_created_is_listed_and_revoked_on_request() {
     let left = || ["user list", "api-key list", "node list --status active"].map(names).concat();
 
     chain(1);
+    let before = left();
+    for (line, first) in [
+        ("api-key delete ci --cascade", "delete 1 token, delete 1 user"),
+        ("user role heir1 readonly --cascade", "delete 1 API key, delete 1 token"),
+    ] {
+        let (exit, shown) = answer(&shell, line, &["n"]);
+        let question = format!("{first}, disable 1 node? [y/N]");
+        assert!(shown.contains("node m1 in office") && shown.contains(&question), "{shown}");
+        assert_eq!((exit, left()), (Some(1), before.clone()), "{line}");
+    }
+    assert_eq!(shell.run("user get heir1 -o json").json()["role"], "tenantadmin");
     let (exit, shown) = answer(&shell, "api-key delete ci", &["y", "y", "n"]);
     for words in ["user heir1", "API key next1", "1 more machine", "node m1 in office"] {
         assert!(shown.contains(words), "{shown}");
@@ -145,4 +156,8 @@ fn all_that_a_key_created_is_listed_and_revoked_on_request() {
     let said = shell.run("api-key delete ci --yes --with-tokens").ok().err;
     assert!(said.contains("cvlanctl -t acme user delete heir3 --yes"), "{said}");
     assert_eq!(left(), "heir3\nnext3\nm1\nm3\nunrelated\n");
+
+    // One confirmation covers the whole cascade.
+    assert_eq!(answer(&shell, "user role heir3 readonly --cascade", &["y"]).0, Some(0));
+    assert_eq!(left(), "heir3\nm1\nunrelated\n");
 }
