@@ -9,6 +9,7 @@
 use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output, maker};
 use cvlan_core::State;
+use cvlan_core::access::Role;
 use cvlan_core::consequence::Consequences;
 use cvlan_core::id::{ApiKeyId, Key, MemberId, NodeId, SiteId, TokenId, UserId, VRouterId};
 use cvlan_projections::{AuditQuery, Error, Grant, Making, Views};
@@ -53,7 +54,7 @@ pub(super) async fn list(
     mut found: Consequences<'_>,
 ) -> Result<Output<v1::ConsequenceList>, Problem> {
     let (state, own_id) = (head.machine.clone(), caller.actor().uuid());
-    let read = move |views: &Views| walk(views, &state, creator.uuid());
+    let read = move |views: &Views| walk(views, &state, creator.uuid(), own_id);
     let lineage = app.read_view(caller.session.home(), read).await?;
     let (mut makers, mut tokens) = (maker::Makers::new(app), BTreeMap::new());
     for (grant, through_user) in &lineage.grants {
@@ -68,8 +69,7 @@ pub(super) async fn list(
             _ => "role_set",
         };
         let Some(mut item) = found.access(key) else { continue };
-        // Deleting the caller would lock it out halfway through the list.
-        if effect != "outlives" || key.uuid() == own_id {
+        if effect != "outlives" || is_spared(&head.machine, creator.uuid(), own_id, key.uuid()) {
             (item.remedy, item.path) = Default::default();
         }
         let created_by = Some(makers.resolve(&grant.making).await?);
@@ -85,11 +85,34 @@ pub(super) async fn list(
         }
     }
     let (incomplete, is_caller) = (lineage.incomplete, creator.uuid() == own_id);
-    Ok(Output::read(head, v1::ConsequenceList { incomplete, is_caller, ..found.finish() }))
+    let mut body = v1::ConsequenceList { incomplete, is_caller, ..found.finish() };
+    // A caller revokes before its own deletion, and that deletion is refused for the last superadmin.
+    if is_caller && is_last_superadmin(&head.machine, own_id) {
+        for item in &mut body.items {
+            item.remedy.clear();
+            item.path.clear();
+        }
+    }
+    Ok(Output::read(head, body))
+}
+
+/// Returns true if a cascade from `first` keeps the account `id`. Deleting the caller would lock it
+/// out halfway through the list. A caller that deletes itself needs its successors to remain.
+fn is_spared(state: &State, first: Uuid, caller: Uuid, id: Uuid) -> bool {
+    id == caller || (first == caller && is_superadmin(state, id))
+}
+
+fn is_superadmin(state: &State, id: Uuid) -> bool {
+    state.users.get(&UserId(id)).is_some_and(|user| user.role == Role::Superadmin)
+}
+
+fn is_last_superadmin(state: &State, id: Uuid) -> bool {
+    is_superadmin(state, id)
+        && state.users.values().filter(|user| user.role == Role::Superadmin).count() == 1
 }
 
 /// Breadth first, so that the limit cuts off the most distant grants.
-fn walk(views: &Views, state: &State, first: Uuid) -> Result<Lineage, Error> {
+fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Lineage, Error> {
     let mut known_keys = api_keys_by_maker(state);
     let (mut grants, mut creators) = (Vec::new(), BTreeSet::from([first]));
     let mut queue = VecDeque::from([(first, false)]);
@@ -101,7 +124,9 @@ fn walk(views: &Views, state: &State, first: Uuid) -> Result<Lineage, Error> {
                 if !creators.insert(grant.making.id) {
                     continue;
                 }
-                queue.push_back((grant.making.id, through_user || grant.noun == "user"));
+                if first != caller || !is_superadmin(state, grant.making.id) {
+                    queue.push_back((grant.making.id, through_user || grant.noun == "user"));
+                }
             }
             grants.push((grant, through_user));
         }

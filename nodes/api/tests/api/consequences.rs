@@ -67,6 +67,23 @@ async fn the_chain_of_creators_is_followed_through_deleted_links() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cascade_spares_the_successor_of_a_superadmin() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    admin.token(1).await;
+    // The deletion of the last superadmin is refused, so nothing may be revoked before it.
+    assert_eq!(listed(&admin, "/users/admin").await, ["outlives token prod"]);
+
+    let user = json!({"name": "alice", "role": "superadmin", "password": PASSWORD});
+    admin.post("/users", user).await.expect(201);
+    let alice = controller.session("", "alice", PASSWORD).await;
+    alice.api_key("", "deploy", "auditor").await;
+    let wanted = ["outlives token prod delete", "outlives user alice"];
+    assert_eq!(listed(&admin, "/users/admin").await, wanted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lists_show_what_a_token_would_do() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
