@@ -124,7 +124,8 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
                 if !creators.insert(grant.making.id) {
                     continue;
                 }
-                if first != caller || !is_superadmin(state, grant.making.id) {
+                // An account that stays keeps all that it created.
+                if !is_spared(state, first, caller, grant.making.id) {
                     queue.push_back((grant.making.id, through_user || grant.noun == "user"));
                 }
             }

@@ -81,6 +81,8 @@ async fn a_cascade_spares_the_successor_of_a_superadmin() {
     alice.api_key("", "deploy", "auditor").await;
     let wanted = ["outlives token prod delete", "outlives user alice"];
     assert_eq!(listed(&admin, "/users/admin").await, wanted);
+    // The successor keeps her own API key when she deletes her creator.
+    assert_eq!(listed(&alice, "/users/admin").await, wanted);
 }
 
 #[tokio::test(flavor = "multi_thread")]
