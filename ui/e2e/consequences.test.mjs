@@ -42,6 +42,7 @@ step("the deletion of a user offers to revoke the user's API key", async () => {
   await axeCheck(page, "user-consequences", shot);
   await dialog.getByRole("checkbox").check();
   await dialog.getByRole("button", { name: "Delete user" }).click();
+  await dialog.waitFor({ state: "detached" });
   await until(async () => assert.deepEqual((await elsewhere("GET", `${tenant}/users`)).items, []));
   assert.deepEqual((await elsewhere("GET", `${tenant}/api-keys`)).items, []);
 });

@@ -1,10 +1,10 @@
 import { useQuery } from "@tanstack/react-query";
-import { problemOf } from "../../api/problem";
+import { Problem, problemOf } from "../../api/problem";
 import { request, requestJson } from "../../api/session";
 import { filled } from "../../api/types";
 import type { ConsequenceList, NodeConsequencesRequest } from "../../gen/cvlan/v1/consequence";
 import { segment } from "../../live/list";
-import { revocable } from "./model";
+import { label, names, revocable } from "./model";
 
 const EMPTY: ConsequenceList = { items: [], omitted: 0, incomplete: false, isCaller: false };
 
@@ -27,29 +27,46 @@ async function consequencesRead(subject: Subject): Promise<ConsequenceList> {
 export const useConsequences = (subject: Subject) =>
   useQuery({ queryKey: ["consequences", subject], queryFn: () => consequencesRead(subject), gcTime: 0 });
 
-/** Returns true if the creator is the caller. Reads again after each round, because a user may create keys meanwhile. */
-async function revokeCreated(path: string, reason: string): Promise<boolean> {
+/** A resource that is gone needs no revocation. */
+function ignoreMissing(error: unknown): void {
+  if (problemOf(error).status !== 404) throw error;
+}
+
+/** Reads again after each round, because a user may create keys meanwhile. One refusal does not spare the other items. */
+async function revokeCreated(path: string, reason: string): Promise<void> {
   for (let round = 0; round < ROUNDS_MAX; round += 1) {
-    const { items, isCaller } = await consequencesRead(path);
-    const left = revocable(items);
-    if (left.length === 0) return isCaller;
+    const left = revocable((await consequencesRead(path)).items);
+    if (left.length === 0) return;
+    const refusals: Problem[] = [];
     for (const item of left) {
       const sent =
         item.remedy === "disable"
           ? request("PATCH", item.path, { body: { status: "disabled" }, reason })
           : request("DELETE", item.path, { reason });
-      await sent.catch((error: unknown) => {
-        if (problemOf(error).status !== 404) throw error;
+      await sent.catch(ignoreMissing).catch((error: unknown) => {
+        const { status, code, title, message, retryAfter } = problemOf(error);
+        if (status === 0 || status === 401 || retryAfter !== undefined) throw error;
+        refusals.push(new Problem(status, code, title, `${label(item)} (${message})`));
       });
     }
+    const [first] = refusals;
+    if (first)
+      throw new Problem(
+        first.status,
+        first.code,
+        first.title,
+        `Not revoked: ${names(refusals, ({ detail }) => detail)}.`,
+      );
   }
-  throw new Error("New credentials keep appearing. Delete the account alone first.");
+  throw new Error("New credentials keep appearing. Check the users, API keys and tokens, then try again.");
 }
 
-/** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. */
+/** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. Can be repeated. */
 export async function deleteWithCreated(path: string, reason: string): Promise<void> {
+  // A view that is down must not keep a leaked credential alive.
+  const { isCaller } = await consequencesRead(path).catch(() => EMPTY);
   // A caller can revoke nothing after its own deletion.
-  const isCaller = await revokeCreated(path, reason);
-  await request("DELETE", path, { reason });
+  if (isCaller) await revokeCreated(path, reason);
+  await request("DELETE", path, { reason }).catch(ignoreMissing);
   if (!isCaller) await revokeCreated(path, reason);
 }

@@ -1,6 +1,11 @@
-import { expect, it } from "vitest";
+import { expect, it, vi } from "vitest";
+import { Problem } from "../../api/problem";
 import type { Consequence } from "../../gen/cvlan/v1/consequence";
+import { deleteWithCreated } from "./api";
 import { consequenceSentences, revocable } from "./model";
+
+const session = vi.hoisted(() => ({ request: vi.fn(), requestJson: vi.fn() }));
+vi.mock("../../api/session", () => session);
 
 const item = (effect: string, kind: string, name: string, more: Partial<Consequence> = {}): Consequence => ({
   ...{ effect, kind, name, id: "", tenant: "acme", cvlan: "", cause: "", action: "", role: "", usesLeft: 0 },
@@ -25,4 +30,30 @@ it("revokes only what the account created, and only with a remedy", () => {
   const key = item("outlives", "api_key", "next", { remedy: "delete" });
   const others = [item("outlives", "member", "m2"), item("enrols_again", "token", "t", { remedy: "delete" })];
   expect(revocable([key, ...others])).toEqual([key]);
+});
+
+it.each([
+  { isCaller: false, fails: "", sent: ["root", "a", "b"], error: "" },
+  { isCaller: true, fails: "", sent: ["a", "b", "root"], error: "" },
+  { isCaller: false, fails: "a", sent: ["root", "a", "b"], error: "Not revoked: user a (refused)." },
+  { isCaller: true, fails: "a", sent: ["a", "b"], error: "Not revoked: user a (refused)." },
+  { isCaller: false, fails: "list", sent: ["root"], error: "view is down" },
+])("deletes in the order $sent if '$fails' fails", async ({ isCaller, fails, sent, error }) => {
+  const paths: string[] = [];
+  session.requestJson.mockImplementation(async () => {
+    if (fails === "list") throw new Problem(503, "view_behind", "", "view is down", 1);
+    const left = ["a", "b"].filter((name) => !paths.includes(name));
+    return {
+      body: { isCaller, items: left.map((path) => item("outlives", "user", path, { remedy: "delete", path })) },
+    };
+  });
+  session.request.mockImplementation(async (_method: string, path: string) => {
+    paths.push(path);
+    if (path === fails) throw new Problem(409, "last_superadmin", "", "refused");
+  });
+  const outcome = await deleteWithCreated("root", "").then(
+    () => "",
+    (problem: Problem) => problem.detail,
+  );
+  expect([paths, outcome]).toEqual([sent, error]);
 });

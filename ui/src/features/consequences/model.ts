@@ -7,14 +7,14 @@ const NAMED_MAX = 20;
 
 const KINDS: Readonly<Record<string, string>> = { api_key: "API key", node: "machine", member: "controller" };
 
-function label({ kind, name, tenant, role }: Consequence): string {
+export function label({ kind, name, tenant, role }: Consequence): string {
   if (kind === "route") return `the route to ${name}`;
   if (kind === "gateway") return `the gateway of ${tenant} / ${name}`;
   if (kind === "token") return `token ${short(name)}`;
   return `${KINDS[kind] ?? kind} ${name}${role ? ` (${role})` : ""}`;
 }
 
-function names(items: readonly Consequence[], name = label): string {
+export function names<T>(items: readonly T[], name: (item: T) => string): string {
   const more = items.length - NAMED_MAX;
   return [...items.slice(0, NAMED_MAX).map(name), ...(more > 0 ? [`${count(more)} more`] : [])].join(", ");
 }
@@ -46,7 +46,11 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   // One sentence for each kind, so that many machines hide no user.
   outlives: (items) =>
     [...new Set(items.map(({ kind }) => kind))].map(
-      (kind) => `Created with this account, and still active: ${names(items.filter((item) => item.kind === kind))}.`,
+      (kind) =>
+        `Created with this account, and still active: ${names(
+          items.filter((item) => item.kind === kind),
+          label,
+        )}.`,
     ),
   password_set: joined("This account, or one that it created, set the password of"),
   role_set: joined("This account, or one that it created, set the role of"),

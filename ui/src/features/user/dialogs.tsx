@@ -187,15 +187,18 @@ function PasswordDialog({ user, onClose }: UserDialogProps) {
 function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
   const refusal = useRefusal(user);
   const [withCreated, setWithCreated] = useState(false);
+  // The user is deleted first. The form stays, to show a failed revocation and to repeat it.
+  const [revoking, setRevoking] = useState(false);
   return (
     <FormDialog
       title={`Delete ${user.name}?`}
-      refusal={refusal}
+      refusal={revoking ? undefined : refusal}
       action="Delete user"
       danger
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
+        setRevoking(withCreated);
         await (withCreated ? deleteWithCreated(userPath(user), reason) : userDelete(user, reason));
         onClose();
       }}
