@@ -140,7 +140,8 @@ pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Maki
 }
 
 /// An event by which an actor created a resource that grants access, or by which it was the last to
-/// set a user's password or role.
+/// set a user's password or role. The user's own password change does not supersede a reset: the
+/// actor of that reset can log in and make the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The resource, the event and the actor.
@@ -157,7 +158,8 @@ const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS 
     AND noun IN ('user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
     AND (kind IN ('created', 'admitted') OR (kind IN ('password_changed', 'role_changed') \
     AND NOT EXISTS (SELECT 1 FROM audit later \
-    WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq))) AND actor = ";
+    WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq \
+    AND (later.kind <> 'password_changed' OR later.actor IS NULL OR later.actor <> later.id)))) AND actor = ";
 
 /// The newest `limit` grants of an actor.
 pub(crate) fn grants(

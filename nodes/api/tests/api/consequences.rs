@@ -37,6 +37,10 @@ async fn the_chain_of_creators_is_followed_through_deleted_links() {
     let heir = controller.session("acme", "heir", PASSWORD).await;
     let reset = json!({"password": PASSWORD});
     heir.post("/tenants/acme/users/ada/password", reset.clone()).await.expect(204);
+    // A change by the account itself does not hide the reset.
+    let ada = controller.session("acme", "ada", PASSWORD).await;
+    let change = json!({"oldPassword": PASSWORD, "newPassword": "another long password"});
+    ada.post("/me/password", change).await.expect(204);
     let next = heir.api_key("acme", "next", "member").await;
     Machine::new("web").register(&controller, &next.token(2).await).await;
     let heir_id = heir.get("/me").await.json()["id"].as_str().unwrap().to_owned();

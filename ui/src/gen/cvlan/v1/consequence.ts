@@ -40,7 +40,7 @@ export interface Consequence {
    * unusable: the token enrols no more machines.
    * enrols_again: the node `cause` enrolled with this token, which is still active.
    * outlives: the user or API key created the resource, directly or indirectly, and it still grants access.
-   * password_set, role_set: `created_by` set the current password, or the current role, of this user.
+   * password_set, role_set: `created_by` was the last to reset the password, or to set the role, of this user.
    */
   effect: string;
   /** api_key, gateway, group, member, node, route, rule, site, test, token, user, vrouter. */
