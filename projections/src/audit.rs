@@ -13,7 +13,7 @@ use cvlan_core::Rules;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
 use cvlan_core::machine::Machine;
 use cvlan_core::rules::{Key, kind_of, tenant_of};
-use cvlan_proto::v1::{Event, event::Body};
+use cvlan_proto::v1::{Event, event::Body, node_event};
 use std::sync::OnceLock;
 use uuid::Uuid;
 
@@ -84,6 +84,8 @@ pub(crate) fn insert(
         return Ok(());
     }
     let (noun, kind) = kind_of(event);
+    // A new key grants access, and a new file alone does not. The row outlives the event's body.
+    let kind = if replaces_key(event) { "key_replaced" } else { kind };
     let actor = event.actor.as_ref().and_then(|a| Uuid::parse_str(&a.id).ok());
     let row: [Cell<'_>; 7] = [
         event.seq.into(),
@@ -95,6 +97,11 @@ pub(crate) fn insert(
         Rules::time_ms(event).into(),
     ];
     tables.put(&TABLE, &row)
+}
+
+fn replaces_key(event: &Event) -> bool {
+    let Some(Body::Node(node)) = &event.body else { return false };
+    matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
 }
 
 /// One page.
@@ -140,8 +147,8 @@ pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Maki
 }
 
 /// An event by which an actor created a resource that grants access, or by which it was the last to
-/// set a user's password or role. The user's own password change does not supersede a reset: the
-/// actor of that reset can log in and make the change.
+/// set a user's password or role, or a device's key. A user's own password change does not
+/// supersede a reset: the actor of that reset can log in and make the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The resource, the event and the actor.
@@ -156,7 +163,7 @@ pub struct Grant {
 
 const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
     AND noun IN ('user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
-    AND (kind IN ('created', 'admitted') OR (kind IN ('password_changed', 'role_changed') \
+    AND (kind IN ('created', 'admitted') OR (kind IN ('password_changed', 'role_changed', 'key_replaced') \
     AND NOT EXISTS (SELECT 1 FROM audit later \
     WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq \
     AND (later.kind <> 'password_changed' OR later.actor IS NULL OR later.actor <> later.id)))) AND actor = ";

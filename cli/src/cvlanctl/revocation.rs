@@ -24,7 +24,7 @@ pub struct Revoke {
     #[arg(long)]
     with_tokens: bool,
     /// Like --with-tokens; also delete the users that it created with their keys and tokens, and disable the nodes
-    /// that any of them added
+    /// that any of them added or gave a new key
     #[arg(long)]
     cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.
@@ -69,7 +69,9 @@ impl Tier {
                 ("made credentials that still work", "delete them", "--with-tokens")
             }
             Self::Users => ("made users, who keep their access", "delete them all", "--cascade"),
-            Self::Nodes => ("added nodes that are still active", "disable them", "--cascade"),
+            Self::Nodes => {
+                ("added or rekeyed nodes that are still active", "disable them", "--cascade")
+            }
             Self::Manual => ("also left access for you to review", "", ""),
         }
     }
@@ -320,7 +322,7 @@ impl Creator {
 
 fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
     let is_wanted = |item: &&Consequence| {
-        ["outlives", "password_set", "role_set"].contains(&item.effect.as_str())
+        ["outlives", "key_set", "password_set", "role_set"].contains(&item.effect.as_str())
             && (scope == Scope::All || ["api_key", "user"].contains(&item.kind.as_str()))
             && tiers.contains(&Tier::of(item))
     };
@@ -341,6 +343,7 @@ fn describe(item: &Consequence) -> String {
     match (item.effect.as_str(), kind.as_str()) {
         ("password_set", _) => format!("the password of user {name} ({role}) was set"),
         ("role_set", _) => format!("the role of user {name} was set to {role}"),
+        ("key_set", _) => format!("the key of device {name} in {cvlan} was replaced"),
         (_, "user") => format!("user {name} ({role})"),
         (_, "api_key") => format!("API key {name} ({role}) until {until}"),
         (_, "token") => {

@@ -160,4 +160,10 @@ fn all_that_a_key_created_is_listed_and_revoked_on_request() {
     // One confirmation covers the whole cascade.
     assert_eq!(answer(&shell, "user role heir3 readonly --cascade", &["y"]).0, Some(0));
     assert_eq!(left(), "heir3\nm1\nunrelated\n");
+
+    let key = shell.run("api-key create ci --role member -o name").ok().out;
+    shell.with_key(&key, "node config unrelated --new-key").ok();
+    let said = shell.run("api-key delete ci --yes --cascade").ok().err;
+    assert!(said.contains("the key of device unrelated in office was replaced"), "{said}");
+    assert_eq!(left(), "heir3\nm1\n");
 }

@@ -57,6 +57,8 @@ pub(super) async fn list(
     let read = move |views: &Views| walk(views, &state, creator.uuid(), own_id);
     let lineage = app.read_view(caller.session.home(), read).await?;
     let (mut makers, mut tokens) = (maker::Makers::new(app), BTreeMap::new());
+    let creations = lineage.grants.iter().filter(|(grant, _)| grant.verb == "created");
+    let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.making.id).collect();
     for (grant, through_user) in &lineage.grants {
         let Some(key) = key_of(grant) else { continue };
         if let Key::Token(_, id) = key {
@@ -64,12 +66,17 @@ pub(super) async fn list(
         }
         let effect = match grant.verb.as_str() {
             "created" | "admitted" => "outlives",
-            _ if lineage.creators.contains(&key.uuid()) => continue,
+            _ if lineage.creators.contains(&key.uuid()) || created.contains(&key.uuid()) => {
+                continue;
+            }
+            "key_replaced" => "key_set",
             "password_changed" => "password_set",
             _ => "role_set",
         };
         let Some(mut item) = found.access(key) else { continue };
-        if effect != "outlives" || is_spared(&head.machine, creator.uuid(), own_id, key.uuid()) {
+        if matches!(effect, "password_set" | "role_set")
+            || is_spared(&head.machine, creator.uuid(), own_id, key.uuid())
+        {
             (item.remedy, item.path) = Default::default();
         }
         let created_by = Some(makers.resolve(&grant.making).await?);

@@ -34,6 +34,14 @@ async fn the_chain_of_creators_is_followed_through_deleted_links() {
     ci.vrouter("joined").await;
     let device = json!({"cvlan": "prod", "name": "phone", "wgPublicKey": wg_key()});
     ci.post("/tenants/acme/nodes", device).await.expect(201);
+    let device = json!({"cvlan": "prod", "name": "tablet", "wgPublicKey": wg_key()});
+    admin.post("/tenants/acme/nodes", device).await.expect(201);
+    let tablet = "/tenants/acme/nodes/tablet/config";
+    for path in [tablet, "/tenants/acme/nodes/phone/config"] {
+        ci.put(path, json!({"wgPublicKey": wg_key()})).await.expect(200);
+    }
+    // A later file with the same key does not hide the replacement.
+    admin.put(tablet, json!({"ipv4Only": true})).await.expect(200);
     let heir = controller.session("acme", "heir", PASSWORD).await;
     let reset = json!({"password": PASSWORD});
     heir.post("/tenants/acme/users/ada/password", reset.clone()).await.expect(204);
@@ -50,6 +58,7 @@ async fn the_chain_of_creators_is_followed_through_deleted_links() {
     admin.delete("/api-keys/ci").await.expect(204);
     let path = format!("/api-keys/{ci_id}");
     let wanted = [
+        "key_set node tablet disable",
         "outlives api_key next delete",
         "outlives node phone disable",
         "outlives node web disable",
@@ -68,6 +77,8 @@ async fn the_chain_of_creators_is_followed_through_deleted_links() {
 
     admin.post("/tenants/acme/users/ada/password", reset).await.expect(204);
     assert!(!listed(&admin, &path).await.contains(&"password_set user ada".to_owned()));
+    admin.put(tablet, json!({"wgPublicKey": wg_key()})).await.expect(200);
+    assert!(!listed(&admin, &path).await.contains(&wanted[0].to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

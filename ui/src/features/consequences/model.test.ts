@@ -29,7 +29,9 @@ it("names rules before routes, and no number of machines hides a user", () => {
 it("revokes only what the account created, and only with a remedy", () => {
   const key = item("outlives", "api_key", "next", { remedy: "delete" });
   const others = [item("outlives", "member", "m2"), item("enrols_again", "token", "t", { remedy: "delete" })];
-  expect(revocable([key, ...others])).toEqual([key]);
+  const phone = item("key_set", "node", "phone", { remedy: "disable" });
+  expect(revocable([key, phone, ...others])).toEqual([key, phone]);
+  expect(consequenceSentences([phone]).join()).toContain("replaced the key of: machine phone");
 });
 
 it.each([

@@ -52,6 +52,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
           label,
         )}.`,
     ),
+  key_set: joined("This account, or one that it created, replaced the key of"),
   password_set: joined("This account, or one that it created, set the password of"),
   role_set: joined("This account, or one that it created, set the role of"),
   loses_member: each((item) =>
@@ -73,4 +74,6 @@ export function consequenceSentences(items: readonly Consequence[]): string[] {
 
 /** The items that a client can revoke after the deletion of their creator. */
 export const revocable = (items: readonly Consequence[]): Consequence[] =>
-  items.filter(({ effect, remedy }) => effect === "outlives" && ["delete", "disable"].includes(remedy));
+  items.filter(
+    ({ effect, remedy }) => ["outlives", "key_set"].includes(effect) && ["delete", "disable"].includes(remedy),
+  );

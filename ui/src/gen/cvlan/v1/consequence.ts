@@ -41,6 +41,7 @@ export interface Consequence {
    * enrols_again: the node `cause` enrolled with this token, which is still active.
    * outlives: the user or API key created the resource, directly or indirectly, and it still grants access.
    * password_set, role_set: `created_by` was the last to reset the password, or to set the role, of this user.
+   * key_set: `created_by` set the current WireGuard key of this device.
    */
   effect: string;
   /** api_key, gateway, group, member, node, route, rule, site, test, token, user, vrouter. */
@@ -65,7 +66,7 @@ export interface Consequence {
   expiresAt?:
     | string
     | undefined;
-  /** With outlives, password_set and role_set. Absent for a machine that enrolled with a token. */
+  /** With outlives, key_set, password_set and role_set. Absent for a machine that enrolled with a token. */
   createdBy?:
     | Maker
     | undefined;
