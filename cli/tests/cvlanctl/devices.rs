@@ -194,6 +194,10 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
     };
     let ends = ["phone 192.168.1.7", "phone nas", "tv 192.168.1.7", "nas early"];
     assert_eq!(ends.map(link), ["broken", "unknown", "unknown", "broken"]);
+    let chain = shell.run("why phone 192.168.1.7 -o json").json().to_string();
+    for words in ["file on record for phone", "node config phone --mark-current"] {
+        assert!(chain.contains(words), "{chain}");
+    }
 
     // Neither a look at the settings nor a failed rotation changes the device.
     let before = shell.run("node get phone -o json").json();

@@ -64,7 +64,7 @@ pub fn summary(
 
 /// The effect of a device's file on one connection.
 pub(super) struct Finding {
-    /// The file is known to stop this connection.
+    /// The file on record stops this connection.
     pub blocks: bool,
     pub text: String,
     pub remedy: String,
@@ -79,7 +79,8 @@ pub(super) fn check_connection(
 ) -> Option<Finding> {
     let name = &device.name;
     let remedy = format!(
-        "issue a new file with `cvlanctl node config {name} --new-key`, and import it on {name}"
+        "issue a new file with `cvlanctl node config {name} --new-key`, and import it on {name}. \
+         If {name} already has a current file, record that with `cvlanctl node config {name} --mark-current`"
     );
     let is_direct = device.reached == Reached::Directly;
     let found = Configs::new(state, home).state_of(device)?;
@@ -107,7 +108,8 @@ pub(super) fn check_connection(
         |hop: &&Node| is_direct && issued.is_some_and(|it| hop.created_ms > it.issued_ms);
     let is_unrouted = |address: &IpAddr| issued.is_some_and(|it| !it.routes(*address));
     let parts = found.change_codes().join(", ").replace('_', " ");
-    let outdated = format!("the WireGuard file of {name} is outdated ({parts})");
+    // A released cvlanctl records no file, so the device may have a newer one.
+    let outdated = format!("the WireGuard file on record for {name} is outdated ({parts})");
     let (blocks, text) = if changes.iter().any(stops_tunnel) {
         (true, outdated)
     } else if let Some(address) = address.filter(is_unrouted) {
