@@ -51,7 +51,7 @@ pub enum Verb {
         #[command(flatten)]
         revoke: Revoke,
         /// Do not ask for confirmation
-        #[arg(long)]
+        #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         whose: Whose,
