@@ -1,5 +1,5 @@
-//! A backup of the running controller, and what becomes of it: the drill of docs/backup.md,
-//! word for word.
+//! A backup of the running controller, and what becomes of it: the drill of docs/backup.md, without systemd.
+//! The `packages` stage runs it with `setup`.
 
 use crate::common::{Controller, Shell, binary};
 use cvlan_testkit::{Process, until_blocking};
@@ -15,9 +15,20 @@ fn drill() -> Vec<Vec<String>> {
         text.split_once("### The drill").unwrap().1.split("\n## ").next().unwrap().to_owned();
     let blocks = section.split("```").skip(1).step_by(2);
     let lines = |block: &str| {
-        block.lines().filter_map(|l| l.strip_prefix("$ ")).map(str::to_owned).collect()
+        block.lines().filter_map(|l| l.strip_prefix("$ ")).filter_map(without_systemd).collect()
     };
     blocks.map(lines).collect()
+}
+
+/// The manual's command for a controller that is no service. The session from before the backup needs no login.
+fn without_systemd(line: &str) -> Option<String> {
+    let line = line.trim_start_matches("sudo ");
+    if line.starts_with("cvlan-api setup ") {
+        return Some("cvlan-api --data-dir restored &".to_owned());
+    }
+    let line =
+        line.replace("/var/lib/cvlan-api/", "data/").replace("/var/lib/cvlan-api", "restored");
+    (!line.starts_with("cvlanctl login ")).then_some(line)
 }
 
 fn bash(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> Command {

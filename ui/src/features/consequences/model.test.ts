@@ -1,11 +1,9 @@
-import { expect, it, vi } from "vitest";
+import { expect, it, onTestFinished, vi } from "vitest";
 import { Problem } from "../../api/problem";
+import * as session from "../../api/session";
 import type { Consequence } from "../../gen/cvlan/v1/consequence";
 import { deleteWithCreated } from "./api";
 import { consequenceSentences, revocable } from "./model";
-
-const session = vi.hoisted(() => ({ request: vi.fn(), requestJson: vi.fn() }));
-vi.mock("../../api/session", () => session);
 
 const item = (effect: string, kind: string, name: string, more: Partial<Consequence> = {}): Consequence => ({
   ...{ effect, kind, name, id: "", tenant: "acme", cvlan: "", cause: "", action: "", role: "", usesLeft: 0 },
@@ -42,16 +40,21 @@ it.each([
   { isCaller: false, fails: "list", sent: ["root"], error: "view is down" },
 ])("deletes in the order $sent if '$fails' fails", async ({ isCaller, fails, sent, error }) => {
   const paths: string[] = [];
-  session.requestJson.mockImplementation(async () => {
+  // Test files share their modules, so a mock of the whole module would depend on their order.
+  onTestFinished(() => void vi.restoreAllMocks());
+  vi.spyOn(session, "requestJson").mockImplementation(async () => {
     if (fails === "list") throw new Problem(503, "view_behind", "", "view is down", 1);
     const left = ["a", "b"].filter((name) => !paths.includes(name));
     return {
       body: { isCaller, items: left.map((path) => item("outlives", "user", path, { remedy: "delete", path })) },
+      seq: 0,
+      total: 0,
     };
   });
-  session.request.mockImplementation(async (_method: string, path: string) => {
+  vi.spyOn(session, "request").mockImplementation(async (_method, path) => {
     paths.push(path);
     if (path === fails) throw new Problem(409, "last_superadmin", "", "refused");
+    return new Response();
   });
   const outcome = await deleteWithCreated("root", "").then(
     () => "",
