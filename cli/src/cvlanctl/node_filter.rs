@@ -160,6 +160,21 @@ impl NodeFilter {
         self.0.iter().any(|(_, wanted)| *wanted == Wanted::Trouble)
     }
 
+    /// Refuses a filter that would select every node by accident: an empty one, or `not` before a mistyped CVLAN.
+    pub fn check_for_change(&self, cvlans: &[String]) -> Result<(), String> {
+        if self.0.is_empty() {
+            return Err(
+                "--where is empty; to change all nodes of a CVLAN, write: network NAME".to_owned()
+            );
+        }
+        let mut excluded = self.0.iter().flat_map(|term| match term {
+            (true, Wanted::Named("network", names)) => names.as_slice(),
+            _ => &[],
+        });
+        let unknown = excluded.find(|name| !cvlans.contains(name));
+        unknown.map_or(Ok(()), |name| Err(format!("not network: there is no CVLAN {name:?}")))
+    }
+
     /// True for a node of a list that meets all terms. `needed`: ids of routers and gateways, which are in trouble while off.
     pub fn holds(&self, node: &Value, needed: &BTreeSet<String>, now_ms: u64) -> bool {
         self.holds_for(&facts(node, needed), now_ms)
@@ -295,6 +310,20 @@ mod tests {
         machines: BTreeMap<String, Facts>,
         filters: BTreeMap<String, String>,
         incomplete: BTreeMap<String, String>,
+    }
+
+    #[test]
+    fn a_change_refuses_a_filter_that_selects_all_by_accident() {
+        for (words, is_refused) in [
+            ("", true),
+            (" ", true),
+            ("not network ofice", true),
+            ("not network office", false),
+            ("network lab", false),
+        ] {
+            let result = NodeFilter::parse(words).unwrap().check_for_change(&["office".to_owned()]);
+            assert_eq!(result.is_err(), is_refused, "{words:?}");
+        }
     }
 
     #[test]

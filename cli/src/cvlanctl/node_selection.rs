@@ -51,7 +51,10 @@ impl Selection {
             return Ok(found);
         };
         let wanted = NodeFilter::parse(words).map_err(Failure::usage)?;
-        let names = Names::of(&client.list(&format!("{home}/cvlans"), LIST_MAX).await?);
+        let cvlans = client.list(&format!("{home}/cvlans"), LIST_MAX).await?;
+        let known: Vec<String> = cvlans.iter().map(|cvlan| text(cvlan, "name")).collect();
+        wanted.check_for_change(&known).map_err(Failure::usage)?;
+        let names = Names::of(&cvlans);
         let all = client.list(&format!("{home}/nodes"), LIST_MAX).await?;
         let found = filtered(client, home, cvlan::named(all, &names), &wanted).await?;
         match found.is_empty() {

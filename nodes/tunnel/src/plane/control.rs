@@ -168,6 +168,10 @@ impl Control<'_> {
         {
             return self.plane.send_messages(replies);
         }
+        // Machines probe the path to a gateway too, which takes no part in the path search.
+        if crate::message::sender(incoming.datagram).is_some() {
+            return;
+        }
         if let Err(reason) = self.handshakes.receive(incoming, self.plane.now_ms()) {
             tracing::trace!(source = ?incoming.source, reason = reason.code(), "handshake message dropped");
             self.plane.drops.add(reason, 1);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::called_address::CalledAddresses;
+use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
 use cvlan_testkit::{PATIENCE, until_blocking};
@@ -38,6 +39,10 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
     side.receive(Incoming { datagram: &response, source: address(7), queue_length: 0 }, 2).unwrap();
     let (session, keepalive) = (side.channel.current(2).unwrap(), side.outbox.remove(0));
     socket.send(&keepalive).unwrap();
+
+    let probe = OwnKey::new([1; 32]).peer_keys(&key(2)).seal(&Message::Ping(1)).unwrap();
+    // A path probe counts under no reason.
+    socket.send(&probe).unwrap();
 
     let flipped = |message: &[u8], at: usize| {
         let mut message = message.to_vec();
