@@ -211,7 +211,7 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
   await settings.getByRole("button", { name: "Done" }).click();
   await details("phone").getByText("Current", { exact: true }).waitFor();
 
-  await elsewhere("DELETE", `/tenants/${slug}/nodes/scanner`);
+  await elsewhere("PATCH", `/tenants/${slug}/nodes/scanner`, { status: "disabled" });
   await details("phone").getByText("Outdated: peers", { exact: true }).waitFor();
   await details("phone").getByRole("button", { name: "Show for WireGuard" }).click();
   await settings.getByRole("button", { name: "Mark as current" }).click();

@@ -233,7 +233,11 @@ async fn deliver(
             form.qr_write(&name, SettingsCode::new(&settings).as_ref())?;
             NOUN.row(global, &node, names)?;
         }
-        None => print(global, node, &settings, form)?,
+        None => print(global, node, &settings, form).map_err(|failure| {
+            failure.hint(format!(
+                "the private key is lost; run `cvlanctl node config {name} --new-key`"
+            ))
+        })?,
     }
     warn_if_unusable(&name, &settings);
     Ok(())

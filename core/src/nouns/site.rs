@@ -746,7 +746,7 @@ mod tests {
             (create(2, "paris", "203.0.113.9", "192.168.8.0/24"), "site_exists", "berlin"),
             (create(2, "berlin", "203.0.113.8", "192.168.8.0/24"), "site_exists", "berlin"),
             (create(2, "paris", "203.0.113.8", LAN), "site_exists", LAN),
-            (create_in(5, 2, "paris", "203.0.113.8", LAN), "gateway_not_found", "gateway set"),
+            (create_in(5, 2, "paris", "203.0.113.8", LAN), "gateway_not_found", "set one first"),
             (create_in(9, 2, "paris", "203.0.113.8", LAN), "cvlan_not_found", "cvlan list"),
         ] {
             let refused = w.when(Actor::System, command.clone()).unwrap_err();

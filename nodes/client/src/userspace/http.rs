@@ -59,7 +59,11 @@ pub(super) async fn serve(stream: TcpStream, from: Client) -> io::Result<()> {
     let (from, is_tunnel) = (&from, &AtomicBool::new(false));
     let service = service_fn(move |request: Request<Incoming>| async move {
         let is_connect = request.method() == Method::CONNECT;
-        let response = respond(request, from).await;
+        let mut response = respond(request, from).await;
+        if is_connect && !response.status().is_success() {
+            // The bytes that follow were meant for the tunnel, and must not run as the next request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         is_tunnel.store(is_connect && response.status().is_success(), Relaxed);
         Ok::<_, Infallible>(response)
     });

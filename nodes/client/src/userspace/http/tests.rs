@@ -125,6 +125,13 @@ async fn a_request_reaches_the_server_with_its_host_and_its_body() {
 }
 
 #[tokio::test]
+async fn the_data_after_a_refused_connect_is_no_request() {
+    let seen = exchange(&format!("CONNECT 127.0.0.1:99999 HTTP/1.1||{GET}"), "||", EMPTY).await;
+    check(&seen.response, "_400_ connection:_close !_204_");
+    assert_eq!(seen.forwarded, "");
+}
+
+#[tokio::test]
 async fn a_bad_request_is_not_forwarded() {
     for request in [
         "GET http://@/ HTTP/1.1||",
