@@ -10,11 +10,11 @@ const WITHIN: u64 = 40;
 
 /// The search for a bug starts at the seed that found it last, or else at seed 1.
 const FOUND_LAST: [(&str, u64); 5] = [
-    ("early_ack", 2),
+    ("early_ack", 3),
     ("wrong_root", 18),
     ("level_early", 4),
-    ("cut_off_leader", 9),
-    ("stale_lookup", 26),
+    ("cut_off_leader", 14),
+    ("stale_lookup", 29),
 ];
 
 /// Without it no entry whose number fits and whose root does not gets into a log, so that

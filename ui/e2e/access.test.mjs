@@ -78,7 +78,7 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await live(rule("tag ci 1 machine never reach tag db 1 machine"));
   await add.waitFor({ state: "detached" });
   await live(said("db-closed, on trial"));
-  const trial = page.getByRole("region", { name: "Change on trial" });
+  const trial = page.getByRole("region", { name: "Unconfirmed change" });
   await trial.getByText("unless somebody confirms it").waitFor();
   await axeCheck(page, "access-trial", shot);
   await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~people`);

@@ -253,7 +253,7 @@ impl Creator {
     fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
         let (heading, ..) = tier.words();
         talk(&format!("{} {heading}:", self.name));
-        // Nodes can be thousands. A credential is never left out: each is a way back in.
+        // Nodes can be thousands. A credential is never left out: each grants access.
         let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
         for item in items.iter().take(shown) {
             let maker =

@@ -17,7 +17,7 @@ const LABEL_COOKIE: &[u8] = b"cookie--";
 
 /// The secret behind cookies changes this often.
 const COOKIE_LIFETIME_MS: u64 = 120_000;
-/// This side is under load while so many messages wait, and for [`LOAD_HOLD_MS`] afterwards.
+/// This side is under load while this many messages wait, and for [`LOAD_HOLD_MS`] afterwards.
 /// The queue measures what this computer can process, which a fixed rate cannot.
 pub(super) const LOAD_QUEUE_LENGTH: usize = HANDSHAKE_QUEUE_MAX / 8;
 const LOAD_HOLD_MS: u64 = 1_000;

@@ -35,7 +35,7 @@ function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
     setBusy(false);
   };
   return (
-    <section aria-label="Change on trial" className="grid gap-2 border-b bg-warn-wash px-4 py-2.5">
+    <section aria-label="Unconfirmed change" className="grid gap-2 border-b bg-warn-wash px-4 py-2.5">
       <div className="flex flex-wrap items-center gap-x-3 gap-y-2">
         <div className="flex min-w-0 flex-1 basis-64 items-start gap-2.5">
           <StateMark tone="warn" className="mt-0.75" />
@@ -51,7 +51,7 @@ function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
             <span role="timer" title={timeFull(policy.confirmBy)} className="num font-semibold">
               {countdown(policy.confirmBy ?? "", now)}
             </span>
-            , unless somebody confirms it.
+            , unless it is confirmed.
           </p>
         </div>
         {mayWrite && (
