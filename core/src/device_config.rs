@@ -351,7 +351,10 @@ mod tests {
 
     fn issue_all(w: &mut World) {
         for n in DEVICES {
+            let revision = |w: &World| w.state.tenants[&tenant(1)].nodes[&node(n)].revision;
+            let before = revision(w);
             w.ok(issue(w, n, None));
+            assert_eq!(revision(w), before, "a file without a new key is no edit");
         }
         assert_eq!(states(&w.state), ["current"; 3]);
     }

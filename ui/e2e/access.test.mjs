@@ -79,7 +79,7 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await add.waitFor({ state: "detached" });
   await live(said("db-closed, on trial"));
   const trial = page.getByRole("region", { name: "Unconfirmed change" });
-  await trial.getByText("unless somebody confirms it").waitFor();
+  await trial.getByText("unless it is confirmed").waitFor();
   await axeCheck(page, "access-trial", shot);
   await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~people`);
   await page.getByRole("heading", { name: "People", level: 1 }).waitFor();

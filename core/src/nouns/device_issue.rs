@@ -12,6 +12,7 @@ use crate::shared_index::SharedIndex;
 use crate::state::{Node, Reached, State, TenantState, WgKey};
 use cvlan_proto::v1::{self, node_event::Kind};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// A file was issued for a device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,6 +94,19 @@ pub(super) fn apply(node: &mut Node, stamp: Stamp, event: &v1::NodeConfigIssued)
     let config = event.config.clone().unwrap_or_default();
     node.details.set_config(IssuedConfig { config, issued_ms: stamp.time_ms });
     node.wg_key = new_key_of(event).unwrap_or(node.wg_key);
+}
+
+/// Records a file without a new key. The node keeps its revision, so printing a file fails no later `If-Match`.
+pub(super) fn record(
+    state: &mut State,
+    stamp: Stamp,
+    tenant: TenantId,
+    event: &v1::NodeConfigIssued,
+) {
+    let id = NodeId::of(&event.node_id);
+    if let Some(node) = state.tenant_mut(tenant).and_then(|tenant| tenant.nodes.get_mut(&id)) {
+        apply(Arc::make_mut(node), stamp, event);
+    }
 }
 
 /// Replaces the device's old key in the index of WireGuard keys.

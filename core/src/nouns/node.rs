@@ -374,8 +374,11 @@ impl Noun for NodeCommand {
                     node.tags = list(&*e.tags);
                 })
             }
+            Some(Kind::ConfigIssued(e)) if e.wg_public_key.is_none() => {
+                device_issue::record(state, stamp, tenant, e);
+            }
             Some(Kind::ConfigIssued(e)) => {
-                let target = (NodeId::of(&e.node_id), e.wg_public_key.is_some());
+                let target = (NodeId::of(&e.node_id), true);
                 change(state, stamp, tenant, target, |node, _| device_issue::apply(node, stamp, e));
                 device_issue::index_new_key(state, e);
             }

@@ -470,9 +470,6 @@ impl Store {
             learned.map_or(Ok(()), |checkpoint| features::learned(tx, checkpoint))
         })?;
         self.learns &= learned.is_none();
-        if matches!(effect, Effect::Replace { .. }) {
-            self.authorities_changed.send_replace(());
-        }
         Ok(())
     }
 

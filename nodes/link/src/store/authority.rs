@@ -96,8 +96,8 @@ impl Store {
         Ok(())
     }
 
-    /// Notifies the receiver whenever [`Store::authorities_learn`] changes the trusted authorities, and whenever the
-    /// epoch may have changed.
+    /// Notifies the receiver whenever [`Store::authorities_learn`] changes the trusted authorities, and whenever a
+    /// vrouter's epoch may have changed.
     pub fn watch_authorities(&self) -> watch::Receiver<()> {
         self.authorities_changed.subscribe()
     }

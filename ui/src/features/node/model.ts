@@ -62,7 +62,7 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
   const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   if (affectsConfigs(items, event, tenantId)) return undefined;
   if (configIssued) {
-    const current = { configState: "current", configChanges: [], ...stamp(event) };
+    const current = { configState: "current", configChanges: [] };
     return itemChange(items, configIssued.nodeId, (item) => ({ ...item, ...current }));
   }
   if (created) {
