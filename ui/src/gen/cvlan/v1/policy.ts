@@ -32,7 +32,7 @@ export interface Policy {
   enforced: boolean;
   /** What keeps rules from having an effect, a sentence each: machines with an agent that is too old, for example. */
   warnings: string[];
-  /** The last change is on trial: the earlier rules come back then, unless it is confirmed. Absent: it stays. */
+  /** The last change is on trial: the earlier rules come back then, unless somebody confirms it. Absent: it stays. */
   confirmBy?: string | undefined;
 }
 
@@ -264,7 +264,7 @@ export interface PolicyChanged {
   tests?:
     | PolicyTests
     | undefined;
-  /** The change is on trial: the earlier rules come back then, unless it is confirmed. */
+  /** The change is on trial: the earlier rules come back then, unless somebody confirms it. */
   confirmBy?:
     | string
     | undefined;
