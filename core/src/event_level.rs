@@ -9,8 +9,9 @@ use crate::event::{
     SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
-use cvlan_proto::v1::gateway_event;
+use crate::policy::rule::has_external;
 use cvlan_proto::v1::{self, event::Body};
+use cvlan_proto::v1::{gateway_event, policy_event};
 use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, user_event};
 
 /// The lowest level of a log that may have this event.
@@ -51,6 +52,10 @@ fn later_level(body: &Body) -> u32 {
         },
         Body::Gateway(e) => match &e.kind {
             Some(gateway_event::Kind::StandbyChanged(_)) => HEALTH_LEVEL,
+            _ => FIRST_LEVEL,
+        },
+        Body::Policy(e) => match &e.kind {
+            Some(policy_event::Kind::Changed(change)) if has_external(change) => LEVEL_8,
             _ => FIRST_LEVEL,
         },
         Body::Route(e) => {

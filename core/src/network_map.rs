@@ -128,6 +128,7 @@ impl NodeView {
             networks_plain: networks(false),
             networks_inbound: None,
             access: None,
+            prefixes: None,
         }
     }
 

@@ -157,7 +157,11 @@ fn check_sound(home: &TenantState, policy: &Policy) -> Result<(), String> {
     }
     let pairs = policy.rules.values().map(|rule| &rule.pairs);
     let mut terms = pairs.chain(policy.tests.iter().map(|test| &test.pairs)).flat_map(Pairs::terms);
-    let is_gone = |term: &&Term| matches!(term, Term::Group(id) if !home.groups.contains_key(id));
+    let is_gone = |term: &&Term| match term {
+        Term::Group(id) => !home.groups.contains_key(id),
+        Term::Subnet(name) => !policy.subnets.contains_key(&**name),
+        _ => false,
+    };
     match terms.find(is_gone) {
         Some(term) => Err(format!("there is no {term}")),
         None => Ok(()),
@@ -178,7 +182,7 @@ fn on_trial() -> Rejection {
 }
 
 fn saved(policy: &Policy) -> v1::SavedPolicy {
-    let v1::PolicyChanged { added, services, tests, .. } = policy.whole();
+    let v1::PolicyChanged { added, services, tests, subnets, routers, .. } = policy.whole();
     v1::SavedPolicy {
         rules: added,
         services: services.map(|services| services.items).unwrap_or_default(),
@@ -189,6 +193,8 @@ fn saved(policy: &Policy) -> v1::SavedPolicy {
         edited: policy.edited.0,
         confirm_by_ms: policy.trial.as_ref().map(|trial| trial.until_ms).unwrap_or_default(),
         before_trial: policy.trial.as_ref().map(|trial| Box::new(saved(&trial.before))),
+        subnets,
+        routers,
     }
 }
 
@@ -198,6 +204,8 @@ fn read_saved(row: v1::SavedPolicy) -> Policy {
         added: row.rules,
         services: Some(v1::PolicyServices { items: row.services }),
         tests: Some(v1::PolicyTests { items: row.tests }),
+        subnets: row.subnets,
+        routers: row.routers,
         ..v1::PolicyChanged::default()
     });
     let trial = |before: Box<v1::SavedPolicy>| {

@@ -55,6 +55,7 @@ fn needed(selector: &Selector, cvlan: CvlanId) -> Option<Vec<u8>> {
             Term::Any | Term::SameCvlan => {}
             Term::Cvlan(id) if *id == cvlan => {}
             Term::Cvlan(_) | Term::SameUser | Term::User(_) => return None,
+            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => return None,
             Term::Group(_) | Term::Tag(_) | Term::Node(_) | Term::Network(_) => {
                 needed.push(label(&term.to_string()));
             }

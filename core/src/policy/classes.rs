@@ -266,6 +266,8 @@ impl<'t> KnownTerms<'t> {
             match term {
                 // These depend on the pair, or on nothing.
                 Term::Any | Term::SameCvlan | Term::SameUser => {}
+                // No machine meets these.
+                Term::Subnet(_) | Term::Prefix(_) | Term::Internet => {}
                 Term::Cvlan(id) => {
                     known.cvlans.insert(*id, number);
                 }

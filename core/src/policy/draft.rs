@@ -11,6 +11,7 @@ use crate::policy::names::Names;
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Services, Test, ports_of, services_proto};
 use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::subnet::{Routers, SUBNETS_MAX, Subnets, parse_subnet, subnets_proto};
 use crate::rejection::Rejection;
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,8 @@ const PORT_WORDS: [&str; 3] = ["all", "tcp", "udp"];
 pub struct Draft {
     rules: Vec<Arc<Rule>>,
     services: Arc<Services>,
+    subnets: Arc<Subnets>,
+    routers: Routers,
     tests: Arc<[Test]>,
 }
 
@@ -60,7 +63,13 @@ impl Draft {
         check_count("services", services.len(), SERVICES_MAX)?;
         check_count("tests", tests.len(), TESTS_MAX)?;
         let services = services_of(services)?;
-        let reader = Reader { names, services: &services, now_ms };
+        let subnets = match &request.subnets {
+            Some(subnets) => with_subnets(Subnets::new(), &subnets.items)?,
+            None => names.policy.subnets.clone(),
+        };
+        let routers = request.routers.as_deref().map_or(Ok(names.policy.routers), Routers::parse);
+        let routers = routers.map_err(|fault| invalid("", fault))?;
+        let reader = Reader { names, services: &services, subnets: &subnets, now_ms };
         let (mut read, mut known) = (Vec::with_capacity(rules.len()), BTreeSet::new());
         for (at, rule) in rules.iter().enumerate() {
             let place = format!("rule {} of {}, {:?}: ", at + 1, rules.len(), rule.name);
@@ -75,7 +84,7 @@ impl Draft {
             reader.test(test).map_err(|fault| invalid(&place, fault))
         };
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
-        Ok(Self { rules: read, services: Arc::new(services), tests })
+        Ok(Self { rules: read, services: Arc::new(services), subnets, routers, tests })
     }
 
     /// The policy that there is, with the changes of a request.
@@ -96,7 +105,19 @@ impl Draft {
             })?;
             rules.remove(at);
         }
-        let reader = Reader { names, services: &policy.services, now_ms };
+        let removed = request.remove_subnets.clone().map(Vec::<String>::from).unwrap_or_default();
+        let mut subnets = (*policy.subnets).clone();
+        for name in &removed {
+            subnets.remove(name).ok_or_else(|| {
+                let detail = format!(
+                    "there is no subnet {name:?} in this tenant; `cvlanctl policy show` lists them"
+                );
+                Rejection::not_found("subnet_not_found", detail)
+            })?;
+        }
+        let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
+        let subnets = with_subnets(subnets, set)?;
+        let reader = Reader { names, services: &policy.services, subnets: &subnets, now_ms };
         let ends_ms = expires_in_seconds.saturating_mul(1000);
         let ends_ms = (ends_ms > 0).then(|| now_ms.saturating_add(ends_ms));
         for request in set_rules {
@@ -120,14 +141,34 @@ impl Draft {
             }
         }
         check_count("rules", rules.len(), RULES_MAX)?;
-        Ok(Self { rules, services: policy.services.clone(), tests: policy.tests.clone() })
+        let (services, tests) = (policy.services.clone(), policy.tests.clone());
+        let draft = Self { rules, services, subnets, routers: policy.routers, tests };
+        removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
+        Ok(draft)
+    }
+
+    /// Refuses to delete a subnet that a rule or a test names.
+    fn check_subnet_unused(&self, name: &str) -> Result<(), Rejection> {
+        let subnet = Term::Subnet(name.into());
+        let names = |pairs: &Pairs| pairs.terms().any(|term| *term == subnet);
+        let rule = self.rules.iter().find(|rule| names(&rule.pairs));
+        let test = self.tests.iter().position(|test| names(&test.pairs));
+        let user = rule.map(|rule| format!("rule {}", rule.name));
+        match user.or(test.map(|at| format!("test {}", at + 1))) {
+            Some(user) if !self.subnets.contains_key(name) => {
+                let detail = format!("{user} names subnet {name}; change it first");
+                Err(Rejection::conflict("subnet_in_use", detail))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// An earlier policy, without the rules whose time is over.
     pub(crate) fn again(policy: &Policy, now_ms: u64) -> Self {
-        let Policy { services, tests, .. } = policy;
+        let Policy { services, subnets, routers, tests, .. } = policy;
         let rules = policy.live(now_ms).cloned().collect();
-        Self { rules, services: services.clone(), tests: tests.clone() }
+        let (services, subnets, tests) = (services.clone(), subnets.clone(), tests.clone());
+        Self { rules, services, subnets, routers: *routers, tests }
     }
 
     /// What makes a policy of it; `None` if the policy is so already. A rule is another one also if its
@@ -139,8 +180,11 @@ impl Draft {
             rule == before && ports_of(&self.services, &rule.ports) == policy.ports(&before.ports)
         };
         let (mut kept, mut added, mut last) = (BTreeSet::new(), Vec::new(), policy.last_number);
+        let routers = (self.routers != policy.routers).then(|| self.routers.as_str().to_owned());
         for rule in &self.rules {
             let same = known.get(&*rule.name).filter(|(_, before)| is_same(rule, before));
+            // A new mode renumbers the default rule, so that `Policy::is_first` ends and agents get the rules.
+            let same = same.filter(|(number, _)| routers.is_none() || *number > 1);
             let number = same.map_or(last + 1, |(number, _)| *number);
             last = last.max(number);
             if same.is_some() {
@@ -165,9 +209,22 @@ impl Draft {
             items: self.tests.iter().map(|test| test.to_proto(Term::to_string)).collect(),
         });
         let has_all = kept.len() == self.rules.len() && ended.is_empty();
-        let changes = !has_all || services.is_some() || tests.is_some();
+        let subnets = (self.subnets != policy.subnets).then(|| subnets_proto(&self.subnets));
+        let changes = !has_all
+            || services.is_some()
+            || tests.is_some()
+            || subnets.is_some()
+            || routers.is_some();
         let trial = v1::PolicyChanged::default();
-        changes.then_some(v1::PolicyChanged { added, ended, services, tests, ..trial })
+        changes.then_some(v1::PolicyChanged {
+            added,
+            ended,
+            services,
+            tests,
+            subnets,
+            routers,
+            ..trial
+        })
     }
 }
 
@@ -196,6 +253,20 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
     Ok(read)
 }
 
+/// Adds the subnets of a request to `subnets`, or replaces those of the same names.
+fn with_subnets(mut subnets: Subnets, set: &[v1::PolicySubnet]) -> Result<Arc<Subnets>, Rejection> {
+    let mut seen = BTreeSet::new();
+    for subnet in set {
+        let fault = |fault| invalid(&format!("subnet {:?}: ", subnet.name), fault);
+        if !seen.insert(&subnet.name) {
+            return Err(fault("another subnet has this name; choose a new one".to_owned()));
+        }
+        subnets.insert(subnet.name.clone(), parse_subnet(subnet).map_err(fault)?);
+    }
+    check_count("subnets", subnets.len(), SUBNETS_MAX)?;
+    Ok(Arc::new(subnets))
+}
+
 /// Refuses a list that is empty, or too long.
 fn check_list(field: &str, list: &[String], hint: &str) -> Result<(), String> {
     match list.len() {
@@ -209,6 +280,7 @@ fn check_list(field: &str, list: &[String], hint: &str) -> Result<(), String> {
 struct Reader<'r> {
     names: &'r Names<'r>,
     services: &'r Services,
+    subnets: &'r Subnets,
     now_ms: u64,
 }
 
@@ -255,6 +327,28 @@ impl Reader<'_> {
         Ok(names.to_vec())
     }
 
+    fn selector(&self, text: &str, is_source: bool) -> Result<Selector, String> {
+        let selector = self.names.selector(text)?;
+        for term in &selector.0 {
+            match term {
+                Term::Internet if is_source => {
+                    return Err(
+                        "internet is a destination: exit nodes accept no inbound connections"
+                            .to_owned(),
+                    );
+                }
+                Term::Subnet(name) if !self.subnets.contains_key(&**name) => {
+                    return Err(format!(
+                        "there is no subnet {name:?} in this policy; define it under `subnets`, \
+                         or write its prefix, as subnet:192.168.1.0/24"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(selector)
+    }
+
     /// Two lists, each with the name of its field.
     fn end(
         &self,
@@ -266,7 +360,8 @@ impl Reader<'_> {
             check_list(except_field, except, "")?;
         }
         let read = |field: &str, texts: &[String]| -> Result<Vec<Selector>, String> {
-            let selector = |text: &String| self.names.selector(text);
+            let is_source = matches!(field, "from" | "except");
+            let selector = |text: &String| self.selector(text, is_source);
             let all = texts.iter().map(selector).collect::<Result<Vec<_>, String>>();
             all.map_err(|fault| format!("{field}: {fault}"))
         };

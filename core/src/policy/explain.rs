@@ -1,25 +1,41 @@
-//! What is open from one machine to another, and by which rules. It looks at two machines and all rules, and
-//! so takes no longer in a large tenant.
+//! What is open from one endpoint to another, and by which rules. It looks at two endpoints and all rules, and
+//! so takes no longer in a large tenant. This is the reference that classes and packet filters are tested against.
 
-use crate::id::GroupId;
+use crate::id::{CvlanId, GroupId, NodeId, UserId};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::{End, Selector, Term};
+use crate::policy::subnet::Routers;
+use crate::policy::topology::Topology;
 use crate::state::{Group, Node, TenantState};
 use ipnet::IpNet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-/// A machine, as selectors see it.
+/// An endpoint, as selectors see it: a machine, or an external address.
 pub struct Subject<'s> {
-    /// The machine.
-    pub node: &'s Node,
+    cvlan: CvlanId,
+    /// The machine, or the router or exit node that carries the external address.
+    machine: Option<Machine<'s>>,
+    external: Option<External<'s>>,
+}
+
+struct Machine<'s> {
+    node: &'s Node,
     /// Sorted.
     groups: Vec<GroupId>,
 }
 
-impl<'s> Subject<'s> {
+struct External<'s> {
+    address: IpAddr,
+    is_internet: bool,
+    /// The other routers of its longest matching route.
+    standbys: Vec<Machine<'s>>,
+}
+
+impl<'s> Machine<'s> {
     /// With its groups, and those of its owner.
-    pub fn new(home: &TenantState, node: &'s Node) -> Self {
+    fn new(home: &TenantState, node: &'s Node) -> Self {
         let is_in = |group: &&Arc<Group>| group.contains(node);
         Self { node, groups: home.groups.values().filter(is_in).map(|group| group.id).collect() }
     }
@@ -28,8 +44,8 @@ impl<'s> Subject<'s> {
         let node = self.node;
         match term {
             Term::Any => true,
-            Term::SameCvlan => node.cvlan == other.node.cvlan,
-            Term::SameUser => node.owner.is_some() && node.owner == other.node.owner,
+            Term::SameCvlan => node.cvlan == other.cvlan,
+            Term::SameUser => node.owner.is_some() && node.owner == other.owner(),
             Term::Cvlan(id) => node.cvlan == *id,
             Term::Group(id) => self.groups.binary_search(id).is_ok(),
             Term::Tag(tag) => node.tags.iter().any(|has| **has == **tag),
@@ -39,17 +55,89 @@ impl<'s> Subject<'s> {
             Term::Network(IpNet::V6(net)) => {
                 node.ipv6.is_some_and(|address| net.contains(&address))
             }
+            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => false,
+        }
+    }
+}
+
+impl<'s> Subject<'s> {
+    /// A machine.
+    pub fn new(home: &TenantState, node: &'s Node) -> Self {
+        Self { cvlan: node.cvlan, machine: Some(Machine::new(home, node)), external: None }
+    }
+
+    /// An external address that `carrier` forwards to. That is one of [`Topology::carriers`], or a standby router.
+    pub fn external(
+        home: &'s TenantState,
+        topology: &Topology,
+        address: IpAddr,
+        carrier: Option<NodeId>,
+    ) -> Self {
+        let machine = |id: &NodeId| home.nodes.get(id).map(|node| Machine::new(home, node));
+        let routers =
+            topology.longest_match(address).into_iter().flat_map(|(_, routers)| &routers.all);
+        let standbys = routers.filter(|id| Some(**id) != carrier).filter_map(machine).collect();
+        let external = External { address, is_internet: topology.is_internet(address), standbys };
+        Self {
+            cvlan: topology.cvlan,
+            machine: carrier.as_ref().and_then(machine),
+            external: Some(external),
         }
     }
 
-    /// The first selector that the machine has, unless an exception has it.
-    fn matched<'e>(&self, end: &'e End, other: &Subject<'_>) -> Option<&'e Selector> {
-        let has = |selector: &&Selector| {
-            !selector.0.is_empty() && selector.0.iter().all(|term| self.has(term, other))
+    /// The machine, or the carrier of the external address.
+    pub fn node(&self) -> Option<&'s Node> {
+        self.machine.as_ref().map(|machine| machine.node)
+    }
+
+    fn owner(&self) -> Option<UserId> {
+        self.machine.as_ref()?.node.owner
+    }
+
+    /// Whether the selector matches. `machine` lends its selectors to an external address.
+    fn has(
+        &self,
+        policy: &Policy,
+        selector: &Selector,
+        machine: Option<&Machine<'_>>,
+        other: &Subject<'_>,
+    ) -> bool {
+        let terms = &selector.0;
+        match &self.external {
+            Some(external) if selector.is_external() || selector.is_any() => {
+                terms.iter().all(|term| match term {
+                    Term::Any => true,
+                    Term::SameCvlan => self.cvlan == other.cvlan,
+                    Term::Cvlan(id) => self.cvlan == *id,
+                    Term::Internet => external.is_internet,
+                    _ => policy.prefixes(term).iter().any(|net| net.contains(&external.address)),
+                })
+            }
+            _ => machine.is_some_and(|machine| {
+                !terms.is_empty() && terms.iter().all(|term| machine.has(term, other))
+            }),
+        }
+    }
+
+    /// The first selector that matches, unless an exception does.
+    fn matched<'e>(
+        &self,
+        (policy, effect): (&Policy, Effect),
+        end: &'e End,
+        other: &Subject<'_>,
+    ) -> Option<&'e Selector> {
+        let with = |machine: Option<&Machine<'_>>| {
+            let has = |selector: &Selector| self.has(policy, selector, machine, other);
+            let found = end.any_of.iter().find(|selector| has(selector))?;
+            (!end.except.iter().any(has)).then_some(found)
         };
-        let found = end.any_of.iter().find(has)?;
-        let is_exception = end.except.iter().any(|selector| has(&selector));
-        (!is_exception).then_some(found)
+        match (&self.external, policy.routers, effect) {
+            (Some(_), Routers::Separate, _) => with(None),
+            // A deny holds whichever router is active.
+            (Some(external), Routers::IncludeSubnets, Effect::Deny) => with(self.machine.as_ref())
+                .or_else(|| external.standbys.iter().find_map(|standby| with(Some(standby)))),
+            _ => with(self.machine.as_ref()),
+        }
     }
 }
 
@@ -112,8 +200,8 @@ pub fn explain<'p>(
     now_ms: u64,
 ) -> Explanation<'p> {
     let about = policy.live(now_ms).filter_map(|rule| {
-        let first = from.matched(&rule.pairs.from, to)?;
-        let second = to.matched(&rule.pairs.to, from)?;
+        let first = from.matched((policy, rule.effect), &rule.pairs.from, to)?;
+        let second = to.matched((policy, rule.effect), &rule.pairs.to, from)?;
         Some(Match { rule, ports: policy.ports(&rule.ports), from: first, to: second })
     });
     let rules: Vec<_> = about.collect();

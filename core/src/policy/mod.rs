@@ -25,6 +25,8 @@ pub mod reach;
 pub mod rule;
 pub mod selector;
 pub(crate) mod sight;
+pub mod subnet;
+pub mod topology;
 
 #[cfg(test)]
 pub(crate) mod testing;

@@ -7,15 +7,15 @@ use crate::id::{CvlanId, GroupId, NodeId, Seq, UserId};
 use crate::name::name_check;
 use crate::policy::rule::{Policy, services_proto};
 use crate::policy::selector::{Selector, Term};
+use crate::policy::subnet::{parse_prefix, subnets_proto};
 use crate::state::{Node, State, TenantState};
 use cvlan_proto::v1;
 use ipnet::IpNet;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 /// What can be written.
 const SELECTORS: &str = "write group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, \
-                         any, same-cvlan or same-user";
+                         subnet:NAME, subnet:192.168.1.0/24, internet, any, same-cvlan or same-user";
 /// Networks that no CVLAN has, of which a policy is warned at a time.
 const ELSEWHERE_MAX: usize = 10;
 /// Conditions that `+` may join.
@@ -38,6 +38,15 @@ impl Names<'_> {
     pub fn selector(&self, text: &str) -> Result<Selector, String> {
         let terms = text.split('+').map(|term| self.term(term.trim()));
         let terms = terms.collect::<Result<Vec<_>, _>>()?;
+        let is_joinable = |term: &Term| {
+            term.is_external() || matches!(term, Term::Any | Term::SameCvlan | Term::Cvlan(_))
+        };
+        if terms.iter().any(Term::is_external) && !terms.iter().all(is_joinable) {
+            return Err(format!(
+                "{text:?} matches nothing: subnet: and internet match addresses, not machines; \
+                 join them only with cvlan:, or write a list"
+            ));
+        }
         match terms.len() {
             ..=TERMS_MAX => Ok(Selector(terms)),
             many => Err(format!("{many} conditions in one selector; at most {TERMS_MAX}")),
@@ -45,8 +54,8 @@ impl Names<'_> {
     }
 
     fn term(&self, text: &str) -> Result<Term, String> {
-        if let Some(network) = network(text) {
-            return network;
+        if let Some(network) = parse_prefix(text) {
+            return network.map(Term::Network);
         }
         let (kind, name) = text.split_once(':').unwrap_or((text, ""));
         if name.is_empty() {
@@ -54,6 +63,7 @@ impl Names<'_> {
                 "any" => Ok(Term::Any),
                 "same-cvlan" => Ok(Term::SameCvlan),
                 "same-user" => Ok(Term::SameUser),
+                "internet" => Ok(Term::Internet),
                 _ => Err(format!("{text:?} is no selector; {}", selector_meant(text))),
             };
         }
@@ -62,6 +72,13 @@ impl Names<'_> {
             "group" => self.home.group_find(name).map(|group| Term::Group(group.id)),
             "node" => self.node(name)?.map(|node| Term::Node(node.id)),
             "user" => self.user(name)?.map(Term::User),
+            "subnet" => {
+                if let Some(prefix) = parse_prefix(name) {
+                    return prefix.map(Term::Prefix);
+                }
+                name_check("subnet", name).map_err(|refusal| refusal.detail)?;
+                return Ok(Term::Subnet(name.into()));
+            }
             "tag" => {
                 name_check("tag", name).map_err(|refusal| refusal.detail)?;
                 return Ok(Term::Tag(name.into()));
@@ -114,6 +131,7 @@ impl Names<'_> {
             Term::Node(id) => self.node_name(*id).map(|name| format!("node:{name}")),
             Term::User(id) => self.user_name(*id).map(|name| format!("user:{name}")),
             Term::Any | Term::SameCvlan | Term::SameUser | Term::Tag(_) | Term::Network(_) => None,
+            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => None,
         };
         name.unwrap_or_else(|| term.to_string())
     }
@@ -132,6 +150,9 @@ impl Names<'_> {
             enforced: true,
             warnings: [self.home.rules_ignored(|_| true), self.networks_elsewhere()].concat(),
             confirm_by: policy.trial.as_ref().map(|trial| timestamp(trial.until_ms)),
+            subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
+            routers: policy.routers.unless_default(),
+            ..v1::Policy::default()
         }
     }
 
@@ -185,19 +206,6 @@ impl Names<'_> {
         let user = self.state.users.get(&id).filter(|_| self.shows_users);
         user.map(|user| &*user.name)
     }
-}
-
-/// A network or an address; `None` if the text is neither.
-fn network(text: &str) -> Option<Result<Term, String>> {
-    if let Ok(address) = text.parse::<IpAddr>() {
-        return Some(Ok(Term::Network(address.into())));
-    }
-    let net: IpNet = text.parse().ok()?;
-    let whole = net.trunc();
-    Some(match net == whole {
-        true => Ok(Term::Network(net)),
-        false => Err(format!("{text} is an address in a network; write {whole}")),
-    })
 }
 
 /// What to write in the place of a text that is no selector.

@@ -7,8 +7,10 @@ use crate::event::{timestamp, timestamp_ms};
 use crate::id::Seq;
 use crate::policy::port::Ports;
 use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
 use cvlan_proto::v1;
 use imbl::OrdMap;
+use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -158,6 +160,10 @@ pub struct Policy {
     pub rules: OrdMap<u32, Arc<Rule>>,
     /// By name.
     pub services: Arc<Services>,
+    /// By name.
+    pub subnets: Arc<Subnets>,
+    /// Whether a router's selectors include the addresses behind it.
+    pub routers: Routers,
     /// In their order.
     pub tests: Arc<[Test]>,
     /// The highest number that a rule ever had.
@@ -205,6 +211,8 @@ impl Policy {
         Self {
             rules: OrdMap::new(),
             services: Arc::default(),
+            subnets: Arc::default(),
+            routers: Routers::default(),
             tests: Arc::default(),
             last_number: 0,
             next_end_ms: None,
@@ -236,6 +244,15 @@ impl Policy {
         ports_of(&self.services, names)
     }
 
+    /// The prefixes of a `subnet:` term; empty for other terms.
+    pub fn prefixes<'p>(&'p self, term: &'p Term) -> &'p [IpNet] {
+        match term {
+            Term::Subnet(name) => self.subnets.get(&**name).map_or(&[], Vec::as_slice),
+            Term::Prefix(prefix) => std::slice::from_ref(prefix),
+            _ => &[],
+        }
+    }
+
     /// The policy after a change. The first change of a tenant has all rules.
     pub fn with(&self, change: &v1::PolicyChanged) -> Self {
         let is_first = self.revision == Seq(0) && *change != v1::PolicyChanged::default();
@@ -257,7 +274,7 @@ impl Policy {
 
     /// Adds and removes what an event, or a row of the saved state, says.
     pub(crate) fn change(&mut self, change: &v1::PolicyChanged) {
-        let v1::PolicyChanged { added, ended, services, tests, .. } = change;
+        let v1::PolicyChanged { added, ended, services, tests, subnets, routers, .. } = change;
         for rule in ended {
             self.rules.remove(&rule.number);
             // The rule that every tenant begins with has a number, too, and no event.
@@ -275,6 +292,12 @@ impl Policy {
         if let Some(v1::PolicyTests { items }) = tests {
             self.tests = items.iter().map(Test::of).collect();
         }
+        if let Some(subnets) = subnets {
+            self.subnets = Arc::new(subnets_from_proto(subnets));
+        }
+        if let Some(routers) = routers {
+            self.routers = Routers::parse(routers).unwrap_or(Routers::Separate);
+        }
         self.next_end_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
     }
 
@@ -291,9 +314,21 @@ impl Policy {
             tests: Some(v1::PolicyTests {
                 items: self.tests.iter().map(|test| test.to_proto(Term::to_string)).collect(),
             }),
+            subnets: (!self.subnets.is_empty()).then(|| subnets_proto(&self.subnets)),
+            routers: self.routers.unless_default(),
             ..v1::PolicyChanged::default()
         }
     }
+}
+
+/// Whether a change has subnets, the internet or the `routers` setting, which need feature level 8.
+pub(crate) fn has_external(change: &v1::PolicyChanged) -> bool {
+    let rules = change.added.iter().filter_map(|added| added.rule.as_ref());
+    let tests = change.tests.iter().flat_map(|tests| &tests.items);
+    let mut pairs = rules.map(|rule| Rule::of(rule).pairs).chain(tests.map(|t| Test::of(t).pairs));
+    change.subnets.is_some()
+        || change.routers.is_some()
+        || pairs.any(|pairs| pairs.terms().any(Term::is_external))
 }
 
 /// As the API and the log have them: by name.

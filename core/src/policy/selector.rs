@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// One condition. What is deleted matches no machine, and neither does a new thing of its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Term {
-    /// Every machine.
+    /// Every machine and every external address.
     Any,
     /// Machines in the CVLAN of the other end.
     SameCvlan,
@@ -27,6 +27,19 @@ pub enum Term {
     Node(NodeId),
     /// Machines with an address in this network.
     Network(IpNet),
+    /// External addresses in the policy's subnet of this name.
+    Subnet(Arc<str>),
+    /// External addresses in this prefix.
+    Prefix(IpNet),
+    /// Public addresses outside every route of the CVLAN.
+    Internet,
+}
+
+impl Term {
+    /// Whether it matches external addresses and never a machine.
+    pub fn is_external(&self) -> bool {
+        matches!(self, Self::Subnet(_) | Self::Prefix(_) | Self::Internet)
+    }
 }
 
 impl fmt::Display for Term {
@@ -41,6 +54,9 @@ impl fmt::Display for Term {
             Self::User(id) => write!(f, "user:{id}"),
             Self::Node(id) => write!(f, "node:{id}"),
             Self::Network(net) => write!(f, "{net}"),
+            Self::Subnet(name) => write!(f, "subnet:{name}"),
+            Self::Prefix(prefix) => write!(f, "subnet:{prefix}"),
+            Self::Internet => f.write_str("internet"),
         }
     }
 }
@@ -63,6 +79,8 @@ impl FromStr for Term {
             None if text == "any" => Self::Any,
             None if text == "same-cvlan" => Self::SameCvlan,
             None if text == "same-user" => Self::SameUser,
+            None if text == "internet" => Self::Internet,
+            Some(("subnet", text)) => text.parse().map_or(Self::Subnet(text.into()), Self::Prefix),
             Some(("cvlan", text)) => Self::Cvlan(id(text)?),
             Some(("group", text)) => Self::Group(id(text)?),
             Some(("tag", text)) => Self::Tag(text.into()),
@@ -81,6 +99,16 @@ impl Selector {
     /// As the log has it. A text that no version wrote matches no machine: `apply` cannot fail.
     pub(crate) fn of(text: &str) -> Self {
         Self(text.split('+').map(Term::from_str).collect::<Result<_, _>>().unwrap_or_default())
+    }
+
+    /// Whether it has `subnet:` or `internet`, and so matches only external addresses.
+    pub fn is_external(&self) -> bool {
+        self.0.iter().any(Term::is_external)
+    }
+
+    /// Whether it is `any`, which matches machines and external addresses in both modes.
+    pub fn is_any(&self) -> bool {
+        !self.0.is_empty() && self.0.iter().all(|term| *term == Term::Any)
     }
 
     /// With each condition as `term` says it.
@@ -141,6 +169,9 @@ mod tests {
             Term::Node(NodeId(id)),
             Term::Network("10.20.0.0/28".parse().unwrap()),
             Term::Network("fd00::/64".parse().unwrap()),
+            Term::Subnet("printer".into()),
+            Term::Prefix("fd01::/64".parse().unwrap()),
+            Term::Internet,
         ];
         for term in &terms {
             assert_eq!(term.to_string().parse::<Term>().as_ref(), Ok(term));

@@ -137,9 +137,9 @@ type Table = BTreeMap<(String, String), Ports>;
 fn table(home: &TenantState, policy: &Policy, now_ms: u64) -> Table {
     let subjects: Vec<_> = home.nodes.values().map(|node| Subject::new(home, node)).collect();
     let pairs = subjects.iter().flat_map(|a| subjects.iter().map(move |b| (a, b)));
-    let pairs = pairs.filter(|(a, b)| a.node.id != b.node.id);
+    let pairs = pairs.filter(|(a, b)| a.node().unwrap().id != b.node().unwrap().id);
     let open = pairs.map(|(a, b)| {
-        let names = (a.node.name.to_string(), b.node.name.to_string());
+        let names = (a.node().unwrap().name.to_string(), b.node().unwrap().name.to_string());
         (names, explain(policy, a, b, now_ms).open)
     });
     open.filter(|(_, open)| !open.is_empty()).collect()
@@ -273,13 +273,13 @@ fn machines_judge_a_thousand_random_policies_as_they_are_explained() {
             let here = home.nodes.values().filter(|node| node.cvlan == *cvlan);
             let here: Vec<_> = here.map(|node| (Subject::new(home, node), sides(node))).collect();
             for ((a, from), (b, to)) in here.iter().flat_map(|a| here.iter().map(move |b| (a, b))) {
-                if a.node.id == b.node.id {
+                if a.node().unwrap().id == b.node().unwrap().id {
                     continue;
                 }
                 let open = explain(&policy, a, b, now_ms).open;
                 for port in ASKED {
                     let is_open = matches!(access.judge(from, to, port), Judgement::Open(_));
-                    let (a, b) = (&a.node.name, &b.node.name);
+                    let (a, b) = (&a.node().unwrap().name, &b.node().unwrap().name);
                     assert_eq!(
                         is_open,
                         open.has(port),

@@ -191,7 +191,7 @@ async fn written(
 fn node_proto(home: &TenantState, node: &Node) -> v1::PolicyNode {
     let cvlan = home.cvlans.get(&node.cvlan).map(|cvlan| cvlan.record.name.to_string());
     let (id, name) = (node.id.text(), node.name.to_string());
-    v1::PolicyNode { id, name, cvlan: cvlan.unwrap_or_default() }
+    v1::PolicyNode { id, name, cvlan: cvlan.unwrap_or_default(), ..Default::default() }
 }
 
 /// The ports that a question is about: all, if it names none.
@@ -323,7 +323,7 @@ pub async fn who(
         let items: Vec<_> = page.collect();
         let last = items.last().and_then(|item| item.node.as_ref()).filter(|_| !is_last);
         let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
-        Ok((total, v1::PolicyReachList { items, next_cursor }))
+        Ok((total, v1::PolicyReachList { items, next_cursor, ..Default::default() }))
     });
     let found = found.await?;
     let total = Some(found.body.0);
@@ -378,6 +378,7 @@ pub async fn preview(
             count: set.count as u32,
             selectors: set.terms.iter().map(|term| names.text(term)).collect(),
             names: set.names.iter().map(|name| name.to_string()).collect(),
+            external: None,
         };
         let difference = |found: &Difference| v1::PolicyDifference {
             from: Some(machines(&found.from)),
@@ -391,6 +392,7 @@ pub async fn preview(
             pairs_losing: found.pairs_losing,
             tests: test_results(&names, view.now_ms).0,
             enforced: true,
+            warnings: None,
         })
     });
     found.await

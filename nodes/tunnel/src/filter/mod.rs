@@ -14,14 +14,15 @@
 //! What is remembered outlives a filter, as others follow it: [`FilterMemory`].
 
 mod flows;
+mod hosts;
 mod passed;
 
 use crate::PublicKey;
 use crate::packet::{Content, addresses, content, quoted};
-use cvlan_core::id::NodeId;
-use cvlan_core::policy::access::{Access, Class, Judgement, Sides};
+use cvlan_core::policy::access::{Access, Judgement, Sides};
 use flows::{End, Flow, Flows};
 use foldhash::fast::RandomState;
+use hosts::Hosts;
 use passed::{Direction, PassedFlow, PassedFlows};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,6 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use cvlan_core::policy::port::Port;
+pub use hosts::FilterMember;
 
 /// How long an answer by UDP may take, and how long the next one after it, seconds.
 const UDP_S: u64 = 180;
@@ -41,27 +43,10 @@ const DROPS_MAX: usize = 256;
 #[allow(clippy::disallowed_types)]
 type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 
-/// A machine, as rules see it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FilterMember {
-    /// Which node.
-    pub node: NodeId,
-    /// Whose packets are from other addresses than its own: those of networks behind it.
-    pub public_key: PublicKey,
-    /// Its own addresses.
-    pub addresses: Vec<IpAddr>,
-    /// As a controller told them.
-    pub labels: Vec<u8>,
-}
-
 /// What the machines of a CVLAN may send each other.
 pub struct Filter {
     access: Access,
-    /// This machine; `None` for a gateway, which passes on packets of others.
-    own: Option<Sides>,
-    classes: Vec<Sides>,
-    hosts: FastMap<IpAddr, usize>,
-    keys: FastMap<PublicKey, usize>,
+    hosts: Hosts,
     /// By the place of the rule.
     counts: Vec<Arc<Count>>,
     passed: PassedFlows,
@@ -157,41 +142,24 @@ impl Filter {
         members: impl IntoIterator<Item = &'m FilterMember>,
         memory: Arc<FilterMemory>,
     ) -> Self {
-        let class =
-            |member: &FilterMember| access.class(member.node, &member.addresses, &member.labels);
-        let own = own.map(|own| access.sides(&class(own)));
-        let (mut known, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
-        let (mut hosts, mut keys) = (FastMap::default(), FastMap::default());
-        for member in members {
-            let at = *known.entry(class(member)).or_insert_with_key(|class| {
-                classes.push(access.sides(class));
-                classes.len() - 1
-            });
-            hosts.extend(member.addresses.iter().map(|address| (*address, at)));
-            keys.insert(member.public_key, at);
-        }
+        let hosts = Hosts::new(&access, own, members);
         let counts = memory.counts_of(&access);
-        Self { access, own, classes, hosts, keys, counts, passed: PassedFlows::new(), memory }
-    }
-
-    /// A machine by its address, or as the peer that the address is behind.
-    fn machine(&self, ip: IpAddr, peer: Option<&PublicKey>) -> Option<&Sides> {
-        let at = self.hosts.get(&ip).or_else(|| self.keys.get(peer?))?;
-        self.classes.get(*at)
+        Self { access, hosts, counts, passed: PassedFlows::new(), memory }
     }
 
     /// True if a packet of this machine may go to the peer.
     pub fn lets_out(&self, packet: &[u8], peer: &PublicKey, now_ms: u64) -> bool {
-        let (own, other) = (self.own.as_ref(), |ip| self.machine(ip, Some(peer)));
-        let ends = |_, to| (own, other(to));
-        self.lets(packet, (Direction::Out, Some(peer)), now_ms, ends, |from, _| (other(from), own))
+        let (local, remote) = (|ip| self.hosts.local(ip), |ip| self.hosts.remote(ip, Some(peer)));
+        let ends = |from, to| (local(from), remote(to));
+        let quoted_ends = |from, to| (remote(from), local(to));
+        self.lets(packet, (Direction::Out, Some(peer)), now_ms, ends, quoted_ends)
     }
 
     /// True if a packet from the peer may come in. `None`: no peer has its source address.
     pub fn lets_in(&self, packet: &[u8], peer: Option<&PublicKey>, now_ms: u64) -> bool {
-        let (own, other) = (self.own.as_ref(), |ip| self.machine(ip, peer));
-        let ends = |from, _| (other(from), own);
-        self.lets(packet, (Direction::In, peer), now_ms, ends, |_, to| (own, other(to)))
+        let (local, remote) = (|ip| self.hosts.local(ip), |ip| self.hosts.remote(ip, peer));
+        let ends = |from, to| (remote(from), local(to));
+        self.lets(packet, (Direction::In, peer), now_ms, ends, |from, to| (local(from), remote(to)))
     }
 
     /// True if a gateway may pass on the packet. `peer` says which peer an address is behind that no machine has.
@@ -201,11 +169,7 @@ impl Filter {
         peer: impl Fn(IpAddr) -> Option<PublicKey>,
         now_ms: u64,
     ) -> bool {
-        let both = |from, to| {
-            let machine =
-                |ip| self.machine(ip, None).or_else(|| self.machine(ip, Some(&peer(ip)?)));
-            (machine(from), machine(to))
-        };
+        let both = |from, to| (self.hosts.forwarded(from, &peer), self.hosts.forwarded(to, &peer));
         self.lets(packet, (Direction::Through, None), now_ms, both, both)
     }
 

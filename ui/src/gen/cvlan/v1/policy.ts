@@ -33,13 +33,32 @@ export interface Policy {
   /** What keeps rules from having an effect, a sentence each: machines with an agent that is too old, for example. */
   warnings: string[];
   /** The last change is on trial: the earlier rules come back then, unless somebody confirms it. Absent: it stays. */
-  confirmBy?: string | undefined;
+  confirmBy?:
+    | string
+    | undefined;
+  /** Absent if there are none. */
+  subnets?:
+    | PolicySubnets
+    | undefined;
+  /**
+   * separate: a selector that matches a router matches only the router. Absent means include-subnets: the selector also
+   * matches the subnets and the internet behind the router.
+   */
+  routers?:
+    | string
+    | undefined;
+  /** Strings: the allow rules that name a router, and so open its subnets too. Absent if there are none. */
+  routersNamed?:
+    | Array<any>
+    | undefined;
+  /** The number of tests that fail. Absent if all pass. */
+  failingTests?: number | undefined;
 }
 
 /**
  * PolicyRule allows or denies. Selectors are any, same-cvlan, same-user, cvlan:NAME, group:NAME, tag:NAME, user:NAME,
- * node:NAME, and networks in CIDR notation. A + between two of them means both, a list means one of them. Events have
- * ids in the place of names.
+ * node:NAME, networks in CIDR notation, subnet:NAME, subnet:CIDR and internet. A + between two of them means both, a list
+ * means one of them. Events have ids in the place of names, except for subnets.
  */
 export interface PolicyRule {
   /** Unique in the policy, [a-z0-9-], at most 63. */
@@ -63,6 +82,14 @@ export interface PolicyService {
   name: string;
   /** As tcp/443 and udp/1000-1010. */
   ports: string[];
+}
+
+/** PolicySubnet is a name for addresses behind subnet routers, sites or exit nodes. */
+export interface PolicySubnet {
+  /** Unique in the policy, [a-z0-9-], at most 63. */
+  name: string;
+  /** In CIDR notation. A request may have single addresses. */
+  prefixes: string[];
 }
 
 /**
@@ -91,6 +118,12 @@ export interface PolicySetRequest {
    * do changes that were on trial.
    */
   confirmWithinSeconds: string;
+  /** Absent: the subnets stay. */
+  subnets?:
+    | PolicySubnets
+    | undefined;
+  /** include-subnets or separate. Absent: the mode stays. */
+  routers?: string | undefined;
 }
 
 /** PolicyUpdateRequest is the body of PATCH tenants/{t}/policy: all of it is done, or nothing. Other rules stay. */
@@ -103,6 +136,32 @@ export interface PolicyUpdateRequest {
   expiresInSeconds: string;
   /** As in PolicySetRequest. */
   confirmWithinSeconds: string;
+  /** Replace the subnets of the same names, or are new. */
+  setSubnets?:
+    | PolicySubnets
+    | undefined;
+  /** Strings: the names of subnets to delete. */
+  removeSubnets?: Array<any> | undefined;
+}
+
+/** PolicySeparateRoutersRequest is the body of POST tenants/{t}/policy/separate-routers. */
+export interface PolicySeparateRoutersRequest {
+  /** Compute the result, and change nothing. */
+  dryRun: boolean;
+  /** As in PolicySetRequest. */
+  confirmWithinSeconds: string;
+}
+
+/** PolicySeparation is the response to POST tenants/{t}/policy/separate-routers. */
+export interface PolicySeparation {
+  /** The policy after the switch. */
+  policy?:
+    | Policy
+    | undefined;
+  /** Names of the rules that the switch adds or changes. */
+  changedRules: string[];
+  /** Has no gains. It has losses only where `separate` cannot express a rule. */
+  preview?: PolicyPreview | undefined;
 }
 
 /** PolicyConfirmRequest is the body of POST tenants/{t}/policy/confirm: the last change stays. */
@@ -111,12 +170,21 @@ export interface PolicyConfirmRequest {
   takeBack: boolean;
 }
 
-/** PolicyNode is a machine in an answer. */
+/** PolicyNode is one end of a connection in a response: a machine, or external addresses. */
 export interface PolicyNode {
   id: string;
   name: string;
   /** The name of its CVLAN. */
   cvlan: string;
+  /**
+   * Absent for a machine. For external addresses it is their selector, such as subnet:192.168.1.77/32 or internet. Then `id`
+   * is empty, and `name` is the selector or the address from the request.
+   */
+  external?:
+    | string
+    | undefined;
+  /** Strings: the names of the active routers or exit nodes that carry the external addresses. */
+  via?: Array<any> | undefined;
 }
 
 /** PolicyExplanation answers GET tenants/{t}/policy/explain. */
@@ -186,6 +254,17 @@ export interface ChainLink {
 export interface PolicyReachList {
   items: PolicyReach[];
   nextCursor: string;
+  /** Subnets and the internet, on the first page. Absent if there are none. */
+  external?:
+    | PolicyExternalReach
+    | undefined;
+  /** Strings: as in PolicyExplanation. Absent if there are none. */
+  warnings?: Array<any> | undefined;
+}
+
+/** PolicyExternalReach lists the external addresses at the other end of what is open. */
+export interface PolicyExternalReach {
+  items: PolicyReach[];
 }
 
 /** PolicyReach is a machine at the other end of what is open. */
@@ -226,6 +305,8 @@ export interface PolicyPreview {
   tests: PolicyTestResult[];
   /** As in Policy. */
   enforced: boolean;
+  /** Strings: as in PolicyCheck, for the draft. Absent if there are none. */
+  warnings?: Array<any> | undefined;
 }
 
 /** PolicyDifference is what all machines of one set gain or lose towards all of another set. */
@@ -245,6 +326,8 @@ export interface PolicyMachines {
   selectors: string[];
   /** The first names, at most 5. */
   names: string[];
+  /** True for external addresses: `count` counts address ranges, and `names` has their prefixes, or internet. */
+  external?: boolean | undefined;
 }
 
 /** PolicyEvent is a fact about the access rules of a tenant. Came with feature level 7. */
@@ -270,6 +353,9 @@ export interface PolicyChanged {
     | undefined;
   /** kept: somebody confirmed the change that was on trial. taken_back: the earlier rules are back. */
   trialEnd: string;
+  /** Absent: unchanged. These two fields, and the selectors subnet: and internet, came with feature level 8. */
+  subnets?: PolicySubnets | undefined;
+  routers?: string | undefined;
 }
 
 export interface PolicyRuleAdded {
@@ -289,4 +375,8 @@ export interface PolicyServices {
 
 export interface PolicyTests {
   items: PolicyTest[];
+}
+
+export interface PolicySubnets {
+  items: PolicySubnet[];
 }

@@ -4,7 +4,7 @@
 /* eslint-disable */
 import type { CaRecord } from "./ca";
 import type { DeviceConfig } from "./node";
-import type { PolicyRuleAdded, PolicyService, PolicyTest } from "./policy";
+import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTest } from "./policy";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, Sealed } from "./system";
 
@@ -371,5 +371,10 @@ export interface SavedPolicy {
   /** The last change is on trial until then; 0: none is. */
   confirmByMs: string;
   /** The rules, services and tests that come back unless somebody confirms the change. */
-  beforeTrial?: SavedPolicy | undefined;
+  beforeTrial?:
+    | SavedPolicy
+    | undefined;
+  /** As in Policy. */
+  subnets?: PolicySubnets | undefined;
+  routers?: string | undefined;
 }

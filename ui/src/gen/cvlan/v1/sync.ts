@@ -99,7 +99,14 @@ export interface Self {
    * The access rules that the machine keeps to. Absent: all packets pass. That is so while the tenant has no rules of its
    * own, and for agents that do not know the feature "policy".
    */
-  access?: AccessRules | undefined;
+  access?:
+    | AccessRules
+    | undefined;
+  /**
+   * Strings: the prefixes of all approved routes of the CVLAN, without default routes, in CIDR notation. Absent if there are
+   * none, and for agents that do not know the feature "prefixes".
+   */
+  prefixes?: Array<any> | undefined;
 }
 
 /** AccessRules are the rules for one machine. Only they open ports: without a rule all packets are dropped. */

@@ -1,0 +1,74 @@
+//! Maps the addresses of a packet to the rules that are about them.
+
+use super::FastMap;
+use crate::PublicKey;
+use cvlan_core::id::NodeId;
+use cvlan_core::policy::access::{Access, Class, Sides};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// A machine, as rules see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FilterMember {
+    /// Which node.
+    pub node: NodeId,
+    /// Identifies the peer for packets from the subnets behind it.
+    pub public_key: PublicKey,
+    /// Its own addresses.
+    pub addresses: Vec<IpAddr>,
+    /// As a controller sent them.
+    pub labels: Vec<u8>,
+}
+
+/// The endpoints that a filter knows.
+pub(super) struct Hosts {
+    /// This machine; `None` for a gateway, which forwards the packets of others.
+    own: Option<Sides>,
+    classes: Vec<Sides>,
+    addresses: FastMap<IpAddr, usize>,
+    keys: FastMap<PublicKey, usize>,
+}
+
+impl Hosts {
+    /// If two members have the same address, the later one wins.
+    pub fn new<'m>(
+        access: &Access,
+        own: Option<&FilterMember>,
+        members: impl IntoIterator<Item = &'m FilterMember>,
+    ) -> Self {
+        let class =
+            |member: &FilterMember| access.class(member.node, &member.addresses, &member.labels);
+        let own = own.map(|own| access.sides(&class(own)));
+        let (mut known, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
+        let (mut addresses, mut keys) = (FastMap::default(), FastMap::default());
+        for member in members {
+            let at = *known.entry(class(member)).or_insert_with_key(|class| {
+                classes.push(access.sides(class));
+                classes.len() - 1
+            });
+            addresses.extend(member.addresses.iter().map(|address| (*address, at)));
+            keys.insert(member.public_key, at);
+        }
+        Self { own, classes, addresses, keys }
+    }
+
+    /// An address on this side of the tunnel: this machine, or a host behind it.
+    pub fn local(&self, _ip: IpAddr) -> Option<&Sides> {
+        self.own.as_ref()
+    }
+
+    /// An address on the other side: a machine, or a host behind `peer`.
+    pub fn remote(&self, ip: IpAddr, peer: Option<&PublicKey>) -> Option<&Sides> {
+        let at = self.addresses.get(&ip).or_else(|| self.keys.get(peer?))?;
+        self.classes.get(*at)
+    }
+
+    /// An address of a packet that a gateway forwards. `peer` finds the peer that leads to an external address.
+    pub fn forwarded(
+        &self,
+        ip: IpAddr,
+        peer: impl FnOnce(IpAddr) -> Option<PublicKey>,
+    ) -> Option<&Sides> {
+        self.remote(ip, None).or_else(|| self.remote(ip, Some(&peer(ip)?)))
+    }
+}
