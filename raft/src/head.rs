@@ -32,6 +32,14 @@ pub struct Members {
     pub addresses: BTreeMap<u64, String>,
 }
 
+impl Members {
+    /// Whether the member is reported as a voter. During joint consensus that is the old set: the cluster cannot lose
+    /// that set's majority yet, whatever the new set is.
+    pub fn is_settled_voter(&self, id: u64) -> bool {
+        self.voters.first().is_some_and(|old| old.contains(&id))
+    }
+}
+
 impl From<&Membership> for Members {
     fn from(membership: &Membership) -> Self {
         Self {
@@ -282,5 +290,22 @@ impl<S: Clone> Head<S> {
             strides.after(piece.len(), give_way);
         });
         digest.finalize().into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_membership_change_is_reported_once_joint_consensus_has_ended() {
+        let voters = |sets: &[&[u64]]| -> Vec<u64> {
+            let voters = sets.iter().map(|set| set.iter().copied().collect()).collect();
+            let members = Members { voters, addresses: BTreeMap::new() };
+            (1..=3).filter(|id| members.is_settled_voter(*id)).collect()
+        };
+        assert_eq!(voters(&[&[1], &[1, 2, 3]]), [1], "the loss of member 1 would end the quorum");
+        assert_eq!(voters(&[&[1, 2, 3]]), [1, 2, 3]);
+        assert_eq!(voters(&[&[1, 2, 3], &[1, 2]]), [1, 2, 3]);
     }
 }

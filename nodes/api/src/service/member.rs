@@ -73,7 +73,7 @@ pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1:
 pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> v1::Member {
     let id = member.id.0;
     let leads = status.leader == Some(id) && liveness::not_led(status, &head.members).is_none();
-    let votes = head.members.voters.iter().any(|set| set.contains(&id));
+    let votes = head.members.is_settled_voter(id);
     let role = match head.members.addresses.contains_key(&id) {
         _ if leads => Role::Leader.name(),
         _ if votes => Role::Follower.name(),
