@@ -21,6 +21,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 const CLUSTER: &str = "cluster";
 const CA_KEY: &str = "ca.key";
@@ -312,6 +313,9 @@ impl Keys {
 
 /// Writes a file whole or not at all, durably.
 pub fn file_write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
+    // Two writers of one file would share the temporary file, and one could rename it while the other has truncated it.
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
     let beside = folder.join(format!(".{name}.new"));
     let mut file =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
@@ -325,6 +329,22 @@ pub fn file_write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Res
 mod tests {
     use crate::security::key_files::*;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn concurrent_writers_of_one_file_all_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = dir.path();
+        std::thread::scope(|scope| {
+            for byte in 0..4 {
+                scope.spawn(move || {
+                    for _ in 0..5 {
+                        file_write(directory, MEMBER_PEM, &[byte; 64], 0o600).unwrap();
+                        assert_eq!(fs::read(directory.join(MEMBER_PEM)).unwrap().len(), 64);
+                    }
+                });
+            }
+        });
+    }
 
     #[test]
     fn what_is_written_is_read_and_private() {
