@@ -4,6 +4,7 @@ use super::*;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
+use cvlan_core::id::NodeId;
 use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, Seq, TenantId};
 use cvlan_core::machine::{Context, Machine};
 use cvlan_core::network_map::POLICY;
