@@ -407,7 +407,7 @@ fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
             let [a, b] = [machine(from), machine(to)].map(|node| Subject::new(home, node));
             let there = explain(&policy, &a, &b, 0).open;
             let back = explain(&policy, &b, &a, 0).open;
-            let ends = [a.node.ipv4.octets(), b.node.ipv4.octets()];
+            let ends = [from, to].map(|n| machine(n).ipv4.octets());
             let mut check = |what: &str, packet: Vec<u8>, expected: bool| {
                 // No machine has this key: one that was not told of another does not know it.
                 let passes = filters[from].lets_out(&packet, &[1; 32], 1)
