@@ -6,6 +6,7 @@
 //!  interfaces     networks that this machine is on
 //!  network_watch  when they change
 //!  packet_filter  packets that this machine forwards for others
+//!  tcp_sockets    connections that programs of this machine have open
 //!  name_table     names that all programs of this machine know
 //!                     │ each: a trait or functions, and types that are the same everywhere
 //!                     ▼
@@ -28,6 +29,7 @@ pub mod name_table;
 pub mod network_watch;
 pub mod packet_filter;
 pub mod routing;
+pub mod tcp_sockets;
 pub mod tun_device;
 
 #[cfg(target_os = "linux")]

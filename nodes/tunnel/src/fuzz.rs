@@ -1,10 +1,10 @@
 //! Everything that reads bytes of peers, of the network or of the kernel, for fuzzers. Nothing here may panic.
 
-use crate::MTU_MIN;
 use crate::datagram::DatagramSource;
 use crate::message::{Message, OwnKey};
 use crate::noise::{Channel, Demand, Event, Handshakes, Incoming, Now, Session, Tai64nClock};
 use crate::packet::{Frame, Merges, Run, addresses, clamp_mss, content, quoted, refusal, too_long};
+use crate::{Filter, MTU_MIN};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,10 +43,12 @@ pub fn peer_packets(bytes: &[u8]) {
     let (mut buffer, mut run) = (packets.to_vec(), Run::default());
     let each = usize::from(*each).max(1);
     let merges = Merges { tcp: true, udp: true };
+    let filter = Filter::without_rules(Arc::default());
     for start in (0..packets.len()).step_by(each) {
         let place = start..(start + each).min(packets.len());
         let _ = packets.get(place.clone()).and_then(addresses);
         let _ = packets.get(place.clone()).map(|packet| (content(packet), quoted(packet)));
+        let _ = packets.get(place.clone()).map(|packet| filter.lets_in(packet, Some(&PEER), 1));
         let _ = buffer.get_mut(place.clone()).map(|packet| clamp_mss(packet, MTU_MIN));
         if !run.add(&buffer, place.clone(), merges) {
             let _ = run.finish(&mut buffer);

@@ -28,7 +28,7 @@
 //!   or through itself.
 //! - Packets for a peer go into the tunnel or nowhere, whatever networks the machine is on.
 //! - While the machine uses an exit, so do packets for the internet, but for the tunnel's own.
-//! - Where there is a [`Filter`], each connection with a peer is judged by it: where it begins, and where it ends.
+//! - A [`Filter`] tracks each flow with a peer, and enforces the access rules at both of its ends.
 //! - Path choice does no I/O and reads no clock.
 //!
 //! Start reading at [`Tunnel`], then `plain_peer.rs` for peers of any version, and `peer_path/mod.rs` for
@@ -81,8 +81,12 @@ use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
 pub use called_address::HubPlace;
+pub use clock::uptime_ms;
 pub use drops::{DropCounters, DropReason};
-pub use filter::{Dropped, Filter, FilterMember, FilterMemory, FilterReport, Port, RuleCount};
+pub use filter::{
+    Dropped, Filter, FilterMember, FilterMemory, FilterReport, Port, RuleCount,
+    SAVED_TABLE_BYTES_MAX, SavedTableError,
+};
 pub use hub::{Hub, Outlet, Switch};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{PacketPort, UserStack, Verdict};

@@ -139,10 +139,7 @@ impl WireGuard {
                 name: self.device.ifname.clone(),
             })?;
             // It has no peers yet, so that no packet passes before.
-            if let Some(filter) = &self.filter {
-                filter.time_begins();
-                plane.plane.filter_set(Some(filter.clone()));
-            }
+            plane.plane.filter_set(self.filter.clone());
             let routing = host.connect(&plane.plane, ifname, port).map_err(failed)?;
             let (mut searches, host_network) =
                 (EndpointSearches::default(), self.host_network.clone());

@@ -56,6 +56,13 @@ impl Exits {
         let has = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&to));
         (has(networks) && !has(&BEYOND_INTERNET)).then_some(*key)
     }
+
+    /// The exit node that this device uses.
+    pub fn of_device(&self, device: IpAddr) -> Option<PublicKey> {
+        let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let (_, exit) = table.chosen.get(&device)?;
+        table.exits.get(exit).map(|(key, _)| *key)
+    }
 }
 
 impl Table {

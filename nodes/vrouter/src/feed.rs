@@ -4,7 +4,9 @@ use crate::exits::Exits;
 use crate::gateway::Gateway;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::status::GatewayStatus;
-use cvlan_client::cvland::{AccessTable, drop_counters, dropped};
+use cvlan_client::cvland::{
+    AccessTable, ConnectionFile, connection_counts, drop_counters, dropped,
+};
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::networks;
 use cvlan_link::store::{Position, StoreError};
@@ -13,6 +15,7 @@ use cvlan_tunnel::{Config, Patch, Peer, PeerStats, PublicKey, TunnelError};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -66,9 +69,11 @@ pub(crate) enum Event {
 pub(crate) async fn play(
     gateway: Rc<Gateway>,
     plane: impl GatewayPlane,
+    directory: PathBuf,
     stopped: oneshot::Receiver<()>,
 ) {
     let mut feeder = Feeder::new(&gateway, plane);
+    let connections = ConnectionFile::load(&directory, feeder.access.memory());
     tokio::select! {
         never = gateway.run(&mut feeder) => match never {},
         _ = stopped => {}
@@ -77,6 +82,7 @@ pub(crate) async fn play(
         tracing::warn!(cvlan = %gateway.name(), "where its peers are was not stored: {error}");
     }
     feeder.stop().await;
+    connections.save();
 }
 
 impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
@@ -309,6 +315,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             self.gateway.devices_found(self.devices.iter().map(age));
         }
         self.gateway.sites_found(self.plane.sites_connected());
+        let report = self.plane.filter_report();
         self.gateway.publish_status(GatewayStatus {
             addresses: self.addresses.iter().map(|own| own.addr().to_string()).collect(),
             peers: peers.len(),
@@ -320,7 +327,8 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
                 "" if self.ignores_rules => RULES_NEED_SOFTWARE.to_owned(),
                 error => error.to_owned(),
             },
-            dropped: self.plane.filter_report().dropped.iter().map(dropped).collect(),
+            dropped: report.dropped.iter().map(dropped).collect(),
+            connections: connection_counts(&report),
             drop_counters: drop_counters(&self.plane.drops()),
             ..GatewayStatus::default()
         });

@@ -45,7 +45,7 @@ pub trait GatewayPlane {
 
     /// By what packets between peers are judged; `None`: all pass. False if the data plane cannot judge them.
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
-        filter.is_none()
+        filter.is_none_or(|filter| !filter.has_rules())
     }
 
     /// What the filter has done so far.

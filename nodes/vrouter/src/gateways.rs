@@ -164,7 +164,7 @@ impl<P: VRouterPlane> Gateways<P> {
         let plane = Watched { plane, stats: Rc::clone(&stats) };
         let gateway = Rc::new(Gateway::new(cvlan, gateway, port, key, store, self.common.clone()));
         let (stop, stopped) = oneshot::channel();
-        let task = spawn_local(play(gateway.clone(), plane, stopped));
+        let task = spawn_local(play(gateway.clone(), plane, self.folder_of(cvlan), stopped));
         let listed = RunningGateway { gateway: Rc::downgrade(&gateway), stats };
         self.running.borrow_mut().insert(cvlan, listed);
         self.playing.insert(cvlan, Playing { gateway, stop, task });

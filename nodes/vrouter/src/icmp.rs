@@ -86,6 +86,12 @@ pub fn unreachable(packet: &[u8], from: IpAddr, why: Unreachable) -> Option<Vec<
     written.is_ok().then_some(answer)
 }
 
+/// Returns true if the packet is an ICMP or ICMPv6 error.
+pub fn is_icmp_error(packet: &[u8]) -> bool {
+    SlicedPacket::from_ip(packet)
+        .is_ok_and(|sliced| sliced.transport.as_ref().is_some_and(is_error))
+}
+
 fn quote(packet: &[u8], bytes_max: usize) -> &[u8] {
     packet.get(..bytes_max).unwrap_or(packet)
 }

@@ -4,7 +4,7 @@ use crate::show::List;
 use anyhow::Result;
 use comfy_table::{Table, presets};
 use cvlan_link::controller::ControllerUrl;
-use cvlan_link::local::{Client, DropCounter, Dropped};
+use cvlan_link::local::{Client, ConnectionCounts, DropCounter, Dropped};
 use cvlan_proto::v1::VRouterGateway;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -103,6 +103,9 @@ pub struct GatewayStatus {
     pub dropped: Vec<Dropped>,
     /// Packets that the software data plane has discarded since it came up, by reason.
     pub drop_counters: Vec<DropCounter>,
+    /// The connection table of the software data plane.
+    #[serde(default)]
+    pub connections: ConnectionCounts,
 }
 
 impl fmt::Display for Status {

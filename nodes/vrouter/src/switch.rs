@@ -8,31 +8,22 @@
 
 use crate::dns::{Dns, Names, Resolvers};
 use crate::exits::Exits;
-use crate::icmp::{Unreachable, pong, unreachable};
+use crate::icmp::{Unreachable, is_icmp_error, pong, unreachable};
 use cvlan_core::address::names_ipv4;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
     Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PublicKey, Switch,
-    Verdict,
+    Verdict, uptime_ms,
 };
 use ipnet::IpNet;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{
-    Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 /// Errors that are sent in [`ERRORS_TIME`], to all peers of a CVLAN together.
 const ERRORS_MAX: u32 = 100;
 const ERRORS_TIME: Duration = Duration::from_secs(1);
-
-/// Filters count time from here.
-static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
-
-fn now_ms() -> u64 {
-    BEGAN.elapsed().as_millis() as u64
-}
 
 /// The switch of one CVLAN. Clones share its table.
 #[derive(Clone, Default)]
@@ -96,7 +87,7 @@ impl CvlanSwitch {
     /// What the filter has done so far.
     pub fn filter_report(&self) -> FilterReport {
         let filter = self.read().filter.clone();
-        filter.map(|filter| filter.report(now_ms())).unwrap_or_default()
+        filter.map(|filter| filter.report(uptime_ms())).unwrap_or_default()
     }
 
     /// The packets that it has refused, by reason.
@@ -132,7 +123,13 @@ impl CvlanSwitch {
         let ends = source(packet).into_iter().chain(destination(packet));
         // Hosts on the internet count as the exit of the device that they are connected with.
         let exit = |ip| ends.clone().find_map(|device| self.exits.find(device, ip));
-        filter.lets_through(packet, |ip| table.router_of(ip).or_else(|| exit(ip)), now_ms())
+        // A router beyond an exit node may report an error from a private address.
+        let hop = || self.exits.of_device(destination(packet).filter(|_| is_icmp_error(packet))?);
+        let peer = |ip: IpAddr| {
+            let owner = table.owners.get(&ip).copied();
+            owner.or_else(|| table.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
+        };
+        filter.lets_through(packet, peer, uptime_ms())
     }
 
     /// Tells the sender that a packet goes nowhere.

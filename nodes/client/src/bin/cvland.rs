@@ -49,7 +49,7 @@ Without rights, in a folder of your own:
   export http_proxy=http://127.0.0.1:1080 https_proxy=http://127.0.0.1:1080
 
 Files in the state folder: wg.key (private key, 0600), config.json (what it last ran), addresses.json (where
-controllers were reached).
+controllers were reached), connections.bin (the connection table, between a stop and the next start).
 Log: stderr; CVLAN_LOG=debug shows more. SIGTERM removes the TUN device and ends.
 Exit: 0 asked to end, 1 failed, 2 usage."
 )]

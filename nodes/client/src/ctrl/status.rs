@@ -3,8 +3,8 @@
 use super::{ANSWER_MAX, Question, exit, public_status};
 use anyhow::{anyhow, bail};
 use cvlan_link::local::{
-    self, CLOCK_LATE, Client, DIRECT, DropCounter, Dropped, LocalError, PeerState, RELAYED,
-    RuleCount, Warning,
+    self, CLOCK_LATE, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
+    PeerState, RELAYED, RuleCount, Warning,
 };
 use cvlan_link::networks::internet_behind;
 use cvlan_link::store::{Store, StoreError};
@@ -111,6 +111,9 @@ pub struct Status {
     /// Packets that the tunnel has discarded since it came up, by reason.
     #[serde(default)]
     pub drop_counters: Vec<DropCounter>,
+    /// The connection table; absent if the data daemon does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<ConnectionCounts>,
 }
 
 /// Another machine.
@@ -288,7 +291,7 @@ impl Status {
         let Some(plane) = plane else { return };
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
-        self.drop_counters = plane.drop_counters;
+        (self.drop_counters, self.connections) = (plane.drop_counters, plane.connections);
         let mut by_id: BTreeMap<String, PeerState> =
             plane.peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
         for peer in &mut self.peers {

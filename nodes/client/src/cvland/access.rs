@@ -15,7 +15,9 @@ use uuid::Uuid;
 #[derive(Default)]
 pub struct AccessTable {
     input: AccessInput,
-    memory: Option<Arc<FilterMemory>>,
+    memory: Arc<FilterMemory>,
+    /// The tunnel has had a filter. It needs one also without rules, for connection tracking.
+    has_filter: bool,
     is_gateway: bool,
     /// The tunnel has not been told yet.
     is_new: bool,
@@ -76,26 +78,33 @@ impl AccessTable {
         changes
     }
 
-    /// Gives the tunnel another filter, if that changes anything; `None`: all packets pass. Returns after how long to
+    /// Gives the tunnel another filter, if that changes anything. Returns after how long to
     /// call again: a rule ends then, though no controller says so.
     pub fn update_filter(&mut self, filter_set: impl FnOnce(Option<Arc<Filter>>)) -> Duration {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now_ms = since.unwrap_or_default().as_millis() as u64;
+        self.is_new |= !std::mem::replace(&mut self.has_filter, true);
         if std::mem::take(&mut self.is_new) || self.ends_ms.is_some_and(|end_ms| end_ms <= now_ms) {
             let ends = self.input.rules.iter().flatten().map(|rule| rule.until_ms);
             self.ends_ms = ends.filter(|end_ms| *end_ms > now_ms).min();
-            filter_set(self.filter(now_ms));
+            filter_set(Some(self.filter(now_ms)));
         }
         let after_ms = self.ends_ms.map(|end_ms| end_ms.saturating_sub(now_ms));
         after_ms.map_or(Duration::MAX, Duration::from_millis)
     }
 
-    fn filter(&mut self, now_ms: u64) -> Option<Arc<Filter>> {
+    /// The connection table and counters, which all its filters share.
+    pub fn memory(&self) -> Arc<FilterMemory> {
+        self.memory.clone()
+    }
+
+    fn filter(&self, now_ms: u64) -> Arc<Filter> {
         let AccessInput { own, rules, others } = &self.input;
-        let access = Access::read(rules.as_ref()?, now_ms);
-        let memory = self.memory.get_or_insert_default().clone();
+        let memory = self.memory();
+        let Some(rules) = rules else { return Arc::new(Filter::without_rules(memory)) };
+        let access = Access::read(rules, now_ms);
         let own = (!self.is_gateway).then_some(own);
-        Some(Arc::new(Filter::new(access, own, others.values(), memory)))
+        Arc::new(Filter::new(access, own, others.values(), memory))
     }
 
     /// For the next start; empty while there are no rules.
@@ -204,10 +213,11 @@ mod tests {
         // Whether the tunnel gets another filter, and whether that judges.
         let told = |table: &mut AccessTable| {
             let mut told = None;
-            let rest = table.update_filter(|filter| told = Some(filter.is_some()));
+            let rest = table.update_filter(|filter| told = filter.map(|filter| filter.has_rules()));
             (told, rest)
         };
         let mut table = AccessTable::default();
+        assert_eq!(told(&mut table).0, Some(false), "connections are tracked from the start");
         assert!(!table.whole(Some(&own(None)), &[named(2, None)]) && table.to_bytes().is_empty());
         assert!(!table.patch(None, &[named(3, None)], &[]));
         assert_eq!(told(&mut table), (None, Duration::MAX));

@@ -200,7 +200,7 @@ fn read(path: &Path) -> Result<Option<String>, FileError> {
 
 /// After it, the old bytes or the new ones, whatever happens: new file, fsync, rename, fsync of the
 /// folder.
-fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let new = path.with_extension("new");
     let write = || {
         let mut file =

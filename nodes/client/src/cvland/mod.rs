@@ -8,6 +8,7 @@
 
 mod access;
 mod config;
+mod connections;
 mod devices;
 mod files;
 mod forward;
@@ -35,11 +36,12 @@ use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 pub use access::{AccessTable, dropped};
+pub use connections::ConnectionFile;
 pub use files::{FileError, key_load};
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use relay::Connector;
 pub use run_mark::RunMark;
-pub use status::drop_counters;
+pub use status::{connection_counts, drop_counters};
 
 use config::{Config, Patch, Peer, Routes};
 use devices::Devices;
@@ -81,6 +83,7 @@ pub struct Daemon<T> {
     devices: Devices,
     networks: Networks,
     access: AccessTable,
+    connections: ConnectionFile,
     /// Networks behind this machine, for the [`Forwarder`].
     forwarding: watch::Sender<Forwarding>,
     /// Problems of the [`Forwarder`].
@@ -138,6 +141,9 @@ impl<T: Tunnel> Daemon<T> {
         let mut tunnel = tunnel(device);
         // It was read before, or the file would be damaged.
         let mut access = AccessTable::from_bytes(&access).unwrap_or_default();
+        let connections = ConnectionFile::load(state_dir, access.memory());
+        let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
+        connections.adopt_sockets(&own.collect::<Vec<_>>());
         access.update_filter(|filter| tunnel.filter_set(filter));
         Ok(Self {
             key,
@@ -156,6 +162,7 @@ impl<T: Tunnel> Daemon<T> {
             devices: Devices::default(),
             networks: Networks::default(),
             access,
+            connections,
             forwarding: watch::Sender::default(),
             troubles: watch::channel(Vec::new()).1,
             counters: None,
@@ -378,12 +385,17 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn stop(&mut self) {
         self.stop_prepare().await;
         self.tunnel.down().await;
+        match self.config {
+            Some(_) => self.connections.save(),
+            None => self.connections.clear(),
+        }
     }
 
     /// The same before a restart: internet traffic does not leave beside the exit meanwhile.
     pub async fn hand_over(&mut self) {
         self.stop_prepare().await;
         self.tunnel.hand_over().await;
+        self.connections.save();
     }
 
     async fn stop_prepare(&mut self) {

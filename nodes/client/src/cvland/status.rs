@@ -4,7 +4,8 @@ use super::config::Peer;
 use super::{Daemon, access};
 use cvlan_core::fault::IPV6_OFF;
 use cvlan_link::local::{
-    AWAY, DIRECT, DropCounter, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
+    AWAY, ConnectionCounts, DIRECT, DropCounter, PeerState, RELAYED, Status, StatusQuestion,
+    UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{self as tunnel, Conflict, DropReason, Tunnel};
@@ -40,6 +41,7 @@ impl<T: Tunnel> Daemon<T> {
                 .collect(),
             dropped: filter.dropped.iter().map(access::dropped).collect(),
             rules: filter.rules.iter().map(access::rule_count).collect(),
+            connections: (!question.without_peers).then(|| connection_counts(&filter)),
             keeps_rules: true,
             drop_counters: match question.without_peers {
                 true => Vec::new(),
@@ -93,6 +95,11 @@ pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
         meaning: reason.meaning().to_owned(),
     };
     drops.iter().map(counter).collect()
+}
+
+/// The size of a connection table, as the local socket carries it.
+pub fn connection_counts(report: &tunnel::FilterReport) -> ConnectionCounts {
+    ConnectionCounts { tracked: report.tracked, evicted: report.evicted }
 }
 
 fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {

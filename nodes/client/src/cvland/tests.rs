@@ -465,6 +465,66 @@ fn access_rules_are_in_force_before_a_controller_says_them_again() {
         })
         .await;
         assert_eq!(code(&daemon.handle(Request::Down(()), Instant::now()).await), "done");
-        assert!(fake.filter.lock().unwrap().is_none());
+        assert!(!fake.filter.lock().unwrap().as_ref().unwrap().has_rules());
     });
+}
+
+#[test]
+fn the_connection_table_survives_one_orderly_stop() {
+    use std::os::unix::fs::PermissionsExt;
+    let (folder, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+    let path = folder.path().join(connections::CONNECTIONS);
+    let filter = || fake.filter.lock().unwrap().clone().unwrap();
+    let tracked = || filter().report(tunnel::uptime_ms()).tracked;
+    let mut syn = vec![0; 40];
+    (syn[0], syn[3], syn[9], syn[23], syn[33]) = (0x45, 40, 6, 22, 2);
+    run(async {
+        for (ending, survivors) in
+            [("stop", 1), ("restart", 1), ("crash", 0), ("damage", 0), ("leave", 0)]
+        {
+            let mut first = daemon(folder.path(), &fake);
+            assert_eq!(tracked(), 0, "before the {ending}");
+            assert_eq!(code(&first.handle(config("a.1", vec![]), Instant::now()).await), "done");
+            assert!(filter().lets_out(&syn, &[11; 32], tunnel::uptime_ms()));
+            match ending {
+                "stop" => first.stop().await,
+                "restart" => first.hand_over().await,
+                "damage" => {
+                    first.stop().await;
+                    std::fs::write(&path, &std::fs::read(&path).unwrap()[..60]).unwrap();
+                }
+                "leave" => {
+                    assert_eq!(
+                        code(&first.handle(Request::Down(()), Instant::now()).await),
+                        "done"
+                    );
+                    first.stop().await;
+                }
+                _ => {}
+            }
+            drop(first);
+            assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+            drop(daemon(folder.path(), &fake));
+            assert_eq!(tracked(), survivors, "after the {ending}");
+        }
+    });
+}
+
+#[test]
+fn only_an_upgrade_takes_open_connections_from_the_kernel() {
+    let (folder, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+    let listener = std::net::TcpListener::bind("127.0.0.77:0").unwrap();
+    let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let _server = listener.accept().unwrap();
+    let own = v1::Self_ { addresses: vec!["127.0.0.77/32".into()], ..v1::Self_::default() };
+    let config = local::Config { own: Some(own), ..whole("a.1", vec![]) };
+    let request = Request::Configure(Box::new(config));
+    assert_eq!(code(&run(daemon(folder.path(), &fake).handle(request, Instant::now()))), "done");
+    let tracked_at_start = || {
+        drop(daemon(folder.path(), &fake));
+        fake.filter.lock().unwrap().as_ref().unwrap().report(tunnel::uptime_ms()).tracked
+    };
+    assert_eq!(tracked_at_start(), 0, "after a crash");
+    std::fs::remove_file(folder.path().join(connections::CONNECTIONS)).unwrap();
+    assert_eq!(tracked_at_start(), 1, "after an upgrade");
 }

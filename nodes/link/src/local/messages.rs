@@ -239,6 +239,20 @@ pub struct Status {
     /// Packets that the tunnel has discarded since it came up. Left out with the peers.
     #[prost(message, repeated, tag = "20")]
     pub drop_counters: Vec<DropCounter>,
+    /// The connection table. Left out with the peers, and by daemons of earlier versions.
+    #[prost(message, optional, tag = "21")]
+    pub connections: Option<ConnectionCounts>,
+}
+
+/// The size of a connection table. Tools print it as JSON.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct ConnectionCounts {
+    /// Entries in the table, of all protocols.
+    #[prost(uint64, tag = "1")]
+    pub tracked: u64,
+    /// Live entries that a full table has evicted since the daemon started.
+    #[prost(uint64, tag = "2")]
+    pub evicted: u64,
 }
 
 /// The packets that a tunnel has discarded for one reason. Tools print it as JSON.
@@ -298,7 +312,7 @@ pub struct Dropped {
     /// The address that they were for.
     #[prost(string, tag = "2")]
     pub to: String,
-    /// The port that they were for, as rules name it; of answers, the port that they came from.
+    /// The protocol and the responder's port, as rules name them.
     #[prost(string, tag = "3")]
     pub port: String,
     /// The rule that denies them; absent: no rule allows them.

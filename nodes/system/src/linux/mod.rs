@@ -14,6 +14,7 @@ mod netlink;
 mod nft;
 mod routing;
 mod switches;
+mod tcp_sockets;
 mod tun;
 mod watch;
 
@@ -25,6 +26,7 @@ pub use needs::{has_default_route, name_servers};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
 pub use routing::{DeviceRouting, MARK, internet_release};
+pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
 pub use watch::Watch;
 

@@ -1,43 +1,42 @@
-//! Judges packets by the access rules. No I/O, no clock: the caller says the time in milliseconds.
+//! A stateful packet filter for the access rules. No I/O, no clock: the caller passes the time in milliseconds.
 //!
 //! ```text
-//!  packet ─► Content ─┐                           ┌─ open: the rule counts the connection
-//!  addresses ─► class ┴─► core's Access ─ judge ──┤
-//!                                                 └─ closed: the drop is remembered
+//!  packet ─► verdict cache ─ miss ─► connection table ─► initiator ─┐             ┌─ pass: update the entry
+//!                                    addresses ─► Hosts ─► rules ───┴─► decide ───┴─ drop: record it for the report
 //! ```
-//! - **TCP**: the first packet of a connection needs a rule for its port, and so does all that the end which began it
-//!   sends. A connection ends with its next packet once no rule allows it.
-//! - **UDP**: an answer passes if its question passed lately, and still would.
-//! - **Pings** pass where anything is open, and ICMP errors where the packet that they quote may pass.
-//! - **Pieces** of a packet pass where anything is open: the first piece was judged by its port.
+//! A packet passes if the rules allow its flow from the initiator to the responder. A dropped packet never changes the table.
 //!
-//! What is remembered outlives a filter, as others follow it: [`FilterMemory`].
+//! - **TCP** without an entry is picked up if one direction is allowed and neither is denied.
+//! - **Echo replies** need a tracked request, and **later fragments** a first fragment that has passed.
+//! - **ICMP errors** must quote an allowed, tracked flow, go to its source, and come from the peer of its destination.
+//!
+//! A policy change replaces the [`Filter`] with its cache. The table is in [`FilterMemory`], which stays.
 
-mod flows;
+mod decision;
+mod flow;
 mod hosts;
+mod memory;
 mod passed;
+mod saved;
+mod table;
 
 use crate::PublicKey;
-use crate::packet::{Content, addresses, content, quoted};
-use cvlan_core::policy::access::{Access, Judgement, Sides};
-use flows::{End, Flow, Flows};
+use crate::packet::{Content, addresses, content, later_fragments, quoted};
+use cvlan_core::policy::access::{Access, Judgement};
+use decision::{Decision, Pair, decide};
+use flow::{Entry, Key, PeerTag, Side};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
-use passed::{Direction, PassedFlow, PassedFlows};
-use std::collections::BTreeMap;
+use memory::Count;
+use passed::{CacheKey, PassedFlows};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 pub use cvlan_core::policy::port::Port;
 pub use hosts::FilterMember;
-
-/// How long an answer by UDP may take, and how long the next one after it, seconds.
-const UDP_S: u64 = 180;
-/// The first ephemeral port of most systems: programs that begin a connection get a port from here on.
-const EPHEMERAL_PORTS: u16 = 32_768;
-/// Kinds of drops that are remembered.
-const DROPS_MAX: usize = 256;
+pub use memory::FilterMemory;
+pub use saved::{SAVED_TABLE_BYTES_MAX, SavedTableError};
 
 /// Looked up for every packet. Nothing depends on its order.
 #[allow(clippy::disallowed_types)]
@@ -46,48 +45,13 @@ type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 /// What the machines of a CVLAN may send each other.
 pub struct Filter {
     access: Access,
+    /// Without rules the filter only tracks connections.
+    has_rules: bool,
     hosts: Hosts,
     /// By the place of the rule.
     counts: Vec<Arc<Count>>,
     passed: PassedFlows,
     memory: Arc<FilterMemory>,
-}
-
-#[derive(Default)]
-struct Count {
-    opened: AtomicU64,
-    dropped: AtomicU64,
-}
-
-/// What is remembered of packets.
-pub struct FilterMemory {
-    /// Connections by TCP. They may be silent for as long as they like.
-    connections: Flows,
-    /// Exchanges by UDP.
-    exchanges: Flows,
-    drops: Mutex<BTreeMap<DropKey, Drops>>,
-    /// By the number of the rule.
-    counts: Mutex<BTreeMap<u32, Arc<Count>>>,
-}
-
-impl Default for FilterMemory {
-    fn default() -> Self {
-        Self {
-            connections: Flows::new(u64::MAX),
-            exchanges: Flows::new(UDP_S),
-            drops: Mutex::default(),
-            counts: Mutex::default(),
-        }
-    }
-}
-
-/// From which machine, to which one, for which port, and because of which rule.
-type DropKey = (IpAddr, IpAddr, Port, Option<Arc<str>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Drops {
-    packets: u64,
-    last_ms: u64,
 }
 
 /// Packets that did not pass.
@@ -97,7 +61,7 @@ pub struct Dropped {
     pub from: IpAddr,
     /// Whom they were for.
     pub to: IpAddr,
-    /// What they were for; of an answer, the port that it came from.
+    /// The protocol of their flow, and its responder's port.
     pub port: Port,
     /// The rule that denies them; `None`: no rule allows them.
     pub rule: Option<Arc<str>>,
@@ -125,13 +89,50 @@ pub struct FilterReport {
     pub rules: Vec<RuleCount>,
     /// The latest first.
     pub dropped: Vec<Dropped>,
+    /// Entries in the connection table.
+    pub tracked: u64,
+    /// Live entries that a full table has evicted.
+    pub evicted: u64,
 }
 
-/// What becomes of a packet: by which rule, for which port, and whether it begins something.
-type Decision = (Judgement, Port, bool);
+/// The direction of a packet, with the peer that it goes to or comes from.
+#[derive(Clone, Copy)]
+enum Path<'p> {
+    Out(Option<&'p PublicKey>),
+    In(Option<&'p PublicKey>),
+    /// Through a gateway. The function finds the peer that leads to an address.
+    Through(&'p dyn Fn(IpAddr) -> Option<PublicKey>),
+}
 
-/// The machines at both ends of a packet, as far as they are known.
-type Ends<'f> = (Option<&'f Sides>, Option<&'f Sides>);
+impl Path<'_> {
+    fn reversed(self) -> Self {
+        match self {
+            Self::Out(peer) => Self::In(peer),
+            Self::In(peer) => Self::Out(peer),
+            Self::Through(_) => self,
+        }
+    }
+
+    /// The peer that a packet with this source address comes from.
+    fn sender(self, source: IpAddr) -> PeerTag {
+        let key = match self {
+            Self::Out(_) => return PeerTag::LOCAL,
+            Self::In(peer) => peer.copied(),
+            Self::Through(peer) => peer(source),
+        };
+        key.map_or_else(|| PeerTag::of_address(source), |key| PeerTag::of_key(&key))
+    }
+
+    #[inline(always)]
+    fn cache_key(self, packet: &[u8], now_ms: u64) -> Option<CacheKey> {
+        let (direction, peer) = match self {
+            Self::Out(peer) => (0, peer),
+            Self::In(peer) => (1, peer),
+            Self::Through(_) => (2, None),
+        };
+        CacheKey::of(packet, direction, peer.map_or(0, |key| PeerTag::of_key(key).0), now_ms)
+    }
+}
 
 impl Filter {
     /// The rules for `own`, or those for a gateway, and all machines that they may be about. Of two machines with one
@@ -144,72 +145,86 @@ impl Filter {
     ) -> Self {
         let hosts = Hosts::new(&access, own, members);
         let counts = memory.counts_of(&access);
-        Self { access, hosts, counts, passed: PassedFlows::new(), memory }
+        Self { access, has_rules: true, hosts, counts, passed: PassedFlows::default(), memory }
     }
 
-    /// True if a packet of this machine may go to the peer.
+    /// Passes every packet and tracks its flow, so that the first rule finds the initiator of each open connection.
+    pub fn without_rules(memory: Arc<FilterMemory>) -> Self {
+        Self { has_rules: false, ..Self::new(Access::default(), None, [], memory) }
+    }
+
+    /// Returns false for [`Filter::without_rules`].
+    pub fn has_rules(&self) -> bool {
+        self.has_rules
+    }
+
+    /// Returns true if a packet of this machine may go to the peer.
     pub fn lets_out(&self, packet: &[u8], peer: &PublicKey, now_ms: u64) -> bool {
-        let (local, remote) = (|ip| self.hosts.local(ip), |ip| self.hosts.remote(ip, Some(peer)));
-        let ends = |from, to| (local(from), remote(to));
-        let quoted_ends = |from, to| (remote(from), local(to));
-        self.lets(packet, (Direction::Out, Some(peer)), now_ms, ends, quoted_ends)
+        self.lets(packet, Path::Out(Some(peer)), now_ms)
     }
 
-    /// True if a packet from the peer may come in. `None`: no peer has its source address.
+    /// Returns true if a packet from the peer may come in. `None`: no peer has its source address.
     pub fn lets_in(&self, packet: &[u8], peer: Option<&PublicKey>, now_ms: u64) -> bool {
-        let (local, remote) = (|ip| self.hosts.local(ip), |ip| self.hosts.remote(ip, peer));
-        let ends = |from, to| (remote(from), local(to));
-        self.lets(packet, (Direction::In, peer), now_ms, ends, |from, to| (local(from), remote(to)))
+        self.lets(packet, Path::In(peer), now_ms)
     }
 
-    /// True if a gateway may pass on the packet. `peer` says which peer an address is behind that no machine has.
+    /// Returns true if a gateway may forward the packet. `peer` finds the peer that has an address, or leads to it.
     pub fn lets_through(
         &self,
         packet: &[u8],
         peer: impl Fn(IpAddr) -> Option<PublicKey>,
         now_ms: u64,
     ) -> bool {
-        let both = |from, to| (self.hosts.forwarded(from, &peer), self.hosts.forwarded(to, &peer));
-        self.lets(packet, (Direction::Through, None), now_ms, both, both)
+        self.lets(packet, Path::Through(&peer), now_ms)
     }
 
-    /// `ends` are those of the packet, and `quoted_ends` those of a packet that an error quotes.
-    fn lets<'f>(
-        &'f self,
-        packet: &[u8],
-        (direction, peer): (Direction, Option<&PublicKey>),
-        now_ms: u64,
-        ends: impl Fn(IpAddr, IpAddr) -> Ends<'f>,
-        quoted_ends: impl Fn(IpAddr, IpAddr) -> Ends<'f>,
-    ) -> bool {
-        let flow = self.passed.find(packet, peer, direction, now_ms);
-        if flow.as_ref().is_some_and(PassedFlow::is_known) {
-            return true;
-        }
-        let Some((source, target, _)) = addresses(packet) else { return false };
-        let judged = || match content(packet)? {
-            Content::Error => {
-                let (source, target, content) = quoted(packet)?;
-                let (from, to) = quoted_ends(source, target);
-                let (judgement, port, _) = self.judge((from?, to?), content, None);
-                Some((judgement, port, false))
-            }
-            content => {
-                let (from, to) = ends(source, target);
-                Some(self.judge((from?, to?), content, Some((source, target, now_ms))))
+    #[inline(always)]
+    fn lets(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
+        path.cache_key(packet, now_ms).is_some_and(|key| self.passed.contains(&key))
+            || self.evaluate(packet, path, now_ms)
+            || !self.has_rules
+    }
+
+    /// The slow path. A malformed packet has no flow to report, so only the caller counts it.
+    #[inline(never)]
+    fn evaluate(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
+        let (Some((source, target, _)), Some(content)) = (addresses(packet), content(packet))
+        else {
+            return false;
+        };
+        let flow = Key::of(source, target, content);
+        let fragments = later_fragments(packet).and_then(|later| Key::of(source, target, later));
+        let peers = (path.sender(source), path.reversed().sender(target));
+        let (rules, now) = (self.pair(path, source, target), now_ms as i64);
+
+        let mut table = self.memory.table();
+        let decision = match flow {
+            Some((key, sender)) => decide(rules, content, sender, table.get(&key, now)),
+            None => {
+                let judgement = self.judge_error(packet, path, |key| table.get(key, now));
+                Decision::stateless(judgement.unwrap_or(Judgement::Closed), Port::Other)
             }
         };
-        let (judgement, port, begins) = judged().unwrap_or((Judgement::Closed, Port::Other, false));
-        let rule = match judgement {
+        if decision.passes() {
+            let datagram = fragments.map(|(key, sender)| ((key, sender), Entry::new(sender, 0)));
+            for ((key, sender), entry) in flow.zip(decision.entry).into_iter().chain(datagram) {
+                let peers = if sender == Side::First { peers } else { (peers.1, peers.0) };
+                table.insert(key, Entry { peers, last_ms: now, ..entry }, now);
+            }
+        }
+        drop(table);
+
+        let rule = match decision.judgement {
             Judgement::Open(at) => {
-                if let Some(count) = self.counts.get(at).filter(|_| begins) {
+                if let Some(count) = self.counts.get(at).filter(|_| decision.opens) {
                     count.opened.fetch_add(1, Relaxed);
                 }
-                if let Some(flow) = flow {
-                    flow.remember();
+                if let Some(key) = path.cache_key(packet, now_ms) {
+                    self.passed.insert(&key);
                 }
                 return true;
             }
+            _ if !self.has_rules => return false,
             Judgement::Denied(at) => {
                 if let Some(count) = self.counts.get(at) {
                     count.dropped.fetch_add(1, Relaxed);
@@ -218,158 +233,60 @@ impl Filter {
             }
             Judgement::Closed => None,
         };
-        self.memory.drop_add((source, target, port, rule), now_ms);
+        if let (Content::Fragment { .. }, Some((key, _))) = (content, flow) {
+            self.memory.record_dropped_fragment(key, now_ms);
+        } else {
+            let datagram = fragments.map(|(key, _)| key);
+            self.memory.record_drop((source, target, decision.port, rule), datagram, now_ms);
+        }
         false
     }
 
-    /// `came`: the addresses of a packet, and when it came. Without it an answer needs no question.
-    fn judge(
+    fn pair(&self, path: Path, source: IpAddr, target: IpAddr) -> Pair<'_> {
+        let hosts = &self.hosts;
+        let (from, to) = match path {
+            _ if !self.has_rules => return Pair::Unrestricted,
+            Path::Out(peer) => (hosts.local(source), hosts.remote(target, peer)),
+            Path::In(peer) => (hosts.remote(source, peer), hosts.local(target)),
+            Path::Through(peer) => (hosts.forwarded(source, peer), hosts.forwarded(target, peer)),
+        };
+        from.zip(to).map_or(Pair::Unknown, |(from, to)| Pair::Known(&self.access, from, to))
+    }
+
+    /// The verdict on the packet that an ICMP error quotes; `None` if the error fails the checks of RFC 5927. Any router
+    /// on the path may send an error, so its source address needs no rule.
+    fn judge_error(
         &self,
-        (from, to): (&Sides, &Sides),
-        content: Content,
-        came: Option<(IpAddr, IpAddr, u64)>,
-    ) -> Decision {
-        let opened = |at: Option<usize>| at.map_or(Judgement::Closed, Judgement::Open);
-        let flow = |source, target| came.map(|(from, to, ms)| ((from, source, to, target), ms));
-        match content {
-            Content::Tcp { from: source, to: target, opens } => {
-                let there = self.access.judge(from, to, Port::Tcp(target));
-                let flow = flow(source, target);
-                if opens || is_open(there) {
-                    if let Some((flow, now_ms)) = flow.filter(|_| opens && is_open(there)) {
-                        self.memory.connections.begin(flow, now_ms);
-                    }
-                    return (there, Port::Tcp(target), opens);
-                }
-                let back = self.access.judge(to, from, Port::Tcp(source));
-                // Rules for the other direction do not keep this connection open.
-                if is_open(back) && flow.is_some_and(|(flow, ms)| self.memory.connects(flow, ms)) {
-                    return (there, Port::Tcp(target), false);
-                }
-                closest((there, Port::Tcp(target)), (back, Port::Tcp(source)))
-            }
-            Content::Udp { from: source, to: target } => {
-                let there = self.access.judge(from, to, Port::Udp(target));
-                let (flow, exchanges) = (flow(source, target), &self.memory.exchanges);
-                if is_open(there) {
-                    let is_new = flow.is_some_and(|(flow, now_ms)| exchanges.asked(flow, now_ms));
-                    return (there, Port::Udp(target), is_new);
-                }
-                let is_answer =
-                    |(flow, now_ms)| exchanges.beginner(flow, now_ms) == Some(End::Receiver);
-                if !flow.is_none_or(is_answer) {
-                    return (there, Port::Udp(target), false);
-                }
-                let back = self.access.judge(to, from, Port::Udp(source));
-                if let Some((flow, now_ms)) = flow.filter(|_| is_open(back)) {
-                    exchanges.refresh_flow(flow, now_ms);
-                }
-                closest((there, Port::Udp(target)), (back, Port::Udp(source)))
-            }
-            Content::Ping { is_answer } => {
-                let (asks, answers) = if is_answer { (to, from) } else { (from, to) };
-                let judgement = match self.access.opens(asks, answers) {
-                    Some(at) => Judgement::Open(at),
-                    // Only a rule that denies all ports denies this one.
-                    None => self.access.judge(asks, answers, Port::Other),
-                };
-                (judgement, Port::Other, !is_answer)
-            }
-            Content::Fragment => {
-                let any = self.access.opens(from, to).or_else(|| self.access.opens(to, from));
-                (opened(any), Port::Other, false)
-            }
-            Content::Other | Content::Error => {
-                let [there, back] =
-                    [(from, to), (to, from)].map(|(a, b)| self.access.judge(a, b, Port::Other));
-                closest((there, Port::Other), (back, Port::Other))
-            }
-        }
+        packet: &[u8],
+        path: Path,
+        entry: impl FnOnce(&Key) -> Option<Entry>,
+    ) -> Option<Judgement> {
+        let ((reporter, receiver, _), (source, target, content)) =
+            (addresses(packet)?, quoted(packet)?);
+        let (key, sender) = Key::of(source, target, content)?;
+        let entry = entry(&key)?;
+        let is_on_path =
+            receiver == source && entry.peer(sender.opposite()) == path.sender(reporter);
+        let rules = self.pair(path.reversed(), source, target);
+        is_on_path.then(|| decide(rules, content, sender, Some(entry)).judgement)
     }
 
-    /// The caller's time begins anew: what was dropped before has no age.
-    pub(crate) fn time_begins(&self) {
-        self.memory.drops.lock().unwrap_or_else(PoisonError::into_inner).clear();
-    }
-
-    /// What it has done so far.
+    /// The counters and recent drops.
     pub fn report(&self, now_ms: u64) -> FilterReport {
         let rules = self.access.rules().zip(&self.counts).map(|((_, name), count)| RuleCount {
             name: name.clone(),
             opened: count.opened.load(Relaxed),
             dropped: count.dropped.load(Relaxed),
         });
-        FilterReport { rules: rules.collect(), dropped: self.memory.dropped(now_ms) }
-    }
-}
-
-fn is_open(judgement: Judgement) -> bool {
-    matches!(judgement, Judgement::Open(_))
-}
-
-/// Of a packet that may belong to a connection from either end: what opens it, else what denies it.
-fn closest(there: (Judgement, Port), back: (Judgement, Port)) -> Decision {
-    let (judgement, port) = match (there.0, back.0) {
-        (Judgement::Closed, Judgement::Closed) => (Judgement::Closed, there.1.min(back.1)),
-        (_, Judgement::Open(_)) | (Judgement::Closed, _) => back,
-        _ => there,
-    };
-    (judgement, port, false)
-}
-
-impl FilterMemory {
-    /// True if the sender of a packet began its connection. No entry tells that of a connection from before a restart: there
-    /// the end with an ephemeral port counts as the beginner.
-    fn connects(&self, flow: Flow, now_ms: u64) -> bool {
-        let (_, source, _, target) = flow;
-        match self.connections.beginner(flow, now_ms) {
-            Some(end) => end == End::Sender,
-            None => source >= EPHEMERAL_PORTS && target < EPHEMERAL_PORTS,
-        }
-    }
-
-    /// The counts of these rules, which go on; those of others are forgotten.
-    fn counts_of(&self, access: &Access) -> Vec<Arc<Count>> {
-        let mut known = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::take(&mut *known);
-        let counts = access.rules().map(|(number, _)| {
-            let count = before.get(&number).cloned().unwrap_or_default();
-            known.insert(number, Arc::clone(&count));
-            count
-        });
-        counts.collect()
-    }
-
-    fn drop_add(&self, key: DropKey, now_ms: u64) {
-        let mut drops = self.drops.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = drops.get_mut(&key) {
-            (known.packets, known.last_ms) = (known.packets + 1, now_ms);
-            return;
-        }
-        if drops.len() >= DROPS_MAX {
-            let oldest = drops.iter().min_by_key(|(_, drops)| drops.last_ms);
-            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
-                drops.remove(&oldest);
-            }
-        }
-        drops.insert(key, Drops { packets: 1, last_ms: now_ms });
-    }
-
-    fn dropped(&self, now_ms: u64) -> Vec<Dropped> {
-        let drops = self.drops.lock().unwrap_or_else(PoisonError::into_inner);
-        let dropped = drops.iter().map(|((from, to, port, rule), drops)| Dropped {
-            from: *from,
-            to: *to,
-            port: *port,
-            rule: rule.clone(),
-            packets: drops.packets,
-            quiet_ms: now_ms.saturating_sub(drops.last_ms),
-        });
-        let mut dropped: Vec<Dropped> = dropped.collect();
-        dropped.sort_by_key(|dropped| dropped.quiet_ms);
-        dropped
+        // Drops by rules that are gone would mislead.
+        let dropped = if self.has_rules { self.memory.dropped(now_ms) } else { Vec::new() };
+        let mut table = self.memory.table();
+        let tracked = table.count(now_ms as i64) as u64;
+        FilterReport { rules: rules.collect(), dropped, tracked, evicted: table.evicted }
     }
 }
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tracking_tests;

@@ -1,85 +1,135 @@
-//! Remembers the flows whose packets passed within the current second. Their next packets pass without a judgement, which
-//! costs several times as much. Each filter has a table of its own, so that no packet passes by rules of before.
+//! The verdict cache: flows whose packets passed within the current second. A hit takes no lock and allocates nothing.
+//!
+//! Each filter has its own cache, so a policy change invalidates it. A busy flow misses once a second, which refreshes its
+//! entry in the connection table. Keys are compared in full: a hash collision costs time, and never passes a packet.
 
-use super::flows::seconds;
-use crate::PublicKey;
 use crate::packet::flow;
 use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU64, fence};
 
-/// Flows that are remembered: 32 KiB, which the processor's first cache holds.
-const FLOWS_MAX: usize = 4_096;
-/// Places where one flow may be: two busy flows that had one place between them would be judged again and again.
-const PLACES_EACH: usize = 4;
-/// A flow is a number in 64 bits: the second of its last judgement, and above that its hash.
-const TIME_BITS: u64 = (1 << 24) - 1;
+/// Number of slots: 128 KiB, allocated for the first flow.
+const SLOTS: usize = 2_048;
+/// Consecutive slots that may hold one flow. With a single slot, two busy flows could keep replacing each other.
+const WAYS: usize = 4;
 
-/// The direction of a packet, as seen from this machine.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Direction {
-    Out,
-    In,
-    Through,
-}
-
-/// The table.
+/// The verdict cache of one filter.
+#[derive(Default)]
 pub(super) struct PassedFlows {
-    places: Box<[Places]>,
+    slots: OnceLock<Box<[Slot]>>,
     hasher: RandomState,
 }
 
-type Places = [AtomicU64; PLACES_EACH];
+/// One direction of a flow, in one second.
+pub(super) struct CacheKey {
+    /// Never 0, which marks an empty slot.
+    second: u64,
+    /// Ports, protocol, IP version and direction.
+    header: u64,
+    peer: u64,
+    addresses: [u64; 4],
+}
 
-/// The flow of a packet, and the places where the table may have it.
-pub(super) struct PassedFlow<'f> {
-    places: &'f Places,
-    value: u64,
+/// A [`CacheKey`] in one cache line, behind a sequence lock.
+#[derive(Default)]
+#[repr(align(64))]
+struct Slot {
+    /// Odd during a write.
+    version: AtomicU64,
+    second: AtomicU64,
+    header: AtomicU64,
+    peer: AtomicU64,
+    addresses: [AtomicU64; 4],
+}
+
+impl CacheKey {
+    /// Returns `None` for a packet that the connection table must see.
+    #[inline(always)]
+    pub fn of(packet: &[u8], direction: u8, peer: u64, now_ms: u64) -> Option<Self> {
+        let (addresses, header) = flow(packet)?;
+        let header = header | u64::from(direction) << 56;
+        Some(Self { second: now_ms / 1_000 + 1, header, peer, addresses })
+    }
 }
 
 impl PassedFlows {
-    pub fn new() -> Self {
-        let places = (0..FLOWS_MAX / PLACES_EACH).map(|_| Places::default()).collect();
-        Self { places, hasher: RandomState::default() }
+    #[inline(always)]
+    fn index(&self, key: &CacheKey) -> usize {
+        let [a, b, c, d] = key.addresses;
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write_u64(a ^ b.rotate_left(16) ^ c.rotate_left(32) ^ d.rotate_left(48));
+        hasher.write_u64(key.header);
+        hasher.finish() as usize % SLOTS
     }
 
-    /// `None` for a packet that the rules always judge: the first packet of a connection, and all that is not TCP or UDP.
-    #[inline]
-    pub fn find(
-        &self,
-        packet: &[u8],
-        peer: Option<&PublicKey>,
-        direction: Direction,
-        now_ms: u64,
-    ) -> Option<PassedFlow<'_>> {
-        let (addresses, ports) = flow(packet)?;
-        let peer = peer.and_then(|key| key.first_chunk()).map_or(0, |key| u64::from_ne_bytes(*key));
-        let mut hasher = self.hasher.build_hasher();
-        match addresses {
-            // IPv4, without a loop.
-            [both] => hasher.write_u64(u64::from_ne_bytes(*both)),
-            _ => addresses.iter().for_each(|part| hasher.write_u64(u64::from_ne_bytes(*part))),
+    #[inline(always)]
+    pub fn contains(&self, key: &CacheKey) -> bool {
+        let index = self.index(key);
+        let ways = self.slots.get().and_then(|slots| slots.get(index..index + WAYS));
+        ways.is_some_and(|ways| ways.iter().any(|slot| slot.holds(key)))
+    }
+
+    /// Replaces a flow of an earlier second, or else one of this second.
+    pub fn insert(&self, key: &CacheKey) {
+        let slots = self.slots.get_or_init(|| (1..SLOTS + WAYS).map(|_| Slot::default()).collect());
+        let index = self.index(key);
+        let ways = slots.get(index..index + WAYS).unwrap_or_default();
+        let stale = ways.iter().find(|slot| slot.second.load(Relaxed) != key.second);
+        if let Some(slot) = stale.or_else(|| ways.get(key.header as usize % WAYS)) {
+            slot.store(key);
         }
-        hasher.write_u64(ports);
-        hasher.write_u64(peer.wrapping_add(direction as u64));
-        let hash = hasher.finish();
-        let places = self.places.get(hash as usize % (FLOWS_MAX / PLACES_EACH))?;
-        Some(PassedFlow { places, value: hash & !TIME_BITS | seconds(now_ms) })
     }
 }
 
-impl PassedFlow<'_> {
-    pub fn is_known(&self) -> bool {
-        self.places.iter().any(|place| place.load(Relaxed) == self.value)
+impl Slot {
+    #[inline(always)]
+    fn holds(&self, key: &CacheKey) -> bool {
+        let version = self.version.load(Acquire);
+        let differs = |known: &AtomicU64, word: u64| known.load(Relaxed) ^ word;
+        let ([a, b, c, d], [w, x, y, z]) = (&self.addresses, key.addresses);
+        let difference = differs(&self.second, key.second)
+            | differs(&self.header, key.header)
+            | differs(&self.peer, key.peer)
+            | differs(a, w)
+            | differs(b, x)
+            | differs(c, y)
+            | differs(d, z);
+        fence(Acquire);
+        (difference | (version & 1) | differs(&self.version, version)) == 0
     }
 
-    /// Replaces a flow of an earlier second, or else any.
-    pub fn remember(&self) {
-        let is_of_now = |place: &&AtomicU64| (place.load(Relaxed) ^ self.value) & TIME_BITS == 0;
-        let earlier = self.places.iter().find(|place| !is_of_now(place));
-        let any = (self.value >> 32) as usize % PLACES_EACH;
-        if let Some(place) = earlier.or_else(|| self.places.get(any)) {
-            place.store(self.value, Relaxed);
+    /// Does nothing while another thread writes the slot.
+    fn store(&self, key: &CacheKey) {
+        let version = self.version.load(Relaxed) & !1;
+        if self.version.compare_exchange(version, version + 1, Acquire, Relaxed).is_err() {
+            return;
         }
+        fence(Release);
+        self.second.store(key.second, Relaxed);
+        self.header.store(key.header, Relaxed);
+        self.peer.store(key.peer, Relaxed);
+        for (known, word) in self.addresses.iter().zip(key.addresses) {
+            known.store(word, Relaxed);
+        }
+        self.version.store(version + 2, Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_with_the_same_hash_stay_apart() {
+        let key = |addresses| CacheKey { second: 1, header: 7, peer: 9, addresses };
+        let (passed, other) = (key([1 << 16, 0, 0, 0]), key([0, 1, 0, 0]));
+        let cache = PassedFlows::default();
+        assert_eq!(cache.index(&passed), cache.index(&other));
+        cache.insert(&passed);
+        assert!(cache.contains(&passed) && !cache.contains(&other));
+        assert!(!cache.contains(&CacheKey { peer: 11, ..passed }));
+        assert!(!cache.contains(&CacheKey { second: 2, ..passed }));
     }
 }

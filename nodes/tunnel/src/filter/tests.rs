@@ -1,29 +1,30 @@
 //! Packets of TCP, UDP and ICMP, and a tenant whose rules change.
 
+use super::memory::DROPS_MAX;
 use super::*;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::id::NodeId;
-use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, Seq, TenantId};
+use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, NodeId, Seq, TenantId};
 use cvlan_core::machine::{Context, Machine};
 use cvlan_core::network_map::POLICY;
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::policy::PolicyCommand;
 use cvlan_core::policy::explain::{Subject, explain};
+use cvlan_core::policy::rule::Effect;
 use cvlan_core::sync::{Output, Session, View};
 use cvlan_core::tenant::{SigningKey, TenantCommand};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rules, State};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
-const ME: [u8; 4] = [10, 0, 0, 1];
-const CI: [u8; 4] = [10, 0, 0, 2];
-const DB: [u8; 4] = [10, 0, 0, 3];
+pub(super) const SYN: u8 = 0x02;
+pub(super) const ACK: u8 = 0x10;
+pub(super) const ME: [u8; 4] = [10, 0, 0, 1];
+pub(super) const CI: [u8; 4] = [10, 0, 0, 2];
+pub(super) const DB: [u8; 4] = [10, 0, 0, 3];
 
 /// A packet of IPv4 that carries this protocol.
-fn ipv4(from: [u8; 4], to: [u8; 4], protocol: u8, own: &[u8]) -> Vec<u8> {
+pub(super) fn ipv4(from: [u8; 4], to: [u8; 4], protocol: u8, own: &[u8]) -> Vec<u8> {
     let mut packet = vec![0; 20];
     (packet[0], packet[9]) = (0x45, protocol);
     packet[12..16].copy_from_slice(&from);
@@ -38,17 +39,17 @@ fn ports(from: u16, to: u16) -> Vec<u8> {
     [from.to_be_bytes(), to.to_be_bytes()].concat()
 }
 
-fn tcp(from: ([u8; 4], u16), to: ([u8; 4], u16), flags: u8) -> Vec<u8> {
+pub(super) fn tcp(from: ([u8; 4], u16), to: ([u8; 4], u16), flags: u8) -> Vec<u8> {
     let mut own = [ports(from.1, to.1), vec![0; 16]].concat();
     (own[12], own[13]) = (0x50, flags);
     ipv4(from.0, to.0, 6, &own)
 }
 
-fn udp(from: ([u8; 4], u16), to: ([u8; 4], u16)) -> Vec<u8> {
+pub(super) fn udp(from: ([u8; 4], u16), to: ([u8; 4], u16)) -> Vec<u8> {
     ipv4(from.0, to.0, 17, &[ports(from.1, to.1), vec![0; 4]].concat())
 }
 
-fn icmp(from: [u8; 4], to: [u8; 4], kind: u8, about: &[u8]) -> Vec<u8> {
+pub(super) fn icmp(from: [u8; 4], to: [u8; 4], kind: u8, about: &[u8]) -> Vec<u8> {
     ipv4(from, to, 1, &[&[kind, 0, 0, 0, 0, 0, 0, 0][..], about].concat())
 }
 
@@ -57,7 +58,7 @@ fn label(address: [u8; 4]) -> Vec<u8> {
     [address, address].concat()
 }
 
-fn member(address: [u8; 4]) -> FilterMember {
+pub(super) fn member(address: [u8; 4]) -> FilterMember {
     FilterMember {
         public_key: [address[3]; 32],
         addresses: vec![address.into()],
@@ -67,7 +68,7 @@ fn member(address: [u8; 4]) -> FilterMember {
 }
 
 /// `allow tcp/22`, for connections from one machine to another.
-fn rule(number: u32, what: &str, from: [u8; 4], to: [u8; 4]) -> v1::AccessRule {
+pub(super) fn rule(number: u32, what: &str, from: [u8; 4], to: [u8; 4]) -> v1::AccessRule {
     let (effect, ports) = what.split_once(' ').unwrap();
     let end =
         |address| Some(v1::AccessEnd { any_of: vec![label(address)], ..v1::AccessEnd::default() });
@@ -82,13 +83,13 @@ fn rule(number: u32, what: &str, from: [u8; 4], to: [u8; 4]) -> v1::AccessRule {
     }
 }
 
-fn filter(rules: &[v1::AccessRule], memory: &Arc<FilterMemory>) -> Filter {
+pub(super) fn filter(rules: &[v1::AccessRule], memory: &Arc<FilterMemory>) -> Filter {
     let members = [CI, DB].map(member);
     Filter::new(Access::read(rules, 0), Some(&member(ME)), &members, memory.clone())
 }
 
 /// As the tunnel asks, for a packet of this machine and one for it.
-fn passes(filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
+pub(super) fn passes(filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
     let key = |at: usize| [packet[at]; 32];
     match packet[12..16] == ME {
         true => filter.lets_out(packet, &key(19), now_ms),
@@ -137,7 +138,7 @@ fn packets_pass_by_the_direction_of_their_connection() {
     }
     let report = filter.report(1);
     let counts: Vec<_> = report.rules.iter().map(|rule| (rule.opened, rule.dropped)).collect();
-    assert_eq!(counts, [(2, 0), (3, 0), (0, 3)]);
+    assert_eq!(counts, [(2, 0), (4, 0), (0, 3)]);
     let denied = |dropped: &&Dropped| dropped.rule.as_deref() == Some("r3");
     let denied: Vec<_> = report.dropped.iter().filter(denied).collect();
     assert!(denied.iter().all(|dropped| dropped.port == Port::Tcp(80)), "{denied:?}");
@@ -164,7 +165,7 @@ fn a_new_rule_counts_for_the_next_packet_of_an_open_connection() {
 
 #[test]
 fn a_closed_direction_ends_only_what_began_in_it() {
-    let (memory, restarted) = (Arc::default(), Arc::default());
+    let [memory, restarted]: [Arc<FilterMemory>; 2] = Default::default();
     let both = [rule(1, "allow all", ME, CI), rule(2, "allow all", CI, ME)];
     let (mine, theirs) = (((ME, 40_000), (CI, 22)), ((CI, 40_000), (ME, 22)));
     let (asked, served) = (((ME, 123), (CI, 123)), ((CI, 9), (ME, 53)));
@@ -179,6 +180,7 @@ fn a_closed_direction_ends_only_what_began_in_it() {
 
     let closed = [&both[..], &[rule(3, "deny all", ME, CI)]].concat();
     let after = filter(&closed, &memory);
+    restarted.load_table(&memory.save_table(2, 0).unwrap(), 2, 0).unwrap();
     let again = filter(&closed, &restarted);
     for (what, filter) in [("at once", &after), ("after a restart", &again)] {
         assert!(!passes(filter, &tcp(mine.0, mine.1, ACK), 2), "{what}");
@@ -405,7 +407,10 @@ fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
                 continue;
             }
             let [a, b] = [machine(from), machine(to)].map(|node| Subject::new(home, node));
-            let there = explain(&policy, &a, &b, 0).open;
+            let explanation = explain(&policy, &a, &b, 0);
+            let denies = explanation.rules.iter().filter(|found| found.rule.effect == Effect::Deny);
+            let is_denied = |port| denies.clone().any(|found| found.ports.has(Port::Tcp(port)));
+            let there = &explanation.open;
             let back = explain(&policy, &b, &a, 0).open;
             let ends = [from, to].map(|n| machine(n).ipv4.octets());
             let mut check = |what: &str, packet: Vec<u8>, expected: bool| {
@@ -420,7 +425,7 @@ fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
                 let (source, target) = ((ends[0], 23), (ends[1], port));
                 let is_open = there.has(Port::Tcp(port));
                 check("SYN", tcp(source, target, SYN), is_open);
-                let is_open = is_open || back.has(Port::Tcp(23));
+                let is_open = is_open || back.has(Port::Tcp(23)) && !is_denied(port);
                 check("data", tcp(source, target, ACK), is_open);
             }
             let question = udp((ends[0], 1_000 + seed), (ends[1], 53));

@@ -19,146 +19,195 @@ const AUTHENTICATION: u8 = 51;
 /// Such headers of one packet that are looked at.
 const HEADERS_MAX: usize = 8;
 
+/// The fragment offset and the flag "more fragments".
+const IPV4_FRAGMENT_BITS: u16 = 0x3fff;
+const IPV6_FRAGMENT_BITS: u16 = 0xfff9;
+/// Protocols that carry bulk traffic and are tracked without ports: IP-in-IP, IPv6-in-IP, GRE, ESP and SCTP.
+const PORTLESS: [u8; 5] = [4, 41, 47, 50, 132];
+
 /// Of an ICMP message, before what it carries.
 const ICMP_BYTES: usize = 8;
 
-/// Packets of one series have the same.
+/// The fields of a packet that the filter reads, apart from its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// Source and destination port. `opens`: it is the first of a connection.
-    Tcp { from: u16, to: u16, opens: bool },
+    /// Source and destination port.
+    Tcp { from: u16, to: u16, segment: Segment },
     /// Source and destination port.
     Udp { from: u16, to: u16 },
-    /// `is_answer`: a pong.
-    Ping { is_answer: bool },
+    /// An echo request or reply, with its identifier.
+    Ping { id: u16, is_answer: bool },
     /// An ICMP error: it quotes the packet that it is about.
     Error,
-    /// A packet that was cut, without its first piece.
-    Fragment,
-    /// Another protocol.
-    Other,
+    /// A fragment other than the first. `protocol` is 0 for IPv6, where it does not identify the datagram.
+    Fragment { protocol: u8, id: u32 },
+    /// Another protocol, by its number.
+    Other(u8),
 }
 
-/// The protocol that a packet carries, where that begins, and the offset of a fragment in units of 8 bytes.
-pub(super) fn carried(packet: &[u8]) -> Option<(u8, usize, u16)> {
-    if packet.first()? >> 4 == 4 {
-        let length = usize::from(packet.first()? & 0x0f) * 4;
-        let offset = u16_at(packet, 6)? & 0x1fff;
-        return (length >= IPV4_BYTES).then_some((*packet.get(9)?, length, offset));
+/// The effect of a TCP segment on the state of its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Segment {
+    /// SYN without ACK, whatever the other flags are.
+    Syn,
+    SynAck,
+    Fin,
+    Reset,
+    /// None of SYN, FIN and RST.
+    Ack,
+}
+
+impl Segment {
+    fn of(flags: u8) -> Self {
+        match flags {
+            _ if flags & (SYN | ACK) == SYN => Self::Syn,
+            _ if flags & RESET != 0 => Self::Reset,
+            _ if flags & SYN != 0 => Self::SynAck,
+            _ if flags & FIN != 0 => Self::Fin,
+            _ => Self::Ack,
+        }
     }
-    let (mut next, mut at, mut offset) = (*packet.get(6)?, IPV6_BYTES, 0);
+}
+
+/// The result of walking the IP headers.
+struct Headers {
+    is_ipv4: bool,
+    protocol: u8,
+    /// Where the payload starts.
+    at: usize,
+    /// Of a fragment, in units of 8 bytes.
+    offset: u16,
+    /// For any fragment: the content of its datagram's later fragments.
+    fragment: Option<Content>,
+}
+
+fn headers(packet: &[u8]) -> Option<Headers> {
+    if packet.first()? >> 4 == 4 {
+        let (at, protocol) = (usize::from(packet.first()? & 0x0f) * 4, *packet.get(9)?);
+        let (id, field) = (u32::from(u16_at(packet, 4)?), u16_at(packet, 6)?);
+        let fragment =
+            (field & IPV4_FRAGMENT_BITS != 0).then_some(Content::Fragment { protocol, id });
+        let headers = Headers { is_ipv4: true, protocol, at, offset: field & 0x1fff, fragment };
+        return (at >= IPV4_BYTES).then_some(headers);
+    }
+    let protocol = *packet.get(6)?;
+    let mut headers =
+        Headers { is_ipv4: false, protocol, at: IPV6_BYTES, offset: 0, fragment: None };
     for _ in 0..HEADERS_MAX {
+        let at = headers.at;
         let length = |units: usize| Some((usize::from(*packet.get(at + 1)?) + 1) * units);
-        let behind = match next {
-            HOP_OPTIONS | ROUTING | OPTIONS => at + length(8)?,
-            AUTHENTICATION => at + length(4)? + 4,
+        headers.at += match headers.protocol {
+            HOP_OPTIONS | ROUTING | OPTIONS => length(8)?,
+            AUTHENTICATION => length(4)? + 4,
+            // A fragment inside a fragment could hide the ports.
+            FRAGMENT if headers.fragment.is_some() => return None,
             FRAGMENT => {
-                offset = u16_at(packet, at + 2)? >> 3;
-                at + 8
+                let (field, id) = (u16_at(packet, at + 2)?, u32_at(packet, at + 4)?);
+                let is_fragment = field & IPV6_FRAGMENT_BITS != 0;
+                headers.offset = field >> 3;
+                headers.fragment = is_fragment.then_some(Content::Fragment { protocol: 0, id });
+                8
             }
-            _ => return Some((next, at, offset)),
+            _ => return Some(headers),
         };
-        next = *packet.get(at)?;
-        at = behind;
-        if offset > 0 {
-            return Some((next, at, offset));
+        headers.protocol = *packet.get(at)?;
+        if headers.offset > 0 {
+            return Some(headers);
         }
     }
     None
 }
 
-/// `None` if a header that rules need is not whole, or is hidden: no packet that they allow is so.
-pub(crate) fn content(packet: &[u8]) -> Option<Content> {
-    let (protocol, at, offset) = carried(packet)?;
-    if offset > 0 {
-        // The flags of a TCP header would be in the second piece (RFC 3128).
-        let is_hidden = protocol == PROTOCOL_TCP && offset == 1;
-        return (!is_hidden).then_some(Content::Fragment);
-    }
-    let own = packet.get(at..)?;
-    match protocol {
-        PROTOCOL_TCP => {
-            own.get(TCP_BYTES - 1)?;
-            let opens = own.get(13)? & (SYN | ACK) == SYN;
-            Some(Content::Tcp { from: u16_at(own, 0)?, to: u16_at(own, 2)?, opens })
+impl Headers {
+    /// Reads at most 8 bytes of the payload, which is all that an ICMP error has to quote.
+    fn content(&self, packet: &[u8], segment: Segment) -> Option<Content> {
+        if self.offset > 0 {
+            return self.fragment;
         }
-        PROTOCOL_UDP => {
-            own.get(UDP_BYTES - 1)?;
-            Some(Content::Udp { from: u16_at(own, 0)?, to: u16_at(own, 2)? })
+        let own = packet.get(self.at..)?;
+        let ping = |is_answer| Some(Content::Ping { id: u16_at(own, 4)?, is_answer });
+        match (self.protocol, self.is_ipv4) {
+            (PROTOCOL_TCP, _) => {
+                Some(Content::Tcp { from: u16_at(own, 0)?, to: u16_at(own, 2)?, segment })
+            }
+            (PROTOCOL_UDP, _) => Some(Content::Udp { from: u16_at(own, 0)?, to: u16_at(own, 2)? }),
+            (PROTOCOL_ICMP, true) => match *own.first()? {
+                PING => ping(false),
+                PONG => ping(true),
+                kind if ERRORS.contains(&kind) => Some(Content::Error),
+                _ => Some(Content::Other(PROTOCOL_ICMP)),
+            },
+            (PROTOCOL_ICMPV6, false) => match *own.first()? {
+                ..PING_IPV6 => Some(Content::Error),
+                PING_IPV6 => ping(false),
+                PONG_IPV6 => ping(true),
+                _ => Some(Content::Other(PROTOCOL_ICMPV6)),
+            },
+            (protocol, _) => Some(Content::Other(protocol)),
         }
-        PROTOCOL_ICMP | PROTOCOL_ICMPV6 => {
-            let kind = *own.first()?;
-            Some(match (protocol, kind) {
-                (PROTOCOL_ICMP, PING) | (PROTOCOL_ICMPV6, PING_IPV6) => {
-                    Content::Ping { is_answer: false }
-                }
-                (PROTOCOL_ICMP, PONG) | (PROTOCOL_ICMPV6, PONG_IPV6) => {
-                    Content::Ping { is_answer: true }
-                }
-                (PROTOCOL_ICMPV6, ..PING_IPV6) => Content::Error,
-                (PROTOCOL_ICMP, kind) if ERRORS.contains(&kind) => Content::Error,
-                _ => Content::Other,
-            })
-        }
-        _ => Some(Content::Other),
     }
 }
 
-/// The addresses of a packet that belongs to a flow of TCP or UDP, and a number for its ports and protocol. `None` for all
-/// that is not the common case: fragments, options of IP, and the first packet of a connection.
-#[inline]
-pub(crate) fn flow(packet: &[u8]) -> Option<(&[[u8; 8]], u64)> {
-    let is_ipv4 = *packet.first()? == 0x45;
-    let (protocol, at) = if is_ipv4 {
-        // Apart from "do not fragment".
-        if u16_at(packet, 6)? & 0x3fff != 0 {
-            return None;
+/// The protocol that a packet carries, where that begins, and the offset of a fragment in units of 8 bytes.
+pub(super) fn carried(packet: &[u8]) -> Option<(u8, usize, u16)> {
+    headers(packet).map(|headers| (headers.protocol, headers.at, headers.offset))
+}
+
+/// Returns `None` if a header that the rules need is truncated or hidden.
+pub(crate) fn content(packet: &[u8]) -> Option<Content> {
+    let headers = headers(packet)?;
+    let flags = match (headers.protocol, headers.offset) {
+        (PROTOCOL_TCP, 0) => *packet.get(headers.at..headers.at + TCP_BYTES)?.get(13)?,
+        // This fragment would overwrite the TCP flags (RFC 3128).
+        (PROTOCOL_TCP, 1) => return None,
+        (PROTOCOL_UDP, 0) if packet.len() < headers.at + UDP_BYTES => return None,
+        _ => 0,
+    };
+    headers.content(packet, Segment::of(flags))
+}
+
+/// For a first fragment: the content of the fragments that follow it.
+pub(crate) fn later_fragments(packet: &[u8]) -> Option<Content> {
+    headers(packet).filter(|headers| headers.offset == 0)?.fragment
+}
+
+/// The addresses of a packet, and 41 bits for its ports, protocol and IP version. Returns `None` for all but the common
+/// case: fragments, IP options, extension headers, ICMP, and segments that change the TCP state.
+#[inline(always)]
+pub(crate) fn flow(packet: &[u8]) -> Option<([u64; 4], u64)> {
+    let word = |at: usize| Some(u64::from_ne_bytes(*packet.get(at..)?.first_chunk()?));
+    let (addresses, protocol, own, version) = match *packet.first()? {
+        0x45 => {
+            let own = packet.get(IPV4_BYTES..)?;
+            if u16_at(packet, 6)? & IPV4_FRAGMENT_BITS != 0 {
+                return None;
+            }
+            ([word(12)?, 0, 0, 0], *packet.get(9)?, own, 0)
         }
-        (*packet.get(9)?, IPV4_BYTES)
-    } else if packet.first()? >> 4 == 6 {
-        (*packet.get(6)?, IPV6_BYTES)
+        0x60..=0x6f => {
+            let own = packet.get(IPV6_BYTES..)?;
+            ([word(8)?, word(16)?, word(24)?, word(32)?], *packet.get(6)?, own, 1 << 40)
+        }
+        _ => return None,
+    };
+    let ports = if protocol == PROTOCOL_TCP {
+        let header: &[u8; TCP_BYTES] = own.first_chunk()?;
+        u32_at(header, 0).filter(|_| header[13] & (SYN | FIN | RESET) == 0)?
+    } else if protocol == PROTOCOL_UDP {
+        u32_at(own.get(..UDP_BYTES)?, 0)?
+    } else if PORTLESS.contains(&protocol) {
+        0
     } else {
         return None;
     };
-    let own = packet.get(at..)?;
-    let is_plain = match protocol {
-        PROTOCOL_TCP => own.len() >= TCP_BYTES && own.get(13)? & SYN == 0,
-        PROTOCOL_UDP => own.len() >= UDP_BYTES,
-        _ => false,
-    };
-    if !is_plain {
-        return None;
-    }
-    let addresses = packet.get(if is_ipv4 { 12..IPV4_BYTES } else { 8..IPV6_BYTES })?;
-    Some((addresses.as_chunks().0, u64::from(u32_at(own, 0)?) | u64::from(protocol) << 32))
+    Some((addresses, u64::from(ports) | u64::from(protocol) << 32 | version))
 }
 
-/// What an ICMP error is about: source and destination of the packet, and its content. An error may quote 8 bytes of a
-/// TCP header, so that nothing says whether the packet opened a connection.
+/// The packet that an ICMP error quotes: its source, destination and content. The quote may end before the TCP flags.
 pub(crate) fn quoted(packet: &[u8]) -> Option<(IpAddr, IpAddr, Content)> {
-    let (_, at, _) = carried(packet)?;
-    let quote = packet.get(at + ICMP_BYTES..)?;
+    let quote = packet.get(headers(packet)?.at + ICMP_BYTES..)?;
     let (source, target, _) = addresses(quote)?;
-    let (protocol, at, offset) = carried(quote)?;
-    let ports = || {
-        let own = quote.get(at..)?;
-        Some((u16_at(own, 0)?, u16_at(own, 2)?))
-    };
-    let content = match protocol {
-        _ if offset > 0 => Content::Fragment,
-        PROTOCOL_TCP => {
-            let (from, to) = ports()?;
-            Content::Tcp { from, to, opens: false }
-        }
-        PROTOCOL_UDP => {
-            let (from, to) = ports()?;
-            Content::Udp { from, to }
-        }
-        // Errors are about no errors, so it was a ping.
-        PROTOCOL_ICMP | PROTOCOL_ICMPV6 => Content::Ping { is_answer: false },
-        _ => Content::Other,
-    };
-    Some((source, target, content))
+    Some((source, target, headers(quote)?.content(quote, Segment::Ack)?))
 }
 
 #[cfg(test)]
@@ -182,31 +231,38 @@ mod tests {
     #[test]
     fn contents() {
         let (syn, udp) = (tcp(SYN), [0, 7, 0, 53, 0, 8, 0, 0]);
-        let opens = |opens| Some(Content::Tcp { from: 7, to: 22, opens });
-        let ping = |is_answer| Some(Content::Ping { is_answer });
+        let segment = |segment| Some(Content::Tcp { from: 7, to: 22, segment });
+        let later = |protocol, id| Some(Content::Fragment { protocol, id });
+        let ping = |is_answer| Some(Content::Ping { id: 5, is_answer });
         let options = [PROTOCOL_TCP, 0, 0, 0, 0, 0, 0, 0];
         let fragment = |units: u8| [PROTOCOL_TCP, 0, 0, (units << 3) | 1, 0, 0, 0, 9];
+        let nested = [[FRAGMENT, 0, 0, 1, 0, 0, 0, 8], fragment(0)].concat();
         for (what, is_ipv6, protocol, between, own, wanted) in [
-            ("a connection begins", false, PROTOCOL_TCP, &[][..], &syn[..], opens(true)),
-            ("it goes on", false, PROTOCOL_TCP, &[], &tcp(SYN | ACK), opens(false)),
-            ("IPv6", true, PROTOCOL_TCP, &[], &tcp(ACK), opens(false)),
+            ("a connection begins", false, PROTOCOL_TCP, &[][..], &syn[..], segment(Segment::Syn)),
+            ("it goes on", false, PROTOCOL_TCP, &[], &tcp(SYN | ACK), segment(Segment::SynAck)),
+            ("it ends", false, PROTOCOL_TCP, &[], &tcp(FIN | ACK), segment(Segment::Fin)),
+            ("a reset", false, PROTOCOL_TCP, &[], &tcp(RESET | ACK), segment(Segment::Reset)),
+            ("SYN with FIN", false, PROTOCOL_TCP, &[], &tcp(SYN | FIN), segment(Segment::Syn)),
+            ("nested fragments", true, FRAGMENT, &nested, &syn, None),
+            ("IPv6", true, PROTOCOL_TCP, &[], &tcp(ACK), segment(Segment::Ack)),
             ("UDP", true, PROTOCOL_UDP, &[], &udp, Some(Content::Udp { from: 7, to: 53 })),
-            ("behind options", true, HOP_OPTIONS, &options, &syn, opens(true)),
-            ("the first piece", true, FRAGMENT, &fragment(0), &syn, opens(true)),
+            ("behind options", true, HOP_OPTIONS, &options, &syn, segment(Segment::Syn)),
+            ("the first piece", true, FRAGMENT, &fragment(0), &syn, segment(Segment::Syn)),
             ("flags in the second piece", true, FRAGMENT, &fragment(1), &syn, None),
-            ("a later piece", true, FRAGMENT, &fragment(9), &[], Some(Content::Fragment)),
+            ("a later piece", true, FRAGMENT, &fragment(9), &[], later(0, 9)),
             ("half a header", false, PROTOCOL_TCP, &[], &syn[..12], None),
             ("half a header of options", true, HOP_OPTIONS, &[], &[], None),
-            ("a ping", false, PROTOCOL_ICMP, &[], &[8, 0], ping(false)),
-            ("a pong", true, PROTOCOL_ICMPV6, &[], &[129, 0], ping(true)),
+            ("a ping", false, PROTOCOL_ICMP, &[], &[8, 0, 0, 0, 0, 5], ping(false)),
+            ("a pong", true, PROTOCOL_ICMPV6, &[], &[129, 0, 0, 0, 0, 5], ping(true)),
             ("an error", true, PROTOCOL_ICMPV6, &[], &[2, 0], Some(Content::Error)),
-            ("a query", false, PROTOCOL_ICMP, &[], &[13, 0], Some(Content::Other)),
-            ("GRE", false, 47, &[], &[], Some(Content::Other)),
+            ("a query", false, PROTOCOL_ICMP, &[], &[13, 0], Some(Content::Other(1))),
+            ("GRE", false, 47, &[], &[], Some(Content::Other(47))),
         ] {
             assert_eq!(content(&packet(is_ipv6, protocol, between, own)), wanted, "{what}");
         }
         let mut piece = packet(false, PROTOCOL_TCP, &[], &syn);
-        for (offset, wanted) in [(0, opens(true)), (1, None), (2, Some(Content::Fragment))] {
+        for (offset, wanted) in [(0, segment(Segment::Syn)), (1, None), (2, later(PROTOCOL_TCP, 0))]
+        {
             piece[7] = offset;
             assert_eq!(content(&piece), wanted, "offset {offset}");
         }
@@ -219,7 +275,7 @@ mod tests {
         let error = packet(false, PROTOCOL_ICMP, &[3, 13, 0, 0, 0, 0, 0, 0], &about);
         let quoted = quoted(&error).unwrap();
         let ips = ([10, 0, 0, 0].into(), [11, 0, 0, 0].into());
-        let content = Content::Tcp { from: 7, to: 22, opens: false };
+        let content = Content::Tcp { from: 7, to: 22, segment: Segment::Ack };
         assert_eq!(quoted, (ips.0, ips.1, content));
     }
 }

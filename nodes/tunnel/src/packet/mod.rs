@@ -12,7 +12,7 @@ mod mss;
 mod refusal;
 mod run;
 
-pub(crate) use content::{Content, content, flow, quoted};
+pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
 pub(crate) use frame::{Frame, header_write};
 pub(crate) use mss::clamp_mss;
 pub(crate) use refusal::{refusal, too_long};

@@ -6,7 +6,9 @@ use super::socket::Inbox;
 use super::*;
 use crate::MTU_MIN;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
-use crate::packet::{Content, PACKETS_MAX, Run, VNET_BYTES, addresses, clamp_mss, content};
+use crate::packet::{
+    Content, PACKETS_MAX, Run, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
+};
 use std::io::IoSlice;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -267,8 +269,10 @@ impl Plane {
         for Opened { packet, text } in opened {
             let bytes = buffer.get(packet.clone()).unwrap_or_default();
             let Some((source, to, _)) = addresses(bytes) else { continue };
-            // The switch has said where the others of a connection go. Each error is about another packet.
-            let about = content(bytes).filter(|content| *content != Content::Error);
+            // The switch has said where the others of a connection go. The filter must see each error and first fragment.
+            let is_repeatable =
+                |content: &Content| *content != Content::Error && later_fragments(bytes).is_none();
+            let about = content(bytes).filter(is_repeatable);
             let series = about.map(|content| (source, to, content));
             if series.is_none() || known.as_ref().is_none_or(|(known, _)| *known != series) {
                 known = self.peer_of(pass, bytes, to).map(|peer| (series, peer));

@@ -27,7 +27,7 @@ pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
 pub use user_stack::{PacketPort, UserStack};
 
-use crate::clock::clock;
+use crate::clock::{clock, epoch};
 use crate::datagram::{DatagramKind, DatagramSource, Destination, SendVia};
 use crate::drops::DropCounters;
 use crate::noise::{HANDSHAKE_QUEUE_MAX, Handshakes, PeerId};
@@ -162,7 +162,7 @@ impl Plane {
         let (commands, received) = channel();
         let (relayed, from_relay) = sync_channel(RELAYED_MAX);
         let plane = Arc::new(Plane {
-            began: clock(),
+            began: epoch(),
             mtu: usize::from(mtu),
             peers: RwLock::default(),
             socket,
@@ -203,7 +203,7 @@ impl Plane {
         Ok(running)
     }
 
-    /// Milliseconds of this data plane, never 0.
+    /// The same as [`crate::uptime_ms`], so that the connection table outlives a data plane.
     fn now_ms(&self) -> u64 {
         clock().saturating_duration_since(self.began).as_millis() as u64 + 1
     }

@@ -51,7 +51,7 @@ impl Plane {
             drop(table);
             // The filter does not know the peer either, and remembers the drop.
             let lets = |filter: Arc<Filter>| filter.lets_out(packet, &[0; 32], self.now_ms());
-            if is_gone && !filter.is_some_and(lets) {
+            if is_gone && !filter.filter(|filter| filter.has_rules()).is_some_and(lets) {
                 self.answer(refusal(packet));
             }
             // The kernel sends router solicitations and multicast reports to every device.

@@ -274,6 +274,16 @@ fn access_rules_hold_back_packets_between_peers() {
     assert_eq!(icmp.icmp_type(), Icmpv4Type::DestinationUnreachable(why));
     assert_eq!(switch.filter_report().dropped.len(), 1);
     assert_eq!(switch.drops()[0].0, cvlan_tunnel::DropReason::Filtered);
+    // A router beyond the exit node reports an error from a private address.
+    for (quoted, passes) in [("8.8.8.8", true), ("8.8.4.4", false)] {
+        let mut error = Vec::new();
+        PacketBuilder::ipv4([172, 16, 0, 1], [10, 9, 0, 2], 9)
+            .icmpv4(Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Host))
+            .write(&mut error, &udp("10.9.0.2", quoted)[..28])
+            .unwrap();
+        let expected = if passes { Verdict::Forward } else { Verdict::Drop };
+        assert_eq!(switch.pass(&error), expected, "about {quoted}");
+    }
     // The gateway itself answers all machines.
     answer(&switch, &ping("10.9.0.3", "10.9.0.1"));
     table.whole(None, &[]);

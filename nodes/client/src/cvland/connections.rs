@@ -1,0 +1,94 @@
+//! `connections.bin`: the connection table between an orderly stop and the next start. Gateways use it, too.
+//!
+//! A start empties the file, so a crash never brings back an old table. The empty file also records that the last process
+//! tracked connections.
+
+use super::files::replace;
+use cvlan_system::tcp_sockets::tcp_connections;
+use cvlan_tunnel::{FilterMemory, SAVED_TABLE_BYTES_MAX, uptime_ms};
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Read};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+pub(super) const CONNECTIONS: &str = "connections.bin";
+
+/// A connection table and its file. A failure of the file is only logged: the filter then picks connections up mid-stream.
+pub struct ConnectionFile {
+    path: PathBuf,
+    memory: Arc<FilterMemory>,
+    /// No earlier process has tracked connections in this directory.
+    is_first_start: bool,
+}
+
+impl ConnectionFile {
+    /// Loads the table that was saved in `directory` into `memory`, and empties the file.
+    pub fn load(directory: &Path, memory: Arc<FilterMemory>) -> Self {
+        let path = directory.join(CONNECTIONS);
+        let saved = read(&path);
+        let is_first_start = saved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let emptied =
+            OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&path);
+        let problem = match (saved, emptied) {
+            _ if is_first_start => None,
+            (Ok(bytes), _) if bytes.is_empty() => None,
+            (Ok(bytes), Ok(_)) => memory
+                .load_table(&bytes, uptime_ms(), unix_ms())
+                .err()
+                .map(|error| error.to_string()),
+            (Err(error), _) | (_, Err(error)) => Some(error.to_string()),
+        };
+        if let Some(problem) = problem {
+            let path = path.display();
+            tracing::warn!(
+                "{path} is ignored: {problem}; open connections are picked up mid-stream"
+            );
+        }
+        Self { path, memory, is_first_start }
+    }
+
+    /// After an upgrade from a version without connection tracking, takes the connections of `addresses` from the kernel.
+    /// Mid-stream pickup alone would end an allowed connection whose reverse direction is denied.
+    pub(super) fn adopt_sockets(&self, addresses: &[IpAddr]) {
+        if !self.is_first_start || addresses.is_empty() {
+            return;
+        }
+        let connections = tcp_connections().unwrap_or_else(|error| {
+            tracing::warn!("cannot list the TCP sockets: {error}; they are picked up mid-stream");
+            Vec::new()
+        });
+        for open in connections.iter().filter(|open| addresses.contains(&open.local.ip())) {
+            let (initiator, responder) =
+                if open.is_inbound { (open.remote, open.local) } else { (open.local, open.remote) };
+            self.memory.add_connection(initiator, responder, uptime_ms());
+        }
+    }
+
+    /// Call it after the data plane has stopped, so that the table is final.
+    pub fn save(&self) {
+        if let Some(bytes) = self.memory.save_table(uptime_ms(), unix_ms())
+            && let Err(error) = replace(&self.path, &bytes)
+        {
+            tracing::warn!("the connection table is not saved: {error}");
+        }
+    }
+
+    /// Forgets all connections, as when the machine leaves its CVLAN.
+    pub(super) fn clear(&self) {
+        self.memory.clear_table();
+    }
+}
+
+/// A longer file is cut, and then fails its checksum.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(SAVED_TABLE_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}

@@ -1,0 +1,193 @@
+//! Decides about one packet, from the rules and the entry of its flow. The caller applies the result to the table.
+
+use super::flow::{Entry, Side};
+use crate::packet::{Content, Segment};
+use cvlan_core::policy::access::{Access, Judgement, Sides};
+use cvlan_core::policy::port::Port;
+
+/// The first ephemeral port of most systems. It only chooses the port in a drop report, never the verdict.
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
+/// Passes a packet without naming a rule.
+const PASS: Judgement = Judgement::Open(usize::MAX);
+
+/// The rules from the sender of a packet to its receiver.
+#[derive(Clone, Copy)]
+pub(super) enum Pair<'f> {
+    /// The tenant has no rules.
+    Unrestricted,
+    /// An endpoint is unknown, as when the rules hide it.
+    Unknown,
+    Known(&'f Access, &'f Sides, &'f Sides),
+}
+
+impl Pair<'_> {
+    fn reversed(self) -> Self {
+        match self {
+            Self::Known(access, from, to) => Self::Known(access, to, from),
+            other => other,
+        }
+    }
+
+    fn judge(self, port: Port) -> Judgement {
+        match self {
+            Self::Unrestricted => PASS,
+            Self::Unknown => Judgement::Closed,
+            Self::Known(access, from, to) => access.judge(from, to, port),
+        }
+    }
+
+    /// A ping passes if any port is open. Only a rule that denies all ports denies it.
+    fn judge_ping(self) -> Judgement {
+        match self {
+            Self::Known(access, from, to) => {
+                access.opens(from, to).map_or_else(|| self.judge(Port::Other), Judgement::Open)
+            }
+            other => other.judge(Port::Other),
+        }
+    }
+}
+
+/// The verdict on a packet, and its effect on the table.
+pub(super) struct Decision {
+    pub judgement: Judgement,
+    /// The responder's port, for drop reports.
+    pub port: Port,
+    /// The packet starts a connection, a flow or a ping.
+    pub opens: bool,
+    /// The entry to store if the packet passes. `None` leaves the table as it is.
+    pub entry: Option<Entry>,
+}
+
+impl Decision {
+    /// A verdict that leaves the table as it is.
+    pub fn stateless(judgement: Judgement, port: Port) -> Self {
+        Self { judgement, port, opens: false, entry: None }
+    }
+
+    pub fn passes(&self) -> bool {
+        is_open(self.judgement)
+    }
+}
+
+fn is_open(judgement: Judgement) -> bool {
+    matches!(judgement, Judgement::Open(_))
+}
+
+/// `entry` is the live entry of the packet's flow, and `sender` the packet's side in it.
+pub(super) fn decide(
+    rules: Pair,
+    content: Content,
+    sender: Side,
+    entry: Option<Entry>,
+) -> Decision {
+    match (content, entry) {
+        (Content::Tcp { to, segment: Segment::Syn, .. }, _) => syn(rules, to, sender, entry),
+        (Content::Tcp { from, to, segment }, Some(entry)) if !entry.has(Entry::PICKED_UP) => {
+            tracked_segment(rules, (from, to), segment, sender, entry)
+        }
+        (Content::Tcp { from, to, segment }, _) => {
+            let (judgement, port) = pick_up(rules, (from, to), segment);
+            let new = (segment != Segment::Reset).then(|| Entry::new(sender, Entry::PICKED_UP));
+            let entry = entry.or(new).map(|entry| entry.after_segment(sender, segment));
+            Decision { judgement, port: Port::Tcp(port), opens: false, entry }
+        }
+        (Content::Udp { from, to }, _) => {
+            let mut decision = datagram(rules, (Port::Udp(from), Port::Udp(to)), sender, entry);
+            let is_late_reply = !decision.passes()
+                && entry.is_none()
+                && guess_service(from, to) == Some(from)
+                && is_open(rules.reversed().judge(Port::Udp(from)));
+            if is_late_reply {
+                decision.port = Port::Udp(from);
+            }
+            decision
+        }
+        (Content::Other(_), _) => datagram(rules, (Port::Other, Port::Other), sender, entry),
+        (Content::Ping { is_answer: false, .. }, _) => {
+            let entry = Some(Entry::new(sender, 0));
+            Decision { judgement: rules.judge_ping(), port: Port::Other, opens: true, entry }
+        }
+        // Replies and later fragments do not refresh the entry, or their sender could keep it forever.
+        (Content::Ping { .. }, Some(_)) => {
+            Decision::stateless(rules.reversed().judge_ping(), Port::Other)
+        }
+        (Content::Fragment { .. }, Some(_)) => Decision::stateless(PASS, Port::Other),
+        (Content::Ping { .. } | Content::Fragment { .. }, None) | (Content::Error, _) => {
+            Decision::stateless(Judgement::Closed, Port::Other)
+        }
+    }
+}
+
+/// A SYN always needs a rule for its own direction, also in a simultaneous open: it may reach a listener.
+fn syn(rules: Pair, port: u16, sender: Side, entry: Option<Entry>) -> Decision {
+    let entry = match entry {
+        None => Entry::new(sender, 0),
+        // The verdict cache may hold this 5-tuple, and then hides the last ACK of the handshake.
+        Some(old) if old.is_closed() || old.has(Entry::PICKED_UP) => {
+            Entry::new(sender, Entry::CONFIRMED)
+        }
+        Some(entry) => entry.after_segment(sender, Segment::Syn),
+    };
+    let port = Port::Tcp(port);
+    Decision { judgement: rules.judge(port), port, opens: true, entry: Some(entry) }
+}
+
+fn tracked_segment(
+    rules: Pair,
+    (from, to): (u16, u16),
+    segment: Segment,
+    sender: Side,
+    mut entry: Entry,
+) -> Decision {
+    let answers_syn = matches!(segment, Segment::SynAck | Segment::Reset);
+    if answers_syn && sender == entry.origin && entry.has(Entry::REVERSE_SYN) {
+        entry = Entry::new(sender.opposite(), entry.flags & Entry::CONFIRMED);
+    }
+    let (rules, port) = match sender == entry.origin {
+        true => (rules, Port::Tcp(to)),
+        false => (rules.reversed(), Port::Tcp(from)),
+    };
+    let entry = Some(entry.after_segment(sender, segment));
+    Decision { judgement: rules.judge(port), port, opens: false, entry }
+}
+
+/// Either end may be the initiator, so one direction must be allowed and neither may be denied. This also holds for a
+/// SYN+ACK: an initiator could send one to pose as the responder.
+fn pick_up(rules: Pair, (from, to): (u16, u16), segment: Segment) -> (Judgement, u16) {
+    let (forward, reverse) = (rules.judge(Port::Tcp(to)), rules.reversed().judge(Port::Tcp(from)));
+    let guess = if segment == Segment::SynAck { Some(from) } else { guess_service(from, to) };
+    match (forward, reverse) {
+        (Judgement::Denied(_), Judgement::Denied(_)) | (Judgement::Closed, Judgement::Closed) => {
+            let port = guess.unwrap_or(from.min(to));
+            (if port == to { forward } else { reverse }, port)
+        }
+        (Judgement::Denied(_), _) => (forward, guess.unwrap_or(to)),
+        (_, Judgement::Denied(_)) => (reverse, guess.unwrap_or(from)),
+        (Judgement::Open(_), _) => (forward, to),
+        (Judgement::Closed, _) => (reverse, from),
+    }
+}
+
+/// The port that is not ephemeral, if the other one is.
+fn guess_service(from: u16, to: u16) -> Option<u16> {
+    let (low, high) = (from.min(to), from.max(to));
+    (low < EPHEMERAL_PORT_MIN && high >= EPHEMERAL_PORT_MIN).then_some(low)
+}
+
+/// UDP and protocols without ports: the sender of the first allowed packet is the initiator.
+fn datagram(rules: Pair, (from, to): (Port, Port), sender: Side, entry: Option<Entry>) -> Decision {
+    if entry.is_none_or(|entry| entry.origin == sender) {
+        let (opens, entry) = (entry.is_none(), Some(Entry::new(sender, 0)));
+        return Decision { judgement: rules.judge(to), port: to, opens, entry };
+    }
+    let judgement = rules.reversed().judge(from);
+    if !is_open(judgement) {
+        // The responder may be allowed to send by itself. It takes the flow over only after the entry has expired,
+        // or a reply in flight would undo a deny.
+        let own = rules.judge(to);
+        if is_open(own) {
+            return Decision::stateless(own, to);
+        }
+    }
+    Decision { judgement, port: from, opens: false, entry }
+}
