@@ -167,6 +167,10 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     vrouterd.signal("-TERM");
     assert_eq!(vrouterd.ended().await, Some(0));
     std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap();
+
+    // The next process has the connection table, with the last ping between the devices.
+    let _vrouterd = Vrouterd::start(&mut Vrouterd::command(folder, port));
+    status_is(folder, |status| status.gateways.iter().any(|g| g.connections.tracked == 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
