@@ -353,7 +353,9 @@ impl Client {
         let mut request = self
             .https
             .request(method, format!("{}{BASE}{path}", self.context.url))
-            .header(header::ACCEPT, "application/json");
+            .header(header::ACCEPT, "application/json")
+            // Without it the controller omits the fields of a policy that an earlier cvlanctl refuses in a file.
+            .header(cvlan_core::sync::FEATURES, "subnets");
         if !self.credential().is_empty() {
             request = request.bearer_auth(self.credential());
         }

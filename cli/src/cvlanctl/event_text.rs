@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::nouns::NOUNS;
 use crate::print::{number, text, time};
 use serde_json::{Value, json};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 /// Names looked up for one command; beyond, ids are shown.
 const LOOKUPS_MAX: usize = 500;
@@ -387,6 +387,7 @@ fn rules_changed(fields: &Value) -> String {
         all("added").filter_map(|added| Some(text(added.get("rule")?, "name"))).collect();
     let ended: Vec<_> = all("ended").map(|ended| text(ended, "name")).collect();
     let of = |names: &[String], others: &[String], is_in: bool| -> Vec<String> {
+        let others: BTreeSet<&String> = others.iter().collect();
         names.iter().filter(|name| others.contains(name) == is_in).cloned().collect()
     };
     let named = [
@@ -399,9 +400,11 @@ fn rules_changed(fields: &Value) -> String {
         ..=RULES_NAMED_MAX => format!("{} {verb}", names.join(", ")),
         many => format!("{many} {verb}"),
     });
-    let others = ["services", "tests"].into_iter().filter(|name| fields.get(name).is_some());
+    let others =
+        ["services", "subnets", "tests"].into_iter().filter(|name| fields.get(name).is_some());
     let others = others.map(|name| format!("other {name}"));
-    named.chain(others).collect::<Vec<_>>().join("; ")
+    let routers = fields.get("routers").map(|_| format!("routers: {}", text(fields, "routers")));
+    named.chain(others).chain(routers).collect::<Vec<_>>().join("; ")
 }
 
 /// Nouns and ids that the line of an event names.
@@ -697,6 +700,10 @@ mod tests {
         check(
             json!({"policy": {"changed": {"added": [], "ended": vec![ended("x"); 6], "tests": {}}}}),
             "access rules changed: 6 ended; other tests",
+        );
+        check(
+            json!({"policy": {"changed": {"subnets": {}, "routers": "separate"}}}),
+            "access rules changed: other subnets; routers: separate",
         );
         check(json!({"policy": {"changed": {"trialEnd": "kept"}}}), "access rules confirmed");
         check(

@@ -6,9 +6,11 @@ use crate::cvlan;
 use crate::device_file::{self, Device};
 use crate::failure::Failure;
 use crate::node_columns::NOUN;
+use crate::older_member::is_unknown_request;
 use crate::print::{Format, document, talk, text};
 use crate::target::{find_whole, only};
 use clap::Args;
+use cvlan_core::node::DRY_RUN_DEVICES_MAX;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,6 +20,8 @@ use std::io::Read;
 const LOT: usize = 500;
 /// Bytes of one request's devices: the controller takes a body of 1 MiB.
 const LOT_BYTES: usize = 512 << 10;
+/// Bytes of the devices in a dry run of several batches: the controller takes a body of 8 MiB.
+const DRY_RUN_BYTES: usize = 7 << 20;
 /// The largest file.
 const FILE_MAX: u64 = 256 << 20;
 
@@ -154,7 +158,25 @@ async fn without_existing(
 
 /// Asks the controller whether it would add them.
 async fn check(client: &mut Client, home: &str, devices: Vec<Device>) -> Result<(), Failure> {
-    for lot in lots(devices) {
+    let lots = lots(devices);
+    if lots.len() > 1 {
+        // A batch may be refused only because of earlier ones: they fill the CVLAN, or form a pair that fails a test.
+        let all = lots.concat();
+        let items: Vec<_> = all.iter().map(|device| &device.fields).collect();
+        let body = json!({ "items": items, "dryRun": true, "inBatches": true });
+        if all.len() <= DRY_RUN_DEVICES_MAX && body.to_string().len() <= DRY_RUN_BYTES {
+            match client.post(&format!("{home}/nodes:bulk"), Some(body)).await {
+                Ok(_) => return Ok(()),
+                Err(failure)
+                    if is_unknown_request(&failure) || failure.code == "body_too_large" => {}
+                Err(failure) => return Err(placed(failure, &all).hint("nothing was added")),
+            }
+        }
+        talk(&format!(
+            "warning: the controller cannot check these devices together, so it checks each batch of up to {LOT} separately"
+        ));
+    }
+    for lot in lots {
         let items: Vec<_> = lot.iter().map(|device| &device.fields).collect();
         let body = json!({ "items": items, "dryRun": true });
         match client.post(&format!("{home}/nodes:bulk"), Some(body)).await {

@@ -2,20 +2,31 @@
 //! gets the line of the file.
 
 use crate::failure::Failure;
+use crate::print::{number, text};
+use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Read;
 
-/// The controller takes a body of 1 MiB.
-const FILE_MAX: u64 = 1 << 20;
+/// Leaves room for comments, indentation and UTF-16 around the largest policy.
+const FILE_MAX: u64 = 32 << 20;
+/// Scalars, lists and maps in a file. The largest policy has fewer.
+const YAML_NODES_MAX: usize = 2_000_000;
 
 /// One text, or several.
 #[derive(Debug, Default, Serialize)]
 struct Texts(Vec<String>);
+
+impl Texts {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
 
 impl<'de> Deserialize<'de> for Texts {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -31,7 +42,12 @@ impl<'de> Deserialize<'de> for Texts {
                 Ok(Texts(vec![text.to_owned()]))
             }
 
-            /// A port without its protocol: the controller says what is missing.
+            /// A key without a value.
+            fn visit_unit<E: de::Error>(self) -> Result<Texts, E> {
+                Ok(Texts::default())
+            }
+
+            /// A bare port.
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Texts, E> {
                 Ok(Texts(vec![number.to_string()]))
             }
@@ -52,19 +68,19 @@ impl<'de> Deserialize<'de> for Texts {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
     name: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     allow: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     deny: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     from: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     except: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     to: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     to_except: Texts,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<String>,
 }
 
@@ -101,6 +117,10 @@ impl<'de> Deserialize<'de> for Services {
                 f.write_str("names of services with their ports")
             }
 
+            fn visit_unit<E: de::Error>(self) -> Result<Services, E> {
+                Ok(Services::default())
+            }
+
             fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Services, A::Error> {
                 let mut all = Vec::new();
                 while let Some((name, ports)) = items.next_entry::<String, Spanned<Texts>>()? {
@@ -121,21 +141,86 @@ impl<'de> Deserialize<'de> for Services {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+struct Subnet {
+    name: String,
+    prefixes: Texts,
+}
+
+/// `printer: 192.168.1.77`, a list of subnets, or `items` with such a list, as in the API.
+#[derive(Default)]
+struct Subnets(Vec<(u64, Subnet)>);
+
+/// An empty `subnets` key deletes all subnets, and an absent one keeps them.
+fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>, D::Error> {
+    struct ByName;
+    impl<'de> Visitor<'de> for ByName {
+        type Value = Subnets;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("names of subnets with their prefixes")
+        }
+
+        fn visit_unit<E: de::Error>(self) -> Result<Subnets, E> {
+            Ok(Subnets::default())
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Subnets, A::Error> {
+            let mut all = Vec::new();
+            while let Some((name, entry)) = items.next_entry::<String, Spanned<Value>>()? {
+                let line = entry.referenced.line();
+                if name == "items"
+                    && let Ok(subnets) = Vec::<Subnet>::deserialize(&entry.value)
+                {
+                    all.extend(subnets.into_iter().map(|subnet| (line, subnet)));
+                    continue;
+                }
+                let prefixes = Texts::deserialize(&entry.value).map_err(|_| {
+                    de::Error::custom(format!(
+                        "subnet {name:?} needs a prefix such as 192.168.1.0/24, or a list of prefixes"
+                    ))
+                })?;
+                all.push((line, Subnet { name, prefixes }));
+            }
+            Ok(Subnets(all))
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Subnets, A::Error> {
+            let mut all = Vec::new();
+            while let Some(subnet) = items.next_element::<Spanned<Subnet>>()? {
+                all.push((subnet.referenced.line(), subnet.value));
+            }
+            Ok(Subnets(all))
+        }
+    }
+    from.deserialize_any(ByName).map(Some)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a policy with the key `rules`")]
 struct Written {
     #[serde(default)]
-    services: Services,
-    rules: Vec<Spanned<Rule>>,
+    routers: Option<String>,
     #[serde(default)]
-    tests: Vec<Spanned<Test>>,
-    // What `policy show -o yaml` prints besides.
+    services: Services,
+    #[serde(default, deserialize_with = "subnets_present")]
+    subnets: Option<Subnets>,
+    #[serde(default)]
+    rules: Option<Vec<Spanned<Rule>>>,
+    #[serde(default)]
+    tests: Option<Vec<Spanned<Test>>>,
+    #[serde(default)]
+    revision: Option<Spanned<String>>,
     #[serde(default, rename = "tenantId")]
-    _tenant_id: IgnoredAny,
+    tenant_id: Option<String>,
+    // What `policy show -o yaml` prints besides.
     #[serde(default, rename = "updatedAt")]
     _updated_at: IgnoredAny,
-    #[serde(default, rename = "revision")]
-    _revision: IgnoredAny,
+    #[serde(default, rename = "routersNamed")]
+    _routers_named: IgnoredAny,
+    #[serde(default, rename = "failingTests")]
+    _failing_tests: IgnoredAny,
     #[serde(default, rename = "enforced")]
     _enforced: IgnoredAny,
     #[serde(default, rename = "warnings")]
@@ -154,6 +239,7 @@ pub struct PolicyFile {
     tests: Vec<u64>,
     /// Their names, and their lines.
     services: Vec<(String, u64)>,
+    subnets: Vec<(String, u64)>,
 }
 
 /// The text of a file with a policy; `-` is standard input.
@@ -166,7 +252,10 @@ pub fn read_text(name: &str) -> Result<String, Failure> {
     };
     from.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_MAX {
-        return Err(Failure::usage(format!("{name} has over {} MiB", FILE_MAX >> 20)));
+        return Err(Failure::usage(format!(
+            "{name} exceeds {} MiB, the limit for a policy file",
+            FILE_MAX >> 20
+        )));
     }
     Ok(cvlan_link::text::decode(&bytes))
 }
@@ -187,15 +276,31 @@ impl PolicyFile {
             rules: rule_lines,
             tests: test_lines,
             services: Vec::new(),
+            subnets: Vec::new(),
         }
     }
 
     fn parse(name: &str, text: &str) -> Result<Self, Failure> {
-        let written: Written = serde_saphyr::from_str(text)
+        let options = serde_saphyr::options! {
+            // `no` and `on` are valid names.
+            strict_booleans: true,
+            budget: serde_saphyr::budget! {
+                max_nodes: YAML_NODES_MAX,
+                max_events: 2 * YAML_NODES_MAX,
+                // Many rules may share one anchor. The node limit still bounds their expansion.
+                enforce_alias_anchor_ratio: false,
+            },
+        };
+        let written: Option<Written> = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| Failure::usage(format!("{name}: {}", error.without_snippet())))?;
-        let (rule_lines, rules) = parts(written.rules);
-        let (test_lines, tests) = parts(written.tests);
-        let (service_lines, services): (Vec<_>, Vec<_>) = written.services.0.into_iter().unzip();
+        // A truncated file must not close everything.
+        let no_rules = || {
+            Failure::usage(format!("{name} has no rules"))
+                .hint("list them under `rules:`, or write `rules: []` to close everything")
+        };
+        let written = written.ok_or_else(no_rules)?;
+        let (rule_lines, rules) = parts(written.rules.ok_or_else(no_rules)?);
+        let (test_lines, tests) = parts(written.tests.unwrap_or_default());
         for (rule, line) in rules.iter().zip(&rule_lines) {
             if let Some(until) = rule.until.as_ref().filter(|until| !is_time(until)) {
                 return Err(Failure::usage(format!(
@@ -203,14 +308,94 @@ impl PolicyFile {
                 )));
             }
         }
-        let names = services.iter().map(|service| service.name.clone());
+        let (mut service_lines, mut subnet_lines) = (Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        for (line, service) in written.services.0 {
+            service_lines.push((service.name.clone(), line));
+            services.push(service);
+        }
+        let mut body = serde_json::Map::new();
+        let mut set = |key: &str, value: Value| body.insert(key.to_owned(), value);
+        set("rules", json!(rules));
+        set("services", json!(services));
+        set("tests", json!(tests));
+        if let Some(Subnets(subnets)) = written.subnets {
+            subnet_lines.extend(subnets.iter().map(|(line, subnet)| (subnet.name.clone(), *line)));
+            let items: Vec<&Subnet> = subnets.iter().map(|(_, subnet)| subnet).collect();
+            set("subnets", json!({ "items": items }));
+        }
+        if let Some(routers) = written.routers {
+            set("routers", routers.into());
+        }
+        if let Some(revision) = written.revision {
+            set("base", base(name, &revision, written.tenant_id)?);
+        }
+        let body = Value::Object(body);
+        if body.to_string().len() > REQUEST_BYTES_MAX {
+            let limit = REQUEST_BYTES_MAX >> 20;
+            return Err(Failure::usage(format!(
+                "{name}: as JSON the policy exceeds the limit of {limit} MiB"
+            ))
+            .hint("replace long lists with groups, tags or named subnets"));
+        }
         Ok(Self {
             name: name.to_owned(),
-            body: json!({ "rules": rules, "services": services, "tests": tests }),
+            body,
             rules: rule_lines,
             tests: test_lines,
-            services: names.zip(service_lines).collect(),
+            services: service_lines,
+            subnets: subnet_lines,
         })
+    }
+
+    /// The request that replaces any revision of the policy.
+    pub fn body_without_base(&self) -> Value {
+        let mut body = self.body.clone();
+        if let Some(fields) = body.as_object_mut() {
+            fields.remove("base");
+        }
+        body
+    }
+
+    /// Returns true if only a controller with subnets can accept the file.
+    pub fn needs_subnets(&self) -> bool {
+        let items = self.items("rules").chain(self.items("tests"));
+        let mut lists =
+            items.flat_map(|item| ["from", "except", "to", "toExcept"].map(|key| text(item, key)));
+        ["subnets", "routers"].iter().any(|key| self.body.get(key).is_some())
+            || lists.any(|list| names_external(&list))
+    }
+
+    /// For a controller that does not compare revisions: why the file must not replace `current`.
+    pub fn staleness(&self, current: &Value) -> Option<String> {
+        let base = self.body.get("base")?;
+        let (seen, revision) = (number(base, "revision"), number(current, "revision"));
+        let is_own = [String::new(), text(current, "tenantId")].contains(&text(base, "tenantId"));
+        if !is_own || seen == revision {
+            return None;
+        }
+        let mut detail = format!(
+            "the file is based on revision {seen}, but the policy is at revision {revision}"
+        );
+        let Ok(current) = Self::parse("", &current.to_string()) else { return Some(detail) };
+        let set = |file: &Self, key: &str| -> BTreeSet<String> {
+            file.items(key).map(Value::to_string).collect()
+        };
+        if ["rules", "services", "tests"].iter().all(|key| set(self, key) == set(&current, key)) {
+            return None;
+        }
+        let kept = set(self, "rules");
+        let lost = current.items("rules").filter(|rule| !kept.contains(&rule.to_string()));
+        let lost: Vec<String> = lost.map(|rule| text(rule, "name")).collect();
+        if !lost.is_empty() {
+            detail
+                .push_str(&format!("; applying it would delete or overwrite: {}", lost.join(", ")));
+        }
+        Some(detail)
+    }
+
+    fn items(&self, key: &str) -> std::slice::Iter<'_, Value> {
+        self.body.get(key).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
     }
 
     /// The controller counts rules and tests. People look for a line of their file.
@@ -228,15 +413,32 @@ impl PolicyFile {
         let lines = match kind {
             "rule" => &self.rules,
             "test" => &self.tests,
-            "service" => {
+            "service" | "subnet" => {
+                let named = if kind == "service" { &self.services } else { &self.subnets };
                 let is_it = |name: &str| rest.starts_with(&format!("{name:?}: "));
-                return self.services.iter().find(|(name, _)| is_it(name)).map(|(_, line)| *line);
+                return named.iter().find(|(name, _)| is_it(name)).map(|(_, line)| *line);
             }
             _ => return None,
         };
         let number: usize = rest.split_once(" of ")?.0.parse().ok()?;
         lines.get(number.checked_sub(1)?).copied()
     }
+}
+
+/// The `base` of a request: the revision that the file was printed from.
+fn base(name: &str, revision: &Spanned<String>, tenant: Option<String>) -> Result<Value, Failure> {
+    let (line, text) = (revision.referenced.line(), &revision.value);
+    let number: u64 = text.trim().parse().map_err(|_| {
+        Failure::usage(format!("{name}, line {line}: revision {text:?} is not a number"))
+            .hint("keep the value that `cvlanctl policy show -o yaml` printed, or delete the line")
+    })?;
+    Ok(json!({"tenantId": tenant.unwrap_or_default(), "revision": number.to_string()}))
+}
+
+/// Returns true if a comma-separated list of selectors has `subnet:` or `internet`.
+pub fn names_external(selectors: &str) -> bool {
+    let mut terms = selectors.split([',', '+']).map(str::trim);
+    terms.any(|term| term == "internet" || term.starts_with("subnet:"))
 }
 
 /// Their lines, and what stands there.
@@ -281,7 +483,54 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             "rules": file.body["rules"], "services": file.body["services"], "tests": file.body["tests"],
         });
         let again = PolicyFile::parse("p.json", &shown.to_string()).unwrap();
-        assert_eq!(again.body, file.body, "as the controller prints it");
+        assert_eq!(again.body_without_base(), file.body, "as the controller prints it");
+        assert_eq!(again.body["base"], json!({"tenantId": "t", "revision": "7"}));
+    }
+
+    #[test]
+    fn subnets_have_several_forms_and_an_absent_section_is_not_sent() {
+        let lan = json!({"items": [{"name": "lan", "prefixes": ["10.1.0.0/16"]}]});
+        let none = json!({"items": []});
+        let called_items = json!({"items": [{"name": "items", "prefixes": ["fd00::/64", "::1"]}]});
+        for (section, wanted) in [
+            ("subnets: {lan: 10.1.0.0/16}", &lan),
+            ("subnets:\n  lan:\n  - 10.1.0.0/16", &lan),
+            ("subnets: [{name: lan, prefixes: 10.1.0.0/16}]", &lan),
+            (&format!("subnets: {lan}"), &lan),
+            ("subnets: {items: [fd00::/64, '::1']}", &called_items),
+            ("subnets: {}", &none),
+            ("subnets:", &none),
+            ("", &Value::Null),
+        ] {
+            let file = PolicyFile::parse("p", &format!("rules: []\n{section}\n")).unwrap();
+            assert_eq!(&file.body["subnets"], wanted, "{section}");
+            assert_eq!(file.needs_subnets(), !section.is_empty());
+        }
+        let file = PolicyFile::parse("p", "rules: []\nsubnets:\n  a: x\n  b: y").unwrap();
+        let placed = file.placed(Failure::new("policy_invalid", "subnet \"b\": why"));
+        assert!(placed.detail.starts_with("p, line 4: "), "{placed}");
+    }
+
+    #[test]
+    fn a_key_without_a_value_is_empty() {
+        let text = "revision:\nrouters:\nservices:\ntests:\nrules:\n- name: no\n  allow: on\n  except:\n  until:\n";
+        let wanted =
+            json!({"rules": [{"name": "no", "allow": ["on"]}], "services": [], "tests": []});
+        assert_eq!(PolicyFile::parse("p", text).unwrap().body, wanted);
+    }
+
+    #[test]
+    fn the_revision_is_compared_for_an_earlier_controller() {
+        let file = PolicyFile::parse("p", "revision: 7\ntenantId: t\nrules: [{name: a}]").unwrap();
+        let staleness = |tenant: &str, revision: &str, names: &[&str]| {
+            let rules: Vec<_> =
+                names.iter().map(|name| json!({"name": name, "deny": []})).collect();
+            file.staleness(&json!({"tenantId": tenant, "revision": revision, "rules": rules}))
+        };
+        assert_eq!(staleness("t", "7", &["b"]), None);
+        assert_eq!(staleness("t", "9", &["a"]), None, "it equals the policy");
+        assert_eq!(staleness("other", "9", &["b"]), None);
+        assert!(staleness("t", "9", &["a", "stolen"]).unwrap().ends_with("overwrite: stolen"));
     }
 
     #[test]
@@ -305,7 +554,12 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
         for (text, part) in [
             ("rules:\n- {name: a, colour: red}", "line 2"),
             ("rules:\n- {name: a}\n- {name: b, until: tomorrow}", "p, line 3: until \"tomorrow\""),
-            ("services: {}", "rules"),
+            ("services: {}", "p has no rules"),
+            ("rules:\n", "p has no rules"),
+            ("# rules: []\n", "p has no rules"),
+            ("", "p has no rules"),
+            ("rules: []\nrevision: new", "p, line 2: revision \"new\" is not a number"),
+            ("rules: []\nsubnets: {lan: 192.168}", "subnet \"lan\" needs a prefix"),
             ("rules: [{name: a, from: {b: c}}]", "a text, or a list of texts"),
         ] {
             let error = PolicyFile::parse("p", text).unwrap_err();

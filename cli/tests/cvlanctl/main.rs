@@ -12,6 +12,7 @@ mod gateway;
 mod import;
 mod nouns;
 mod policy;
+mod policy_file;
 mod proof;
 mod restart;
 mod route;

@@ -103,7 +103,7 @@ fn single_rules_come_and_go() {
     shell.run("policy deny any tag:db all --except tag:app --name closed").ok();
     let names = || shell.run("policy show -o name").ok().out;
     assert_eq!(names(), "within-cvlan\nrule-2\nclosed\n");
-    shell.run("policy allow any any 22").fails(1, "tcp/22 or udp/22");
+    shell.run("policy allow any any 22/tcp").fails(1, "write tcp/22");
     shell.run("policy delete rule-2").fails(2, "--yes");
     shell.run("policy delete rule-2 --yes").ok();
     shell.run("policy delete rule-2 --yes").fails(1, "(rule_not_found)");

@@ -61,6 +61,8 @@ pub struct NewNode {
 
 /// Devices in one command.
 pub const DEVICES_MAX: usize = 1000;
+/// Devices in a dry run of consecutive requests.
+pub const DRY_RUN_DEVICES_MAX: usize = 20_000;
 
 /// Nodes of a CVLAN: an agent takes 2^18 peers.
 pub const NODES_MAX: usize = 250_000;

@@ -35,7 +35,8 @@ use std::sync::Arc;
 
 pub use crate::node_details::NodeDetails;
 pub use crate::nouns::device::{
-    DEVICES_MAX, Device, Machine, NODES_MAX, NewNode, TENANT_NODES_MAX, wg_key_parse,
+    DEVICES_MAX, DRY_RUN_DEVICES_MAX, Device, Machine, NODES_MAX, NewNode, TENANT_NODES_MAX,
+    wg_key_parse,
 };
 pub use crate::nouns::device_issue::IssueConfig;
 pub use crate::nouns::node_bulk_change::{NODES_CHANGED_MAX, check_bulk_change};

@@ -9,8 +9,11 @@ use crate::id::Seq;
 use crate::name::name_check;
 use crate::policy::names::Names;
 use crate::policy::port::Ports;
+use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Policy, Rule, Services, Test, ports_of, services_proto};
 use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::shorthand::Shorthand;
+use crate::policy::size::Size;
 use crate::policy::subnet::{Routers, SUBNETS_MAX, Subnets, parse_subnet, subnets_proto};
 use crate::rejection::Rejection;
 use cvlan_proto::v1;
@@ -52,7 +55,7 @@ fn check_count(things: &str, count: usize, most: usize) -> Result<(), Rejection>
 
 impl Draft {
     /// The whole policy, as a request has it. An error names the rule, the field and the value: `rule 3 of 7,
-    /// "dba": from: …`. `now_ms`: a rule that ended before is refused.
+    /// "dba": from: …`. Rules that expired before `now_ms` are skipped.
     pub fn of(
         names: &Names<'_>,
         request: &v1::PolicySetRequest,
@@ -69,9 +72,9 @@ impl Draft {
         };
         let routers = request.routers.as_deref().map_or(Ok(names.policy.routers), Routers::parse);
         let routers = routers.map_err(|fault| invalid("", fault))?;
-        let reader = Reader { names, services: &services, subnets: &subnets, now_ms };
+        let reader = Reader::new(names, &services, &subnets, now_ms);
         let (mut read, mut known) = (Vec::with_capacity(rules.len()), BTreeSet::new());
-        for (at, rule) in rules.iter().enumerate() {
+        for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
             let place = format!("rule {} of {}, {:?}: ", at + 1, rules.len(), rule.name);
             let rule = reader.rule(rule).map_err(|fault| invalid(&place, fault))?;
             if !known.insert(rule.name.clone()) {
@@ -84,7 +87,9 @@ impl Draft {
             reader.test(test).map_err(|fault| invalid(&place, fault))
         };
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
-        Ok(Self { rules: read, services: Arc::new(services), subnets, routers, tests })
+        let draft = Self { rules: read, services: Arc::new(services), subnets, routers, tests };
+        draft.check_size(names.policy)?;
+        Ok(draft)
     }
 
     /// The policy that there is, with the changes of a request.
@@ -117,7 +122,7 @@ impl Draft {
         }
         let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
         let subnets = with_subnets(subnets, set)?;
-        let reader = Reader { names, services: &policy.services, subnets: &subnets, now_ms };
+        let reader = Reader::new(names, &policy.services, &subnets, now_ms);
         let ends_ms = expires_in_seconds.saturating_mul(1000);
         let ends_ms = (ends_ms > 0).then(|| now_ms.saturating_add(ends_ms));
         for request in set_rules {
@@ -144,7 +149,13 @@ impl Draft {
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let draft = Self { rules, services, subnets, routers: policy.routers, tests };
         removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
+        draft.check_size(policy)?;
         Ok(draft)
+    }
+
+    fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
+        let size = Size::measure(self.rules.iter(), &self.services, &self.subnets, &self.tests);
+        size.check(current).map_err(|fault| invalid("", fault))
     }
 
     /// Refuses to delete a subnet that a rule or a test names.
@@ -245,8 +256,9 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
             return Err(fault("this word stands for ports; choose another name".to_owned()));
         }
         check_list("ports", ports, "name ports, as tcp/443").map_err(fault)?;
-        ports.iter().try_for_each(|text| Ports::parse(text).map(drop)).map_err(fault)?;
-        if read.insert(name.clone(), ports.clone()).is_some() {
+        let ports = ports.iter().map(|text| Ports::qualify(text));
+        let ports = ports.collect::<Result<_, _>>().map_err(fault)?;
+        if read.insert(name.clone(), ports).is_some() {
             return Err(fault("another service has this name; choose a new one".to_owned()));
         }
     }
@@ -281,10 +293,20 @@ struct Reader<'r> {
     names: &'r Names<'r>,
     services: &'r Services,
     subnets: &'r Subnets,
+    shorthand: Shorthand<'r>,
     now_ms: u64,
 }
 
-impl Reader<'_> {
+impl<'r> Reader<'r> {
+    fn new(
+        names: &'r Names<'r>,
+        services: &'r Services,
+        subnets: &'r Subnets,
+        now_ms: u64,
+    ) -> Self {
+        Self { names, services, subnets, shorthand: Shorthand::new(names, subnets), now_ms }
+    }
+
     fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, String> {
         let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
         name_check("rule", name).map_err(|refusal| refusal.detail)?;
@@ -321,14 +343,15 @@ impl Reader<'_> {
 
     fn ports(&self, field: &str, names: &[String]) -> Result<Vec<String>, String> {
         check_list(field, names, "name ports, as tcp/443")?;
-        for name in names.iter().filter(|name| !self.services.contains_key(*name)) {
-            Ports::parse(name).map_err(|fault| format!("{field}: {fault}"))?;
-        }
-        Ok(names.to_vec())
+        let qualify = |name: &String| match self.services.contains_key(name) {
+            true => Ok(name.clone()),
+            false => Ports::qualify(name).map_err(|fault| format!("{field}: {fault}")),
+        };
+        names.iter().map(qualify).collect()
     }
 
     fn selector(&self, text: &str, is_source: bool) -> Result<Selector, String> {
-        let selector = self.names.selector(text)?;
+        let selector = self.names.selector(&self.shorthand.qualify(text)?)?;
         for term in &selector.0 {
             match term {
                 Term::Internet if is_source => {
@@ -393,9 +416,9 @@ mod tests {
             change(&mut wanted);
             wanted
         };
-        let past = Some(crate::event::timestamp(1000));
         for (wanted, part) in [
-            (request(&["a allow all from dba to any"]), "rule 1 of 1, \"a\": from: \"dba\" is no"),
+            (request(&["a allow all from ops to any"]), "rule 1 of 1, \"a\": from: \"ops\" is no"),
+            (request(&["a allow all from any to db"]), "to: \"db\" is ambiguous; write tag:db or"),
             (
                 request(&["a allow all from any to any", "b allow web from any to any"]),
                 "rule 2 of 2, \"b\": allow: \"web\" is no port",
@@ -411,13 +434,12 @@ mod tests {
             (with(&|w| w.rules[1].allow = vec!["all".into()]), "it allows and denies"),
             (with(&|w| w.rules[1].from.clear()), "from is empty; write any"),
             (with(&|w| w.rules[1].to = vec!["any".into(); 101]), "to has 101 items; at most 100"),
-            (with(&|w| w.rules[1].until = past), "until is in the past"),
             (with(&|w| w.rules = vec![w.rules[0].clone(); 10_001]), "10001 rules"),
             (with(&|w| w.tests = vec![test("deny"), test("no")]), "test 2 of 2: expect is \"no\""),
             (with(&|w| w.services.push(service("tcp", "tcp/1"))), "service \"tcp\": this word"),
             (
-                with(&|w| w.services.push(service("web", "80"))),
-                "service \"web\": \"80\" is no port",
+                with(&|w| w.services.push(service("web", "80/tcp"))),
+                "service \"web\": \"80/tcp\" is no port",
             ),
             (
                 with(&|w| w.services.push(service("postgres", "tcp/1"))),
@@ -510,5 +532,25 @@ mod tests {
         assert!(unknown.contains("no rule \"old\""), "{unknown}");
         let wrong = update(vec![rule("a allow all from x to any")], &[]).unwrap_err();
         assert!(wrong.starts_with("rule \"a\": from: \"x\" is no selector"), "{wrong}");
+        let until = Some(crate::event::timestamp(1000));
+        let expired = v1::PolicyRule { until, ..rule("a allow all from any to any") };
+        assert!(update(vec![expired], &[]).unwrap_err().contains("until is in the past"));
+    }
+
+    #[test]
+    fn the_log_has_no_bare_ports_or_names() {
+        let (w, policy) = (world(), Policy::default());
+        let change = |rule: &str, port: &str| {
+            let mut wanted = request(&[rule]);
+            wanted.services.push(v1::PolicyService { name: "25".into(), ports: vec![port.into()] });
+            Draft::of(&names(&w, &policy), &wanted, 0).unwrap().change(&policy).unwrap()
+        };
+        assert_eq!(
+            change("a allow 5432,80-90,25 from dba to ann-1+net", "587"),
+            change(
+                "a allow tcp/5432,tcp/80-90,25 from group:dba to node:ann-1+cvlan:net",
+                "tcp/587"
+            )
+        );
     }
 }

@@ -22,9 +22,12 @@ pub mod names;
 pub mod port;
 pub mod preview;
 pub mod reach;
+pub mod replace;
 pub mod rule;
 pub mod selector;
+mod shorthand;
 pub(crate) mod sight;
+pub mod size;
 pub mod subnet;
 pub mod topology;
 

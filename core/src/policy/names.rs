@@ -173,13 +173,9 @@ impl Names<'_> {
                 if found.len() == ELSEWHERE_MAX {
                     return found;
                 }
-                let mut routes = self.home.routes.values().filter(|route| route.is_network());
-                let route = routes.find(|route| overlap(&route.prefix, network));
-                let router = route.and_then(|route| self.node_name(route.via));
                 found.push(format!(
-                    "rule {}: no CVLAN has addresses in {network}; for a network behind a machine write node:{}",
-                    rule.name,
-                    router.as_deref().unwrap_or("NAME")
+                    "rule {}: no CVLAN has addresses in {network}; for addresses behind a router write subnet:{network}",
+                    rule.name
                 ));
             }
         }
@@ -211,7 +207,9 @@ impl Names<'_> {
 /// What to write in the place of a text that is no selector.
 fn selector_meant(text: &str) -> String {
     match name_check("", text) {
-        Ok(()) => format!("say what it is: group:{text}, tag:{text}, node:{text} or cvlan:{text}"),
+        Ok(()) => format!(
+            "no group, tag, node, CVLAN or subnet has this name; for a new tag write tag:{text}"
+        ),
         Err(_) => SELECTORS.to_owned(),
     }
 }
@@ -269,7 +267,7 @@ mod tests {
     fn errors_have_the_value_and_what_to_write() {
         let (w, policy) = (world(), Policy::default());
         for (text, part) in [
-            ("dba", "\"dba\" is no selector; say what it is: group:dba"),
+            ("dba", "\"dba\" is no selector; no group, tag, node, CVLAN or subnet has"),
             ("", "\"\" is no selector; write group:NAME"),
             ("role:dba", "\"role:dba\" is no selector; write group:NAME"),
             ("group:dba", "there is no group \"dba\" in this tenant"),
@@ -308,8 +306,8 @@ mod tests {
         policy.rules.insert(1, std::sync::Arc::new(rule));
         let warnings = names(&w, &policy, true).policy_proto().warnings;
         assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].contains("192.168.7.20/32") && warnings[0].ends_with("write node:web"));
-        assert!(warnings[1].ends_with("write node:NAME"), "{warnings:?}");
+        assert!(warnings[0].ends_with("write subnet:192.168.7.20/32"), "{warnings:?}");
+        assert!(warnings[1].ends_with("write subnet:192.168.9.0/24"), "{warnings:?}");
     }
 
     #[test]

@@ -44,10 +44,13 @@ impl Ports {
         Self { tcp: vec![WHOLE], udp: vec![WHOLE], others: true }
     }
 
-    /// Reads `all`, `tcp`, `udp`, `tcp/443` and `udp/1000-1010`. An error says what to write.
+    /// Reads `all`, `tcp`, `udp`, `tcp/443` and `udp/1000-1010`. A bare port or range means TCP.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "all" {
             return Ok(Self::all());
+        }
+        if let Some(range) = range_parse(text) {
+            return Ok(Self { tcp: vec![range], ..Self::default() });
         }
         let (protocol, numbers) = text.split_once('/').unwrap_or((text, ""));
         let range = match numbers {
@@ -59,6 +62,12 @@ impl Ports {
             ("udp", Some(range)) => Ok(Self { udp: vec![range], ..Self::default() }),
             _ => Err(format!("{text:?} is no port; {}", port_meant(protocol, numbers))),
         }
+    }
+
+    /// Validates a port, and returns it with its protocol: earlier versions read no bare port in the log.
+    pub fn qualify(text: &str) -> Result<String, String> {
+        Self::parse(text)?;
+        Ok(if range_parse(text).is_some() { format!("tcp/{text}") } else { text.to_owned() })
     }
 
     /// True if nothing is in it.
@@ -153,7 +162,6 @@ fn range_parse(text: &str) -> Option<Range> {
 /// What to write in the place of a text that is no port.
 fn port_meant(protocol: &str, numbers: &str) -> String {
     match (range_parse(protocol).is_some(), numbers) {
-        (true, "") => format!("say its protocol: tcp/{protocol} or udp/{protocol}"),
         (true, "tcp" | "udp") => format!("write {numbers}/{protocol}"),
         _ => "write a service's name, tcp/443, udp/1000-1010, tcp, udp or all".to_owned(),
     }
@@ -202,6 +210,7 @@ mod tests {
             (&["all"][..], "all"),
             (&[], "nothing"),
             (&["tcp/443"], "tcp/443"),
+            (&["443", "8000-8010"], "tcp/443, tcp/8000-8010"),
             (&["udp/53", "tcp/53", "tcp/80-90"], "tcp/53, tcp/80-90, udp/53"),
             (&["tcp/80", "tcp/81", "tcp/79-80"], "tcp/79-81"),
             (&["tcp", "tcp/5"], "tcp"),
@@ -217,9 +226,9 @@ mod tests {
     #[test]
     fn what_is_no_port_is_refused_with_what_to_write() {
         for (text, hint) in [
-            ("443", "tcp/443 or udp/443"),
+            ("0", "tcp/443"),
+            ("65536", "tcp/443"),
             ("443/tcp", "write tcp/443"),
-            ("8000-8010", "tcp/8000-8010 or"),
             ("tcp/0", "tcp/443"),
             ("tcp/", "tcp/443"),
             ("tcp/65536", "tcp/443"),

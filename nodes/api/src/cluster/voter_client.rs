@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The longest answer.
-pub const ANSWER_MAX: usize = 2 << 20;
+pub const ANSWER_MAX: usize = 16 << 20;
 /// An answer may take a write, a wait for a leader, and a turn for a password.
 pub const ANSWER_TIME: Duration = Duration::from_secs(20);
 /// Questions on their way at once: what is to be carried out, and whether tokens are good. Anybody

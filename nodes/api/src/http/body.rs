@@ -18,6 +18,10 @@ use tokio::time::timeout;
 
 /// The longest body that is read.
 pub const BODY_MAX: usize = 1 << 20;
+/// The longest body with a whole policy, or with the devices of a dry run.
+pub const BODY_LARGE_MAX: usize = cvlan_core::policy::size::REQUEST_BYTES_MAX;
+/// JSON objects in such a body. Parsed, an empty object takes some 200 bytes, so the length alone does not bound memory.
+const OBJECTS_MAX: usize = 100_000;
 /// And of who has proven nothing yet: a registration with the longest token and request for a
 /// certificate fits.
 pub const BODY_UNPROVEN_MAX: usize = 32 << 10;
@@ -186,6 +190,15 @@ pub fn json_expected(headers: &HeaderMap) -> Result<(), Problem> {
         return Err(problem.with_header(header::ACCEPT_ENCODING, IDENTITY));
     }
     Ok(())
+}
+
+/// Refuses a large body that would take far more memory than any valid request.
+pub fn check_object_count(body: &[u8]) -> Result<(), Problem> {
+    if body.len() <= BODY_MAX || body.iter().filter(|byte| **byte == b'{').count() <= OBJECTS_MAX {
+        return Ok(());
+    }
+    let detail = format!("a body has at most {OBJECTS_MAX} JSON objects here");
+    Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail))
 }
 
 const JSON: &str = "application/json";

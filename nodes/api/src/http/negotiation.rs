@@ -4,7 +4,8 @@
 use crate::base::problem::Problem;
 use cvlan_core::id::CvlanId;
 use cvlan_core::rules::EDITS_LEVEL;
-use cvlan_proto::v1::NodeCreateRequest;
+use cvlan_core::sync::FEATURES;
+use cvlan_proto::v1::{NodeCreateRequest, Policy};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 
 /// The weight that `Accept` or `Accept-Encoding` gives to this name; 0 if it does not have it.
@@ -69,6 +70,21 @@ pub fn gateway_unknown<'d>(
             device.through_gateway.get_or_insert(false);
         }
     }
+}
+
+/// Omits the fields that a cvlanctl without the feature `subnets` would print, and then refuse in `policy apply`. Its
+/// request has no subnets and no mode, so both stay.
+pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
+    let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let knows_subnets = text(FEATURES).split(',').any(|feature| feature.trim() == "subnets");
+    if knows_subnets || !text(header::USER_AGENT.as_str()).starts_with("cvlanctl/") {
+        return policy;
+    }
+    if policy.subnets.is_some() || policy.routers.is_some() {
+        let warning = "the policy has `subnets` or `routers`, which this cvlanctl neither shows nor changes; upgrade it";
+        policy.warnings.push(warning.to_owned());
+    }
+    Policy { subnets: None, routers: None, routers_named: None, failing_tests: None, ..policy }
 }
 
 /// An entity tag: `"42"`, or `W/"42"`.

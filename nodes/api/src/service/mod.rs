@@ -189,6 +189,15 @@ impl App {
         caller: &Caller,
         command: Command,
     ) -> Result<State, Problem> {
+        Ok(Self::dry_run_head(head, caller, command)?.machine)
+    }
+
+    /// Like [`App::dry_run`], but returns a head on which the next dry run can build.
+    pub fn dry_run_head(
+        head: &Head<State>,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Head<State>, Problem> {
         let context = Context {
             epoch: head.epoch,
             next_seq: Seq(head.seq.0 + 1),
@@ -198,10 +207,11 @@ impl App {
             known_level: Rules::LEVEL,
         };
         let command = CommandEnvelope { meta: Self::meta(caller)?, command };
-        let mut state = head.machine.clone();
-        let events = Rules::decide(&state, &context, &command)?;
-        events.iter().for_each(|event| Rules::apply(&mut state, event));
-        Ok(state)
+        let mut after = head.clone();
+        let events = Rules::decide(&after.machine, &context, &command)?;
+        events.iter().for_each(|event| Rules::apply(&mut after.machine, event));
+        after.seq = Seq(head.seq.0 + events.len() as u64);
+        Ok(after)
     }
 
     fn meta(caller: &Caller) -> Result<Meta, Problem> {

@@ -8,7 +8,8 @@ use crate::service::{App, Caller, Output, policy_test};
 use cvlan_core::device_config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_core::node::{
-    NewNode, Node, NodeCommand, Reached, check_bulk_change, created_by, node_unknown, wg_key_parse,
+    DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
+    created_by, node_unknown, wg_key_parse,
 };
 use cvlan_core::rules::{EDITS_LEVEL, timestamp};
 use cvlan_core::state::{TenantState, WgKey};
@@ -139,14 +140,56 @@ pub async fn bulk(
     body: v1::NodeBulkRequest,
 ) -> Result<Output<v1::NodeBulkResponse>, Problem> {
     let items = body.items.into_iter().map(new_node).collect();
-    let command = Command::Node(NodeCommand::add(home, app.log.head().feature_level, items)?);
     if body.dry_run {
-        let head = app.log.head();
-        app.dry_run(&head, caller, command)?;
-        return Ok(Output::read(&head, v1::NodeBulkResponse::default()));
+        return bulk_dry_run(app, caller, home, items, body.in_batches == Some(true)).await;
     }
+    let command = Command::Node(NodeCommand::add(home, app.log.head().feature_level, items)?);
     let answer = policy_test::write(app, caller, home.record.id, command).await?;
     Ok(app.written(&answer, made(&answer.events)))
+}
+
+/// Makes every check of [`bulk`]. With `in_batches` the items stand for consecutive requests.
+async fn bulk_dry_run(
+    app: &App,
+    caller: &Caller,
+    home: &TenantState,
+    items: Vec<NewNode>,
+    in_batches: bool,
+) -> Result<Output<v1::NodeBulkResponse>, Problem> {
+    let count = items.len();
+    if in_batches && count > DRY_RUN_DEVICES_MAX {
+        let detail = format!("{count} devices; a dry run takes at most {DRY_RUN_DEVICES_MAX}");
+        return Err(Problem::invalid("devices_count", detail));
+    }
+    let batches: Vec<Vec<NewNode>> = match in_batches && count > DEVICES_MAX {
+        true => items.chunks(DEVICES_MAX).map(<[NewNode]>::to_vec).collect(),
+        false => vec![items],
+    };
+    // The second batch would otherwise count as a retry of the first.
+    let caller = Caller { idempotency: None, ..caller.clone() };
+    let before = app.newest_head().await?;
+    let mut after = (*before).clone();
+    for (index, batch) in batches.into_iter().enumerate() {
+        let command = Command::Node(NodeCommand::add(home, after.feature_level, batch)?);
+        after = App::dry_run_head(&after, &caller, command)
+            .map_err(|problem| renumber(problem, index * DEVICES_MAX, count))?;
+        tokio::task::yield_now().await;
+    }
+    policy_test::check_dry_run(before.clone(), after.machine, home.record.id).await?;
+    Ok(Output::read(&before, v1::NodeBulkResponse::default()))
+}
+
+/// Turns a device's position in its batch into its position in the request.
+fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
+    let numbered = problem.detail.strip_prefix("device ").and_then(|rest| {
+        let (position, cause) = rest.split_once(": ")?;
+        Some((position.split_once(" of ")?.0.parse::<usize>().ok()?, cause))
+    });
+    // The refusal of a batch with one device has no position.
+    let only = (offset > 0 && offset + 1 == count).then_some((1, &*problem.detail));
+    let Some((number, cause)) = numbered.or(only) else { return problem };
+    let detail = format!("device {} of {count}: {cause}", offset + number);
+    Problem { detail: detail.into(), ..problem }
 }
 
 /// The nodes that these events made, as they were then.

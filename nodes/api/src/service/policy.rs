@@ -18,6 +18,7 @@ use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::preview::{Difference, Machines, preview as previewed};
 use cvlan_core::policy::reach::{Direction, reach};
+use cvlan_core::policy::replace::Replacement;
 use cvlan_core::policy::selector::{End, Selector};
 use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
 use cvlan_core::rules::{HEALTH_LEVEL, timestamp};
@@ -58,6 +59,16 @@ impl View {
             policy: &self.policy,
             shows_users: self.shows_users,
         }
+    }
+
+    /// The effect of a request for the whole policy, which leads to `after`.
+    fn replacement<'r>(
+        &'r self,
+        request: &'r v1::PolicySetRequest,
+        after: &'r Policy,
+    ) -> Replacement<'r> {
+        let (tenant, now_ms) = (self.home.record.id, self.now_ms);
+        Replacement { tenant, request, before: &self.policy, after, now_ms }
     }
 
     /// Answers with what takes a while to find out.
@@ -160,17 +171,27 @@ async fn changed(
     let tested = view.head.seq;
     let drafted = view.answer(move |view| {
         let mut change = request.draft(view)?.change(&view.policy);
+        let mut warnings = Vec::new();
+        if let PolicyRequest::Whole(request) = &*request {
+            let after = change.as_ref().map(|change| view.policy.with(change));
+            let replacement = view.replacement(request, after.as_ref().unwrap_or(&view.policy));
+            replacement.check_base()?;
+            warnings = replacement.warnings();
+        }
         if let Some(change) = &mut change {
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
             let before = Moment { home: &view.home, policy: &view.policy };
             let after = Moment { policy: &view.policy.with(change), ..before };
             check_change(before, after, view.now_ms)?;
         }
-        Ok(change)
+        Ok((change.unwrap_or_default(), warnings))
     });
     // What changes nothing is answered like any other change, and makes no event.
-    let change = drafted.await?.body.unwrap_or_default();
-    written(app, caller, tenant, PolicyCommand::Change { tenant, tested, change }).await
+    let (change, warnings) = drafted.await?.body;
+    let mut output =
+        written(app, caller, tenant, PolicyCommand::Change { tenant, tested, change }).await?;
+    output.body.warnings.extend(warnings);
+    Ok(output)
 }
 
 /// Writes a command, and answers with the rules after it.
@@ -373,6 +394,7 @@ pub async fn preview(
         let change = draft.change(&view.policy).unwrap_or_default();
         let after = view.policy.with(&change);
         let names = Names { policy: &after, ..view.names() };
+        let warnings = view.replacement(&request, &after).preview_warnings();
         let found = previewed(&view.home, &view.policy, &after, view.now_ms);
         let machines = |set: &Machines| v1::PolicyMachines {
             count: set.count as u32,
@@ -392,7 +414,7 @@ pub async fn preview(
             pairs_losing: found.pairs_losing,
             tests: test_results(&names, view.now_ms).0,
             enforced: true,
-            warnings: None,
+            warnings: (!warnings.is_empty()).then(|| warnings.into()),
         })
     });
     found.await

@@ -35,7 +35,25 @@ pub async fn write(
 }
 
 fn has_tests(state: &State, tenant: TenantId) -> bool {
-    state.tenants.get(&tenant).is_some_and(|home| !home.policy().tests.is_empty())
+    state.tenants.get(&tenant).is_some_and(|home| {
+        let policy = home.policy();
+        let rollback = policy.trial.as_ref().map(|trial| &trial.before);
+        !policy.tests.is_empty() || rollback.is_some_and(|policy| !policy.tests.is_empty())
+    })
+}
+
+/// For a dry run: refuses an edit that leads to `after` if [`write()`] would refuse it for a test.
+pub async fn check_dry_run(
+    before: std::sync::Arc<Head<State>>,
+    after: State,
+    tenant: TenantId,
+) -> Result<(), Problem> {
+    if has_tests(&before.machine, tenant) {
+        spawn_blocking(move || check(&before, &after, tenant))
+            .await
+            .map_err(Problem::internal)??;
+    }
+    Ok(())
 }
 
 async fn tested(
@@ -60,6 +78,15 @@ fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Re
     let [before, after] = [&before.machine, after].map(|state| state.tenants.get(&tenant));
     let (before, after) = before.zip(after).ok_or_else(tenant_unknown)?;
     let policies = (before.policy(), after.policy());
-    let before = Moment { home: before, policy: &policies.0 };
-    check_change(before, Moment { home: after, policy: &policies.1 }, now_ms)
+    let moment = Moment { home: before, policy: &policies.0 };
+    check_change(moment, Moment { home: after, policy: &policies.1 }, now_ms)?;
+    // A rollback is never refused, so the policy that it restores has to pass its own tests at all times.
+    let Some(policy) = policies.0.trial.as_ref().map(|trial| &trial.before) else { return Ok(()) };
+    let [before, after] = [before, after].map(|home| Moment { home, policy });
+    check_change(before, after, now_ms).map_err(|refusal| {
+        let detail = format!(
+            "a change of the access rules awaits confirmation, so confirm it first; after its rollback, {refusal}"
+        );
+        Rejection { detail, ..refusal }
+    })
 }

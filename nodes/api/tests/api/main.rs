@@ -24,6 +24,7 @@ mod idempotency;
 mod install;
 mod nodes;
 mod policy;
+mod policy_file;
 mod process;
 mod proxy;
 mod record;

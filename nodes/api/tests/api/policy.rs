@@ -142,7 +142,7 @@ async fn the_chain_between_two_machines_breaks_where_packets_stop() {
         ("from=ci&to=none", 404, "node_not_found"),
         ("from=ci", 404, "node_not_found"),
         ("from=ci&to=ci", 400, "node_same"),
-        ("from=ci&to=db&port=5432", 400, "port_invalid"),
+        ("from=ci&to=db&port=5432%2Ftcp", 400, "port_invalid"),
     ] {
         admin.get(&format!("/tenants/acme/chain?{question}")).await.problem(status, code);
     }
@@ -194,7 +194,7 @@ async fn questions_are_answered_from_the_rules() {
     for (question, status, code) in [
         ("explain?from=ci&to=none", 404, "node_not_found"),
         ("explain?from=ci&to=ci", 400, "node_same"),
-        ("explain?from=ci&to=db&port=5432", 400, "port_invalid"),
+        ("explain?from=ci&to=db&port=5432%2Ftcp", 400, "port_invalid"),
         ("who?from=ci&to=db", 400, "query_invalid"),
         ("who?to=db&cursor=x", 400, "cursor_invalid"),
     ] {

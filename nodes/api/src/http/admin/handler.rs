@@ -10,8 +10,8 @@ use crate::http::admin::request::{
 };
 use crate::http::admin::routes::{Access, LOGOUT, REFRESH, ROUTES, Route, Whose};
 use crate::http::body::{
-    BODY_MAX, BODY_UNPROVEN_MAX, PIECE, READ_TIME, body_read, body_with_permit, json_expected,
-    json_read,
+    BODY_LARGE_MAX, BODY_MAX, BODY_UNPROVEN_MAX, PIECE, READ_TIME, body_read, body_with_permit,
+    check_object_count, json_expected, json_read,
 };
 use crate::http::forward::{Forward, vouched};
 use crate::http::headers::{FORWARDED, IDEMPOTENCY_KEY};
@@ -27,6 +27,7 @@ use cvlan_core::access::{Permission, allowed, api_key_gone, permit, permit_event
 use cvlan_core::api_key::api_key_parse;
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
+use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -142,6 +143,14 @@ impl Asked<'_> {
         }
         let (auth, headers) = (&self.app.security.auth, &self.head.headers);
         let body = self.body(body).await?.to_vec();
+        // A voter of an earlier version would close the connection, and leave the outcome unknown.
+        if body.len() > BODY_MAX && self.app.log.head().feature_level < LEVEL_8 {
+            let detail = format!(
+                "this controller is not a voter, and forwards at most {} KiB below feature level {LEVEL_8}; send the request to a voter",
+                BODY_MAX >> 10
+            );
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail));
+        }
         // What was ended through this member is over here, whichever voter is asked.
         let token =
             || json_read::<v1::RefreshRequest>(&body).map(|r| r.refresh_token).unwrap_or_default();
@@ -309,13 +318,16 @@ impl Asked<'_> {
                 self.app.quotas.rate.ask.check(self.client.address, &self.app.metrics)?;
                 BODY_UNPROVEN_MAX
             }
+            Access::May(..) if self.route.takes_large_body() => BODY_LARGE_MAX,
             Access::Session | Access::May(..) => BODY_MAX,
         };
         if self.route.request.is_empty() {
             return Ok(Bytes::new());
         }
         json_expected(&self.head.headers)?;
-        body_read(body, most).await
+        let body = body_read(body, most).await?;
+        check_object_count(&body)?;
+        Ok(body)
     }
 
     fn caller_from(&self, session: Session) -> Result<Caller, Problem> {

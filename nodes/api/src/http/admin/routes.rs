@@ -7,7 +7,7 @@ use crate::cluster::tree_head_signer;
 use crate::http::admin::call::Call;
 use crate::http::admin::{columns, events, export, refusals, reply, support};
 use crate::http::headers::BASE;
-use crate::http::negotiation::gateway_unknown;
+use crate::http::negotiation::{gateway_unknown, policy_for_client};
 use crate::service::policy::PolicyRequest;
 use crate::service::{self, Output};
 use axum::response::Response;
@@ -82,6 +82,11 @@ impl Route {
     /// True where only the leader can write down who asked: it is passed on to it.
     pub fn needs_leader(&self) -> bool {
         self.method == POST && self.path == CHECKPOINT
+    }
+
+    /// Returns true if the body may exceed the usual limit.
+    pub fn takes_large_body(&self) -> bool {
+        matches!(self.request, "PolicySetRequest" | "NodeBulkRequest")
     }
 
     /// True where it removes a member.
@@ -232,8 +237,8 @@ pub static ROUTES: &[Route] = routes! {
     DELETE "/tenants/{t}/groups/{group}" May(P::NetworkWrite, Tenant), &[], "" => "" "group.deleted" c reply::none(service::group::delete(&c.app, c.caller()?, c.home()?, c.param("group")).await?);
     GET "/tenants/{t}/groups/{group}/members" May(P::NetworkRead, Tenant), &[], "" => "GroupMemberList" "" c reply::ok(service::group::members(c.caller()?, &c.head, c.home()?, c.param("group"))?);
 
-    GET "/tenants/{t}/policy" May(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(c.caller()?, &c.head, c.home()?)?);
-    PUT "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Whole(c.json()?)).await?);
+    GET "/tenants/{t}/policy" May(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(c.caller()?, &c.head, c.home()?)?.map(|policy| policy_for_client(&c.headers, policy)));
+    PUT "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
     PATCH "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Part(c.json()?)).await?);
     POST "/tenants/{t}/policy/confirm" May(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
     POST "/tenants/{t}/policy/preview" May(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.home()?.record.id, c.json()?).await?);

@@ -23,7 +23,7 @@ use crate::cluster::join::{QUESTION_TIME, message_read, message_write};
 use crate::cluster::runtime::PeerContext;
 use crate::cluster::voter_client::{ANSWER_MAX, ANSWER_TIME};
 use crate::http::agent::relay::Relay;
-use crate::http::body::BODY_MAX;
+use crate::http::body::BODY_LARGE_MAX;
 use crate::http::peer::{Standing, standing};
 use crate::http::server::Client;
 use crate::security::acme::PageCertificate;
@@ -55,7 +55,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// The longest question: a body and its head.
-pub const QUESTION_MAX: usize = BODY_MAX + (128 << 10);
+pub const QUESTION_MAX: usize = BODY_LARGE_MAX + (128 << 10);
 /// The longest body of an answer.
 const ANSWER_BODY_MAX: usize = ANSWER_MAX - (128 << 10);
 /// Names in a certificate, and bytes of one.

@@ -145,6 +145,8 @@ export interface NodeBulkRequest {
   items: NodeCreateRequest[];
   /** Only checks whether they could be added; the answer has no items then. */
   dryRun: boolean;
+  /** With dry_run: checks up to 20,000 items as consecutive requests, each on the result of those before it. */
+  inBatches?: boolean | undefined;
 }
 
 /** NodeBulkResponse answers it: the new nodes, in the order of the request. */

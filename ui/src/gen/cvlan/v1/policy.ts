@@ -123,7 +123,21 @@ export interface PolicySetRequest {
     | PolicySubnets
     | undefined;
   /** include-subnets or separate. Absent: the mode stays. */
-  routers?: string | undefined;
+  routers?:
+    | string
+    | undefined;
+  /**
+   * The policy that this request is an edit of. If the policy has changed since, a request that differs from it is refused
+   * with policy_stale. Absent: the request replaces any revision.
+   */
+  base?: PolicyBase | undefined;
+}
+
+/** PolicyBase identifies one revision of a tenant's policy. */
+export interface PolicyBase {
+  /** A base of another tenant is ignored, so that a file can be copied between tenants. Empty: this tenant. */
+  tenantId: string;
+  revision: string;
 }
 
 /** PolicyUpdateRequest is the body of PATCH tenants/{t}/policy: all of it is done, or nothing. Other rules stay. */

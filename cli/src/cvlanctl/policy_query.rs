@@ -1,0 +1,239 @@
+//! The `policy` commands that change nothing: `preview`, `explain`, `who` and `check`. Each returns its warnings.
+
+use crate::Global;
+use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded};
+use crate::deleted_names::annotate;
+use crate::failure::Failure;
+use crate::node;
+use crate::policy_file::{PolicyFile, names_external};
+use crate::policy_output::{
+    DECIDING, DIFFERENCE, REACHED, TEST, field, items, result, warn, warnings,
+};
+use crate::policy_request::{explain_unsupported, preview_file};
+use crate::print::{Format, Names, document, lines, number, talk, text};
+use crate::target::{find_destination, find_whole};
+use cvlan_core::name::plural;
+use cvlan_core::policy::subnet::parse_prefix;
+use serde_json::{Value, json};
+
+/// Shows the access that a file would add and remove.
+pub async fn preview(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    file: &PolicyFile,
+) -> Result<Vec<Value>, Failure> {
+    DIFFERENCE.chosen(global)?;
+    let found = preview_file(client, path, file).await?;
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &found)?,
+        _ => print_preview(global, &found)?,
+    }
+    Ok(Vec::new())
+}
+
+/// Prints a preview as a table, with its totals and warnings.
+pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
+    let mut all = Vec::new();
+    for (name, change) in [("gains", "gains"), ("losses", "loses")] {
+        all.extend(items(found, name).into_iter().map(|item| with(item, "change", change)));
+    }
+    match all.is_empty() {
+        true => talk("no node gains or loses anything"),
+        false => DIFFERENCE.list(global, all, &Names::default())?,
+    }
+    let (gain, lose) = (number(found, "pairsGaining"), number(found, "pairsLosing"));
+    talk(&format!("pairs of nodes that gain: {gain}; that lose: {lose}"));
+    for test in numbered(items(found, "tests")).iter().filter(|test| result(test) == "fails") {
+        let (number, why) = (text(test, "number"), text(test, "detail"));
+        talk(&format!("warning: test {number} fails with these rules: {why}"));
+    }
+    warn(&warnings(found));
+    Ok(())
+}
+
+/// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
+async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<String, Failure> {
+    if wanted == "internet" {
+        // A node may have this name.
+        let node = find_whole(client, &node::NOUN, home, wanted).await;
+        return Ok(node.map_or_else(|_| wanted.to_owned(), |node| text(&node, "id")));
+    }
+    if wanted.starts_with("subnet:") {
+        return Ok(wanted.to_owned());
+    }
+    if wanted.contains('/') && parse_prefix(wanted).is_some() {
+        return Ok(format!("subnet:{wanted}"));
+    }
+    let name = wanted.strip_prefix("node:").unwrap_or(wanted);
+    find_destination(client, &node::NOUN, home, name).await
+}
+
+/// Sends a query about these endpoints.
+async fn query(
+    client: &mut Client,
+    path: &str,
+    question: &str,
+    endpoints: &[&str],
+) -> Result<Value, Failure> {
+    match client.get(&format!("{path}/{question}")).await {
+        Err(failure) if endpoints.iter().copied().any(names_external) => {
+            Err(explain_unsupported(client, path, failure).await)
+        }
+        result => result,
+    }
+}
+
+/// The answer to `policy explain`, as a sentence.
+fn sentence(found: &Value) -> String {
+    let [from, to] = ["from", "to"].map(|end| text(field(found, end), "name"));
+    let ports = |name: &str| match text(found, name) {
+        all if all.starts_with("all") => all.replacen("all", "all ports", 1),
+        some => some,
+    };
+    match text(found, "verdict").as_str() {
+        "allow" => format!("{from} may reach {to} on {}", ports("asked")),
+        "deny" => format!("{from} may not reach {to} on {}", ports("asked")),
+        _ => format!("{from} may reach {to} on some of these ports; open: {}", ports("open")),
+    }
+}
+
+/// Shows whether one endpoint may reach another, and the rules that decide.
+pub async fn explain(
+    client: &mut Client,
+    global: &Global,
+    home: &str,
+    [from, to]: [&str; 2],
+    port: Option<String>,
+) -> Result<Vec<Value>, Failure> {
+    DECIDING.chosen(global)?;
+    let (path, port) = (format!("{home}/policy"), encoded(&port.unwrap_or_default()));
+    let (from, to) = (endpoint(client, home, from).await?, endpoint(client, home, to).await?);
+    let question = format!("explain?from={}&to={}&port={port}", encoded(&from), encoded(&to));
+    let found = query(client, &path, &question, &[&from, &to]).await?;
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &found)?,
+        Format::Name => lines([text(&found, "verdict")])?,
+        Format::Table | Format::Wide => {
+            lines([sentence(&found)])?;
+            match items(&found, "rules") {
+                none if none.is_empty() => talk("no rule allows it, so it is closed"),
+                rules => DECIDING.list(
+                    global,
+                    annotate(client, &path, rules).await,
+                    &Names::default(),
+                )?,
+            }
+            for end in ["from", "to"].map(|end| field(&found, end)) {
+                let via = text(end, "via");
+                if !via.is_empty() {
+                    talk(&format!("{} is routed via {via}", text(end, "name")));
+                }
+            }
+        }
+    }
+    Ok(warnings(&found))
+}
+
+/// Lists the peers of an endpoint. `end` is its role in the connections: `from` or `to`.
+pub async fn who(
+    client: &mut Client,
+    global: &Global,
+    home: &str,
+    (end, wanted): (&str, &str),
+    port: Option<String>,
+) -> Result<Vec<Value>, Failure> {
+    REACHED.chosen(global)?;
+    let (path, port) = (format!("{home}/policy"), encoded(&port.unwrap_or_default()));
+    let subject = endpoint(client, home, wanted).await?;
+    let question = format!("who?{end}={}&port={port}", encoded(&subject));
+    let first = query(client, &path, &format!("{question}&limit={PAGE_MAX}"), &[&subject]).await?;
+    let mut machines = items(&first, "items");
+    if !text(&first, "nextCursor").is_empty() {
+        machines = client.list(&format!("{path}/{question}"), LIST_MAX).await?;
+    }
+    let external = field(&first, "external");
+    let row = |item: Value| with(field(&item, "node").clone(), "open", &text(&item, "open"));
+    match global.output {
+        Format::Json | Format::Yaml if external.is_null() => {
+            document(global.output, &json!({ "items": machines }))?
+        }
+        Format::Json | Format::Yaml => {
+            document(global.output, &json!({ "items": machines, "external": external }))?
+        }
+        // Scripts pass these names on to the `node` commands.
+        Format::Name => {
+            REACHED.list(global, machines.into_iter().map(row).collect(), &Names::default())?
+        }
+        Format::Table | Format::Wide => {
+            let rows = machines.into_iter().chain(items(external, "items")).map(row);
+            REACHED.list(global, rows.collect(), &Names::default())?;
+        }
+    }
+    let mut all = warnings(&first);
+    let mut general = warnings(&client.get(&path).await?);
+    general.retain(|warning| !all.contains(warning));
+    all.extend(general);
+    Ok(all)
+}
+
+/// Runs the tests, and fails if any of them does.
+pub async fn check(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+) -> Result<Vec<Value>, Failure> {
+    TEST.chosen(global)?;
+    let report = client.get(&format!("{path}/check")).await?;
+    let tests = numbered(items(&report, "tests"));
+    let failed = tests.iter().filter(|test| result(test) == "fails").count();
+    let count = tests.len();
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &report)?,
+        _ => TEST.list(global, annotate(client, path, tests).await, &Names::default())?,
+    }
+    warn(&warnings(&report));
+    if failed > 0 {
+        let detail = format!("{failed} of {} of the policy failed", plural(count, "test"));
+        return Err(Failure::new("policy_test_fails", detail));
+    }
+    Ok(Vec::new())
+}
+
+fn with(mut item: Value, name: &str, value: &str) -> Value {
+    if let Some(fields) = item.as_object_mut() {
+        fields.insert(name.to_owned(), value.into());
+    }
+    item
+}
+
+/// With the number that the controller calls each of them by.
+fn numbered(tests: Vec<Value>) -> Vec<Value> {
+    let number = |(at, test): (usize, Value)| with(test, "number", &(at + 1).to_string());
+    tests.into_iter().enumerate().map(number).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_a_sentence() {
+        for (verdict, asked, open, wanted) in [
+            ("allow", "tcp/22", "all", "a may reach b on tcp/22"),
+            ("deny", "all", "nothing", "a may not reach b on all ports"),
+            (
+                "partly",
+                "all",
+                "all but tcp/22",
+                "a may reach b on some of these ports; open: all ports but tcp/22",
+            ),
+        ] {
+            let found = json!({
+                "from": {"name": "a"}, "to": {"name": "b"},
+                "verdict": verdict, "asked": asked, "open": open,
+            });
+            assert_eq!(sentence(&found), wanted);
+        }
+    }
+}

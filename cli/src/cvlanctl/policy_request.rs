@@ -1,0 +1,106 @@
+//! Requests that the `policy` commands share, and their fallbacks for controllers of earlier versions.
+
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::older_member::is_unknown_request;
+use crate::policy_file::PolicyFile;
+use crate::print::number;
+use crate::token::seconds_parse;
+use clap::Args;
+use serde_json::{Value, json};
+
+/// Options of every command that changes the policy.
+#[derive(Args, Default)]
+pub struct Trial {
+    /// Roll the change back after this time, unless `policy confirm` keeps it: 5m
+    #[arg(long, value_name = "TIME", value_parser = seconds_parse)]
+    confirm_within: Option<u64>,
+    /// Do not prompt; only deletions have a prompt
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+impl Trial {
+    /// Adds the rollback timer to a request. Earlier controllers accept a request without a timer.
+    pub fn put_into(&self, mut request: Value) -> Value {
+        if let (Some(seconds), Some(fields)) = (self.confirm_within, request.as_object_mut()) {
+            fields.insert("confirmWithinSeconds".to_owned(), seconds.to_string().into());
+        }
+        request
+    }
+}
+
+/// For a request that needs subnets: replaces its failure if the controller does not support them.
+pub async fn explain_unsupported(client: &mut Client, path: &str, failure: Failure) -> Failure {
+    if !failure.is_refusal() || failure.is_uncertain() {
+        return failure;
+    }
+    // Builds with and without subnets can have the same version number. A newer one refuses the value, not the field.
+    match client.post(&format!("{path}/preview"), Some(json!({"routers": ""}))).await {
+        Err(probe) if is_unknown_request(&probe) => {
+            let detail = format!(
+                "the controller at {} is too old for `subnets`, `routers`, and the selectors subnet: and internet",
+                client.context.url
+            );
+            Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")
+        }
+        _ => failure,
+    }
+}
+
+/// Replaces the policy with a file's, and returns the new policy.
+pub async fn put_file(
+    client: &mut Client,
+    path: &str,
+    file: &PolicyFile,
+    trial: &Trial,
+) -> Result<Value, Failure> {
+    let mut result = client.put(path, trial.put_into(file.body.clone())).await;
+    if result.as_ref().is_err_and(refuses_base) {
+        let current = client.get(path).await?;
+        if let Some(detail) = file.staleness(&current) {
+            return Err(Failure::new("policy_stale", detail).hint(STALE_HINT));
+        }
+        client.expect(number(&current, "revision"));
+        result = client.put(path, trial.put_into(file.body_without_base())).await;
+    }
+    locate(client, path, file, result).await
+}
+
+/// Returns the effect that a file would have.
+pub async fn preview_file(
+    client: &mut Client,
+    path: &str,
+    file: &PolicyFile,
+) -> Result<Value, Failure> {
+    let preview = format!("{path}/preview");
+    let mut result = client.post(&preview, Some(file.body.clone())).await;
+    if result.as_ref().is_err_and(refuses_base) {
+        result = client.post(&preview, Some(file.body_without_base())).await;
+    }
+    locate(client, path, file, result).await
+}
+
+const STALE_HINT: &str =
+    "repeat your edit on the output of `cvlanctl policy show -o yaml`, or overwrite with --force";
+
+/// An earlier controller does not compare revisions, and refuses the field.
+fn refuses_base(failure: &Failure) -> bool {
+    is_unknown_request(failure) && failure.detail.contains("unknown field `base`")
+}
+
+/// Adds the line of the file, or another cause, to a failure.
+async fn locate(
+    client: &mut Client,
+    path: &str,
+    file: &PolicyFile,
+    result: Result<Value, Failure>,
+) -> Result<Value, Failure> {
+    match result.map_err(|failure| file.placed(failure)) {
+        Err(failure) if failure.code == "policy_stale" => Err(failure.hint(STALE_HINT)),
+        Err(failure) if file.needs_subnets() => {
+            Err(explain_unsupported(client, path, failure).await)
+        }
+        result => result,
+    }
+}

@@ -1,0 +1,89 @@
+//! Formats a policy as YAML with one line for each rule, service, subnet and test.
+//!
+//! Every string that a YAML 1.1 or 1.2 parser could read as another type, or as syntax, is quoted.
+
+use serde_json::{Map, Value};
+
+/// The order of keys, in the policy and in its items. Other keys follow.
+const KEY_ORDER: [&str; 16] = [
+    "revision", "routers", "services", "subnets", "rules", "tests", "name", "allow", "deny",
+    "from", "except", "to", "toExcept", "ports", "expect", "until",
+];
+/// Words that some parsers read as a boolean, a number or null.
+const RESERVED: [&str; 12] =
+    ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "inf", "infinity", "nan"];
+
+/// The lines of a file that `policy apply` reads.
+pub fn lines(policy: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (key, value) in policy.as_object().map(ordered).unwrap_or_default() {
+        let subnets = value.get("items").and_then(Value::as_array).filter(|_| key == "subnets");
+        match (subnets, value) {
+            (Some(subnets), _) => {
+                lines.push("subnets:".to_owned());
+                lines.extend(subnets.iter().map(|subnet| {
+                    let [name, prefixes] = ["name", "prefixes"]
+                        .map(|key| subnet.get(key).map(flow).unwrap_or_default());
+                    format!("  {name}: {prefixes}")
+                }));
+            }
+            (None, Value::Array(items)) if !items.is_empty() => {
+                lines.push(format!("{}:", scalar(key)));
+                lines.extend(items.iter().map(|item| format!("- {}", flow(item))));
+            }
+            (None, _) => lines.push(format!("{}: {}", scalar(key), flow(value))),
+        }
+    }
+    lines
+}
+
+fn ordered(fields: &Map<String, Value>) -> Vec<(&str, &Value)> {
+    let mut fields: Vec<_> = fields.iter().map(|(key, value)| (key.as_str(), value)).collect();
+    fields.sort_by_key(|(key, _)| {
+        KEY_ORDER.iter().position(|known| known == key).unwrap_or(KEY_ORDER.len())
+    });
+    fields
+}
+
+fn flow(value: &Value) -> String {
+    match value {
+        Value::String(text) => scalar(text),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
+        }
+        Value::Object(fields) => {
+            let field = |(key, value): (&str, &Value)| format!("{}: {}", scalar(key), flow(value));
+            format!("{{{}}}", ordered(fields).into_iter().map(field).collect::<Vec<_>>().join(", "))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+    }
+}
+
+/// A colon needs quotes too: older parsers refuse it in a plain scalar inside brackets.
+fn scalar(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_lowercase())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-/".contains(c))
+        && !RESERVED.contains(&text.to_ascii_lowercase().as_str());
+    if is_plain { text.to_owned() } else { Value::from(text).to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_rule_has_one_line_and_reads_back() {
+        let names = ["no", "007", "1e3", "null", "2027-01-31", "0x10", "nan", "web-1"];
+        let rule = |name: &&str| json!({"to": ["fd00::/64", "tag:a+tag:b"], "name": name, "allow": [name], "deny": []});
+        let policy = json!({
+            "revision": "7", "enforced": true, "tests": [], "warnings": ["a: \"b\", #c"],
+            "rules": names.iter().map(rule).collect::<Vec<_>>(),
+        });
+        let lines = lines(&policy);
+        assert_eq!(lines[..2], ["revision: \"7\"", "rules:"]);
+        let last = r#"- {name: web-1, allow: [web-1], deny: [], to: ["fd00::/64", "tag:a+tag:b"]}"#;
+        assert_eq!(lines[1 + names.len()], last);
+        assert_eq!(serde_saphyr::from_str::<Value>(&lines.join("\n")).unwrap(), policy);
+    }
+}

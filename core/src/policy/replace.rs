@@ -1,0 +1,218 @@
+//! Safeguards for a request that replaces the whole policy, such as a file that was saved, edited and applied.
+
+use crate::event::timestamp_ms;
+use crate::id::TenantId;
+use crate::policy::rule::{Effect, Policy, Rule};
+use crate::rejection::Rejection;
+use cvlan_proto::v1;
+use std::collections::BTreeMap;
+
+/// Maximum number of rules that one list in a message names.
+const NAMED_MAX: usize = 50;
+
+/// Returns true if the rule's `until` has passed. A whole policy is applied without such rules.
+pub(crate) fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
+    rule.until.as_ref().is_some_and(|until| timestamp_ms(until) <= now_ms)
+}
+
+/// A request for the whole policy, and its effect.
+#[derive(Clone, Copy)]
+pub struct Replacement<'r> {
+    /// The owner of the policy.
+    pub tenant: TenantId,
+    /// As the client sent it.
+    pub request: &'r v1::PolicySetRequest,
+    /// The current policy.
+    pub before: &'r Policy,
+    /// The policy that the request leads to.
+    pub after: &'r Policy,
+    /// Milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+/// The live rules of one policy that another policy lacks, or defines differently.
+#[derive(Default)]
+struct Unmatched<'p> {
+    missing: Vec<&'p Rule>,
+    different: Vec<&'p Rule>,
+}
+
+impl<'r> Replacement<'r> {
+    /// Refuses an edit of an earlier revision, unless it equals the current policy.
+    pub fn check_base(&self) -> Result<(), Rejection> {
+        let Self { tenant, request, before, after, .. } = *self;
+        let is_own =
+            |base: &&v1::PolicyBase| base.tenant_id.is_empty() || base.tenant_id == tenant.text();
+        let Some(base) = request.base.as_ref().filter(is_own) else { return Ok(()) };
+        if base.revision == before.revision.0 {
+            return Ok(());
+        }
+        let (lost, new) = (self.unmatched(before, after), self.unmatched(after, before));
+        let mut effects = Vec::new();
+        for (verb, rules) in
+            [("delete", lost.missing), ("overwrite", lost.different), ("add", new.missing)]
+        {
+            for effect in [Effect::Deny, Effect::Allow] {
+                effects.extend(list_rules(effect, &rules).map(|rules| format!("{verb} {rules}")));
+            }
+        }
+        let sections = [
+            ("overwrite the services", before.services != after.services),
+            ("overwrite the subnets", before.subnets != after.subnets),
+            ("overwrite the tests", before.tests != after.tests),
+            ("switch the routers mode", before.routers != after.routers),
+        ];
+        effects.extend(sections.iter().filter(|(_, differs)| *differs).map(|s| s.0.to_owned()));
+        if effects.is_empty() {
+            return Ok(());
+        }
+        let detail = format!(
+            "the file is based on revision {}, but the policy is at revision {}; applying it would {}",
+            base.revision,
+            before.revision,
+            effects.join("; ")
+        );
+        Err(Rejection::conflict("policy_stale", detail))
+    }
+
+    /// Warnings for the response: the expired rules, and the denies that the request removes or edits.
+    pub fn warnings(&self) -> Vec<String> {
+        let lost = self.unmatched(self.before, self.after);
+        let denies =
+            [("deleted", lost.missing), ("edited", lost.different)].map(|(verb, rules)| {
+                list_rules(Effect::Deny, &rules).map(|rules| format!("this change {verb} {rules}"))
+            });
+        self.skipped().into_iter().chain(denies.into_iter().flatten()).collect()
+    }
+
+    /// Warnings for a preview: the expired rules, and the reasons for which the request itself would be refused.
+    pub fn preview_warnings(&self) -> Vec<String> {
+        let stale = self.check_base().err().map(|refusal| refusal.detail);
+        let is_blocked = self.before.trial.is_some()
+            && self.request.confirm_within_seconds == 0
+            && self.before != self.after;
+        let blocked = is_blocked.then(|| {
+            "another change awaits confirmation; until then, a change without a rollback timer is refused"
+                .to_owned()
+        });
+        [self.skipped(), stale, blocked].into_iter().flatten().collect()
+    }
+
+    fn skipped(&self) -> Option<String> {
+        let expired = self.request.rules.iter().filter(|rule| is_expired(rule, self.now_ms));
+        let names: Vec<&str> = expired.map(|rule| rule.name.as_str()).collect();
+        list_names(&names).map(|rules| format!("skipped {rules}: `until` is in the past"))
+    }
+
+    fn unmatched(&self, policy: &'r Policy, other: &Policy) -> Unmatched<'r> {
+        let others: BTreeMap<&str, &Rule> =
+            other.live(self.now_ms).map(|rule| (&*rule.name, &**rule)).collect();
+        let mut found = Unmatched::default();
+        for rule in policy.live(self.now_ms).map(|rule| &**rule) {
+            let has_same_services =
+                rule.ports.iter().all(|name| policy.services.get(name) == other.services.get(name));
+            let has_same_subnets =
+                rule.pairs.terms().all(|term| policy.prefixes(term) == other.prefixes(term));
+            match others.get(&*rule.name) {
+                Some(same) if *same == rule && has_same_services && has_same_subnets => {}
+                Some(edited) if edited.effect == rule.effect => found.different.push(rule),
+                _ => found.missing.push(rule),
+            }
+        }
+        found
+    }
+}
+
+/// `deny rules a, b` for the rules with this effect; `None` if there are none.
+fn list_rules(effect: Effect, rules: &[&Rule]) -> Option<String> {
+    let rules = rules.iter().filter(|rule| rule.effect == effect);
+    let names: Vec<&str> = rules.map(|rule| &*rule.name).collect();
+    list_names(&names).map(|rules| format!("{} {rules}", effect.as_str()))
+}
+
+fn list_names(names: &[&str]) -> Option<String> {
+    let named = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => None,
+        1 => Some(format!("rule {named}")),
+        2..=NAMED_MAX => Some(format!("rules {named}")),
+        count => Some(format!("rules {named} and {} more", count - NAMED_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::event::timestamp;
+    use crate::id::Seq;
+    use crate::policy::draft::Draft;
+    use crate::policy::testing::{names, policy, request, world};
+    use crate::testing::tenant;
+
+    const SSH: &str = "ssh allow tcp/22 from any to any";
+    const STOLEN: &str = "stolen deny postgres from tag:ci to any";
+
+    /// Applies a request to SSH and STOLEN at revision 9, and returns the refusal or the warnings.
+    fn apply(request: &v1::PolicySetRequest) -> String {
+        let (w, now_ms) = (world(), 2000);
+        let before = Policy { revision: Seq(9), ..policy(&[SSH, STOLEN]) };
+        let change = Draft::of(&names(&w, &before), request, now_ms).unwrap().change(&before);
+        let after = before.with(&change.unwrap_or_default());
+        let replacement =
+            Replacement { tenant: tenant(1), request, before: &before, after: &after, now_ms };
+        match replacement.check_base() {
+            Ok(()) => replacement.warnings().join("; "),
+            Err(refusal) => {
+                assert!(replacement.preview_warnings().contains(&refusal.detail));
+                format!("refused: {}", refusal.detail.split_once("would ").unwrap().1)
+            }
+        }
+    }
+
+    fn based(tenant_id: &str, revision: u64, rules: &[&str]) -> v1::PolicySetRequest {
+        let base = Some(v1::PolicyBase { tenant_id: tenant_id.to_owned(), revision });
+        v1::PolicySetRequest { base, ..request(rules) }
+    }
+
+    #[test]
+    fn a_stale_file_is_refused_and_removed_denies_are_named() {
+        let (own, other) = (tenant(1).text(), tenant(2).text());
+        let deleted = "this change deleted deny rule stolen";
+        let mut other_port = request(&[SSH, STOLEN]);
+        other_port.services[0].ports = vec!["tcp/1".into()];
+        let separate = Some("separate".to_owned());
+        for (request, wanted) in [
+            (based(&own, 7, &[SSH]), "refused: delete deny rule stolen"),
+            (based("", 0, &[]), "refused: delete deny rule stolen; delete allow rule ssh"),
+            (
+                based("", 7, &["ssh allow all from any to any", STOLEN]),
+                "refused: overwrite allow rule ssh",
+            ),
+            // The file would restore an allow that was revoked since.
+            (
+                based("", 7, &[SSH, STOLEN, "old allow all from any to any"]),
+                "refused: add allow rule old",
+            ),
+            (
+                v1::PolicySetRequest { routers: separate, ..based("", 7, &[SSH, STOLEN]) },
+                "refused: switch the routers mode",
+            ),
+            (based("", 7, &[STOLEN, SSH]), ""),
+            (based(&own, 9, &[SSH]), deleted),
+            (based(&other, 7, &[SSH]), deleted),
+            (request(&[SSH]), deleted),
+            (request(&[SSH, "stolen allow postgres from tag:ci to any"]), deleted),
+            (other_port, "this change edited deny rule stolen"),
+            (request(&[STOLEN]), ""),
+        ] {
+            assert_eq!(apply(&request), wanted, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn an_expired_rule_is_skipped_even_in_a_stale_file_and_for_a_deleted_node() {
+        let mut request = based("", 7, &[SSH, "visit allow all from node:gone to any", STOLEN]);
+        request.rules[1].until = Some(timestamp(1000));
+        assert_eq!(apply(&request), "skipped rule visit: `until` is in the past");
+    }
+}

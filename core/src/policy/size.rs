@@ -1,0 +1,142 @@
+//! Bounds on the size of a whole policy, so that every accepted policy fits into the log and reaches the agents.
+
+use crate::policy::rule::{Policy, Rule, Services, Test, services_proto};
+use crate::policy::selector::Term;
+use crate::policy::subnet::{Subnets, subnets_proto};
+use cvlan_proto::Message;
+use std::sync::Arc;
+
+/// The encoded policy. A command has at most 4 MiB of events, in earlier versions too. A rollback needs this much for the
+/// restored policy, and up to 0.75 MiB for the names of the rules that it ends.
+pub const POLICY_BYTES_MAX: usize = 3 << 20;
+/// The JSON body of a request with a whole policy, which has names where the log has ids.
+pub const REQUEST_BYTES_MAX: usize = 8 << 20;
+/// Prefixes of one rule, with its named subnets expanded. A rule has to fit into one sync frame.
+pub const RULE_PREFIXES_MAX: usize = 10_000;
+/// Ports and prefixes of all rules, with services and subnets expanded. An agent's map has at most 64 MiB as JSON.
+pub const EXPANDED_MAX: usize = 500_000;
+/// Upper bound for the tags, lengths and rule number around one item of an event.
+const FRAMING_BYTES: usize = 16;
+
+/// The measures of a policy that have limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Size<'p> {
+    bytes: usize,
+    expanded: usize,
+    /// The highest number of prefixes in a rule, and that rule's name.
+    widest: (usize, &'p str),
+}
+
+impl<'p> Size<'p> {
+    pub(crate) fn measure(
+        rules: impl Iterator<Item = &'p Arc<Rule>>,
+        services: &Services,
+        subnets: &Subnets,
+        tests: &[Test],
+    ) -> Self {
+        let tests = tests.iter().map(|test| test.to_proto(Term::to_string).encoded_len());
+        let named = services_proto(services).into_iter().map(|service| service.encoded_len());
+        let items: usize = tests.chain(named).map(|bytes| bytes + FRAMING_BYTES).sum();
+        let mut size =
+            Self { bytes: items + subnets_proto(subnets).encoded_len(), ..Self::default() };
+        for rule in rules {
+            let ports = rule.ports.iter().map(|name| services.get(name).map_or(1, Vec::len));
+            let prefixes = rule.pairs.terms().map(|term| match term {
+                Term::Subnet(name) => subnets.get(&**name).map_or(0, Vec::len),
+                Term::Prefix(_) => 1,
+                _ => 0,
+            });
+            let prefixes: usize = prefixes.sum();
+            size.bytes += rule.to_proto(Term::to_string).encoded_len() + FRAMING_BYTES;
+            size.expanded += ports.sum::<usize>() + prefixes;
+            size.widest = size.widest.max((prefixes, &*rule.name));
+        }
+        size
+    }
+
+    /// Refuses a policy above a limit. An earlier version may have stored a larger one, which may still shrink.
+    pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
+        let Policy { rules, services, subnets, tests, .. } = current;
+        let before = || Size::measure(rules.values(), services, subnets, tests);
+        let Self { bytes, expanded, widest: (prefixes, rule) } = *self;
+        if bytes > POLICY_BYTES_MAX && bytes > before().bytes {
+            return Err(format!(
+                "the policy would take {} KiB, and the limit is {} KiB; replace long lists with groups, tags or named subnets",
+                bytes.div_ceil(1024),
+                POLICY_BYTES_MAX >> 10
+            ));
+        }
+        if prefixes > RULE_PREFIXES_MAX {
+            return Err(format!(
+                "rule {rule} would have {prefixes} prefixes in its subnets, and the limit is {RULE_PREFIXES_MAX}; split the rule"
+            ));
+        }
+        if expanded > EXPANDED_MAX && expanded > before().expanded {
+            return Err(format!(
+                "the rules would have {expanded} ports and prefixes in total, and the limit is {EXPANDED_MAX}; \
+                 merge rules that name the same services or subnets"
+            ));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::draft::RULES_MAX;
+    use crate::policy::testing::{changed, policy_of, request, rule, world};
+    use cvlan_proto::v1;
+
+    /// Rules with the longest names, each from `tags` tags of the longest name.
+    fn long_rules(letter: char, count: usize, tags: usize) -> v1::PolicySetRequest {
+        let from = vec![format!("tag:{}", "t".repeat(63)); tags].join(",");
+        let rule = |n| rule(&format!("{letter}{n:062} allow tcp/22 from {from} to any"));
+        v1::PolicySetRequest { rules: (0..count).map(rule).collect(), ..request(&[]) }
+    }
+
+    #[test]
+    fn the_replacement_of_the_largest_policy_fits_into_one_command() {
+        let w = world();
+        let largest = policy_of(&w, &long_rules('a', RULES_MAX, 3)).unwrap();
+        let ended = largest
+            .rules
+            .values()
+            .map(|rule| v1::PolicyRuleEnded { number: u32::MAX, name: rule.name.to_string() });
+        let ended = v1::PolicyChanged { ended: ended.collect(), ..Default::default() };
+        assert!(largest.whole().encoded_len() <= POLICY_BYTES_MAX);
+        assert!(POLICY_BYTES_MAX + ended.encoded_len() + (64 << 10) < 4 << 20);
+    }
+
+    #[test]
+    fn a_refusal_names_the_limit() {
+        let with_subnet = |rules: usize, repeats: usize| {
+            let prefixes = (0..1000).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256)).collect();
+            let items = vec![v1::PolicySubnet { name: "wide".into(), prefixes }];
+            let to = vec!["subnet:wide"; repeats].join(",");
+            let rules = (0..rules).map(|n| rule(&format!("r{n} allow all from any to {to}")));
+            let subnets = Some(v1::PolicySubnets { items });
+            v1::PolicySetRequest { rules: rules.collect(), subnets, ..request(&[]) }
+        };
+        let w = world();
+        for (request, limit) in [
+            (long_rules('a', 460, 100), "the limit is 3072 KiB"),
+            (with_subnet(1, 11), "rule r0 would have 11000 prefixes"),
+            (with_subnet(500, 1), "500500 ports and prefixes in total, and the limit is 500000"),
+        ] {
+            let refusal = policy_of(&w, &request).unwrap_err();
+            assert!(refusal.detail.contains(limit), "{refusal}");
+        }
+        policy_of(&w, &with_subnet(49, 10)).unwrap();
+    }
+
+    #[test]
+    fn an_oversized_policy_of_an_earlier_version_may_shrink() {
+        let (w, mut stored) = (world(), Policy::empty());
+        let rules = long_rules('a', 470, 100).rules;
+        stored.rules = (1u32..).zip(rules.iter().map(|rule| Arc::new(Rule::of(rule)))).collect();
+        stored.last_number = 470;
+        changed(&w, &stored, &long_rules('a', 465, 100)).unwrap();
+        changed(&w, &stored, &long_rules('a', 475, 100)).unwrap_err();
+    }
+}
