@@ -304,15 +304,26 @@ async fn add(
     if effect == "allow" {
         advise_on_routers(&policy);
     }
-    let about = format!("rule {} has no effect yet", text(&made, "name"));
-    Ok([warnings(&policy), idle(client, path, &about).await].concat())
+    Ok(with_findings(client, path, &policy, Some(&text(&made, "name"))).await)
 }
 
-/// Which rules match no machines: a tag may have a typing error. The change has been made, whatever the answer is.
-async fn idle(client: &mut Client, path: &str, about: &str) -> Vec<Value> {
+/// The warnings of a changed policy, and those of `policy check` for one rule or for all. These reveal mistyped tags.
+/// The change is made already, so a failure of the check is ignored.
+async fn with_findings(
+    client: &mut Client,
+    path: &str,
+    policy: &Value,
+    rule: Option<&str>,
+) -> Vec<Value> {
     let report = client.get(&format!("{path}/check")).await.unwrap_or_default();
-    let is_it = |warning: &Value| warning.as_str().is_some_and(|text| text.contains(about));
-    warnings(&report).into_iter().filter(is_it).collect()
+    let is_relevant = |finding: &Value| {
+        let mut words = finding.as_str().unwrap_or_default().split([' ', ':']);
+        rule.is_none() || (words.next(), words.next()) == (Some("rule"), rule)
+    };
+    let known = warnings(policy);
+    let mut findings = warnings(&report);
+    findings.retain(|finding| is_relevant(finding) && !known.contains(finding));
+    [known, findings].concat()
 }
 
 async fn delete(
@@ -372,7 +383,7 @@ async fn apply(
         });
     }
     advise_on_routers(&policy);
-    Ok([warnings(&policy), idle(client, path, "has no effect yet").await].concat())
+    Ok(with_findings(client, path, &policy, None).await)
 }
 
 /// Applies the rules that are made of a policy of another product, and before that makes their groups.

@@ -11,24 +11,20 @@ use std::sync::Arc;
 pub const POLICY_BYTES_MAX: usize = 3 << 20;
 /// The JSON body of a request with a whole policy, which has names where the log has ids.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Prefixes of one rule, with its named subnets expanded. A rule has to fit into one sync frame.
-pub const RULE_PREFIXES_MAX: usize = 10_000;
-/// Ports and prefixes of all rules, with services and subnets expanded. An agent's map has at most 64 MiB as JSON.
-pub const EXPANDED_MAX: usize = 500_000;
+/// Ports and port ranges of all rules, with services expanded as agents receive them. A map has at most 64 MiB as JSON.
+pub const PORTS_TOTAL_MAX: usize = 500_000;
 /// Upper bound for the tags, lengths and rule number around one item of an event.
 const FRAMING_BYTES: usize = 16;
 
 /// The measures of a policy that have limits.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Size<'p> {
+pub(crate) struct Size {
     bytes: usize,
-    expanded: usize,
-    /// The highest number of prefixes in a rule, and that rule's name.
-    widest: (usize, &'p str),
+    ports: usize,
 }
 
-impl<'p> Size<'p> {
-    pub(crate) fn measure(
+impl Size {
+    pub(crate) fn measure<'p>(
         rules: impl Iterator<Item = &'p Arc<Rule>>,
         services: &Services,
         subnets: &Subnets,
@@ -41,15 +37,8 @@ impl<'p> Size<'p> {
             Self { bytes: items + subnets_proto(subnets).encoded_len(), ..Self::default() };
         for rule in rules {
             let ports = rule.ports.iter().map(|name| services.get(name).map_or(1, Vec::len));
-            let prefixes = rule.pairs.terms().map(|term| match term {
-                Term::Subnet(name) => subnets.get(&**name).map_or(0, Vec::len),
-                Term::Prefix(_) => 1,
-                _ => 0,
-            });
-            let prefixes: usize = prefixes.sum();
             size.bytes += rule.to_proto(Term::to_string).encoded_len() + FRAMING_BYTES;
-            size.expanded += ports.sum::<usize>() + prefixes;
-            size.widest = size.widest.max((prefixes, &*rule.name));
+            size.ports += ports.sum::<usize>();
         }
         size
     }
@@ -58,7 +47,7 @@ impl<'p> Size<'p> {
     pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
         let Policy { rules, services, subnets, tests, .. } = current;
         let before = || Size::measure(rules.values(), services, subnets, tests);
-        let Self { bytes, expanded, widest: (prefixes, rule) } = *self;
+        let Self { bytes, ports } = *self;
         if bytes > POLICY_BYTES_MAX && bytes > before().bytes {
             return Err(format!(
                 "the policy would take {} KiB, and the limit is {} KiB; replace long lists with groups, tags or named subnets",
@@ -66,15 +55,10 @@ impl<'p> Size<'p> {
                 POLICY_BYTES_MAX >> 10
             ));
         }
-        if prefixes > RULE_PREFIXES_MAX {
+        if ports > PORTS_TOTAL_MAX && ports > before().ports {
             return Err(format!(
-                "rule {rule} would have {prefixes} prefixes in its subnets, and the limit is {RULE_PREFIXES_MAX}; split the rule"
-            ));
-        }
-        if expanded > EXPANDED_MAX && expanded > before().expanded {
-            return Err(format!(
-                "the rules would have {expanded} ports and prefixes in total, and the limit is {EXPANDED_MAX}; \
-                 merge rules that name the same services or subnets"
+                "the rules would have {ports} ports in total, and the limit is {PORTS_TOTAL_MAX}; \
+                 merge rules that name the same services"
             ));
         }
         Ok(())
@@ -110,24 +94,22 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_limit() {
-        let with_subnet = |rules: usize, repeats: usize| {
-            let prefixes = (0..1000).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256)).collect();
-            let items = vec![v1::PolicySubnet { name: "wide".into(), prefixes }];
-            let to = vec!["subnet:wide"; repeats].join(",");
-            let rules = (0..rules).map(|n| rule(&format!("r{n} allow all from any to {to}")));
-            let subnets = Some(v1::PolicySubnets { items });
-            v1::PolicySetRequest { rules: rules.collect(), subnets, ..request(&[]) }
+        let with_service = |count: usize| {
+            let ports = (1..=100).map(|port| format!("tcp/{port}")).collect();
+            let services = vec![v1::PolicyService { name: "wide".into(), ports }];
+            let ports = ["wide"; 100].join(",");
+            let rules = (0..count).map(|n| rule(&format!("r{n} allow {ports} from any to any")));
+            v1::PolicySetRequest { rules: rules.collect(), services, ..request(&[]) }
         };
         let w = world();
         for (request, limit) in [
             (long_rules('a', 460, 100), "the limit is 3072 KiB"),
-            (with_subnet(1, 11), "rule r0 would have 11000 prefixes"),
-            (with_subnet(500, 1), "500500 ports and prefixes in total, and the limit is 500000"),
+            (with_service(51), "510000 ports in total, and the limit is 500000"),
         ] {
             let refusal = policy_of(&w, &request).unwrap_err();
             assert!(refusal.detail.contains(limit), "{refusal}");
         }
-        policy_of(&w, &with_subnet(49, 10)).unwrap();
+        policy_of(&w, &with_service(50)).unwrap();
     }
 
     #[test]
