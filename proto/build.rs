@@ -55,8 +55,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // not know. Requests and events refuse it.
     let answers = [
         ".cvlan.v1.AccessEnd",
+        ".cvlan.v1.AccessPrefix",
         ".cvlan.v1.AccessRule",
         ".cvlan.v1.AccessRules",
+        ".cvlan.v1.AccessSubnets",
         ".cvlan.v1.CaPins",
         ".cvlan.v1.Consequence",
         ".cvlan.v1.ConsequenceList",

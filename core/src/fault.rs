@@ -12,7 +12,7 @@ use crate::event::LEVEL_8;
 use crate::id::{MemberId, NodeId, TenantId};
 use crate::ipv6_off::is_switched;
 use crate::name::text_shown;
-use crate::network_map::{GATEWAYS, POLICY};
+use crate::network_map::{GATEWAYS, POLICY, SUBNETS};
 use crate::route::is_online;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::fault_record::{
     AGENT_OLD, CONNECTIONS_EXHAUSTED, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, IPV6_OFF,
-    RULES_UNENFORCED, UPGRADE_FAILED,
+    RULES_UNENFORCED, SUBNETS_UNSUPPORTED, UPGRADE_FAILED,
 };
 
 /// The feature of agents that report their faults.
@@ -107,7 +107,10 @@ pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     });
     let unruled =
         lacks(POLICY).then(|| rules_unenforced("the agent is too old; upgrade CVLAN there"));
-    old.into_iter().chain(unruled).collect()
+    let detail = "the agent cannot tell subnets apart; upgrade CVLAN there";
+    let coarse =
+        (lacks(SUBNETS) && !lacks(POLICY)).then(|| without_networks(SUBNETS_UNSUPPORTED, detail));
+    old.into_iter().chain(unruled).chain(coarse).collect()
 }
 
 /// What is said of a machine that does not keep to access rules; `why` also names the remedy.
@@ -186,14 +189,39 @@ impl TenantState {
                 reasons.entry(&fault.detail).or_default().push(&node.name);
             }
         }
-        let sentence = |(why, mut names): (&str, Vec<&str>)| {
-            let more = names.len().saturating_sub(NAMED_MAX);
-            names.sort_unstable();
-            names.truncate(NAMED_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("access rules are not enforced on {}{more}: {why}", names.join(", "))
+        let sentence = |(why, names): (&str, Vec<&str>)| {
+            format!("access rules are not enforced on {}: {why}", list_names(names))
         };
-        reasons.into_iter().map(sentence).collect()
+        reasons.into_iter().map(sentence).chain(self.subnet_warnings(&counts)).collect()
+    }
+
+    /// A sentence about the routers whose agents cannot tell subnets apart, and one about other such nodes.
+    fn subnet_warnings(&self, counts: impl Fn(NodeId) -> bool) -> Vec<String> {
+        let (mut routers, mut others, mut needed) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for (id, faults) in self.faults.iter().filter(|(id, _)| counts(**id)) {
+            let is_old = faults.iter().any(|fault| *fault.code == *SUBNETS_UNSUPPORTED);
+            let Some(node) = self.nodes.get(id).filter(|_| is_old) else { continue };
+            // An offline node keeps its fault after the rules have changed.
+            if *needed.entry(node.cvlan).or_insert_with(|| self.needs_subnets(node.cvlan)) {
+                let is_router = self.routes_via(*id).any(|(route, _)| !route.waits);
+                if is_router { &mut routers } else { &mut others }.push(&*node.name);
+            }
+        }
+        let effects = [
+            (
+                routers,
+                "A port is open only if it is allowed for the router and for all addresses behind it.",
+            ),
+            (
+                others,
+                "It reaches a router or a subnet only on ports that are allowed for the router and all its subnets.",
+            ),
+        ];
+        let sentence = |(names, effect): (Vec<&str>, &str)| {
+            let names = list_names(names);
+            format!("the agent on {names} cannot tell subnets apart. {effect} Upgrade CVLAN there")
+        };
+        effects.into_iter().filter(|(names, _)| !names.is_empty()).map(sentence).collect()
     }
 
     /// The agent of this node has to know the feature [`GATEWAYS`]: a route goes through it, or its CVLAN has a
@@ -221,6 +249,15 @@ impl TenantState {
         let detail = offline_detail(self.nodes.get(&node)?);
         Some(v1::Fault { code: OFFLINE.to_owned(), detail, networks: Vec::new() })
     }
+}
+
+/// `a, b, c, d, e and 2 more`.
+fn list_names(mut names: Vec<&str>) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    names.sort_unstable();
+    names.truncate(NAMED_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("{}{more}", names.join(", "))
 }
 
 /// What to do about a node that is not connected.
@@ -267,6 +304,7 @@ fn changed(
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
         RULES_UNENFORCED => has_rules,
+        SUBNETS_UNSUPPORTED => home.nodes.get(&node).is_some_and(|it| home.needs_subnets(it.cvlan)),
         IPV6_OFF => home.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
         _ => true,
     });
@@ -380,7 +418,7 @@ mod tests {
         assert!(alone.faults_shown(node(1)).len() == 1 && alone.fault_of(node(1)).is_none());
         // Packets pass, and no list of nodes says otherwise.
         assert!(home.faults_shown(node(1)).is_empty() && home.fault_of(node(1)).is_none());
-        let new = faults_of_agent(&features(&[GATEWAYS, POLICY]));
+        let new = faults_of_agent(&features(&[GATEWAYS, POLICY, SUBNETS]));
         assert!(new.is_empty() && tells(&mut w, A, &new));
     }
 

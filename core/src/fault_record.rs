@@ -7,6 +7,8 @@ use ipnet::IpNet;
 pub const AGENT_OLD: &str = "agent_old";
 /// The machine does not keep to access rules.
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
+/// The agent treats the addresses behind a router as that router, and so gets less access than the rules allow.
+pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
 /// The machine does not reach the gateway of its CVLAN.
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 /// The machine was to install another version, and runs the old one.

@@ -219,4 +219,7 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Reads what [`Machine::save`] wrote.
     fn load(bytes: &[u8]) -> Result<Self::State, Unreadable>;
+
+    /// Gives a loaded state the last event that it contains. It must not change what [`Machine::save`] writes.
+    fn set_loaded_at(_state: &mut Self::State, _seq: Seq) {}
 }

@@ -12,8 +12,9 @@ use crate::ipv6_off::scopes_switched;
 use crate::node::{Node, Reached, Status};
 use crate::nouns;
 use crate::policy::access::labels;
+use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
-use crate::policy::sight::{Sight, Sights};
+use crate::policy::sight::{Sight, Sights, Viewer};
 use crate::route;
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -30,6 +31,8 @@ pub const INBOUND: &str = "inbound";
 pub const EXITS: &str = "exits";
 /// The feature of agents that judge packets by access rules.
 pub const POLICY: &str = "policy";
+/// The feature of agents whose packet filter tells the addresses behind a router from the router.
+pub const SUBNETS: &str = "subnets";
 /// The feature of agents that keep what they know of a peer when it gets other labels.
 pub const LABELS: &str = "labels";
 
@@ -148,21 +151,42 @@ impl NodeView {
 
     fn sight(&self) -> Option<&Sight> {
         let rules = self.rules()?;
-        let made = || Arc::new(Sight::of(&self.tenant, &self.cvlan, rules));
+        let made = || {
+            let compiled = Arc::new(Compiled::of(&self.tenant, &self.cvlan, rules));
+            Arc::new(Sight::of((&self.tenant, &self.cvlan), compiled, Viewer::Filtering))
+        };
         Some(self.sight.get_or_init(made))
     }
 
     /// Takes what other machines of the CVLAN have made already.
-    pub(crate) fn sight_share(&self, epoch: Epoch, sights: &Sights) {
+    pub(crate) fn sight_share(&self, epoch: Epoch, sights: &Sights, viewer: Viewer) {
         if let Some(rules) = self.rules() {
-            self.sight.get_or_init(|| sights.get(epoch, (&self.tenant, &self.cvlan), rules));
+            self.sight
+                .get_or_init(|| sights.get(epoch, (&self.tenant, &self.cvlan), rules, viewer));
         }
     }
 
-    /// What the machine needs to keep to the access rules; `None` where all packets pass.
-    pub(crate) fn access(&self) -> Option<v1::AccessRules> {
-        let rules = self.sight()?.rules_about(self.node.id, self.is_gateway());
-        Some(v1::AccessRules { labels: labels(&self.tenant, &self.node), rules })
+    /// What the machine needs to keep to the access rules; `None` where all packets pass. `subnets`: its agent knows the
+    /// feature [`SUBNETS`].
+    pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
+        Some(self.sight()?.compiled.access_rules(&self.tenant, &self.node, subnets))
+    }
+
+    /// Returns true if the machine's rules are those that it had by the sight `before`.
+    pub(crate) fn has_same_access(&self, before: &Sight, subnets: bool) -> bool {
+        self.access(subnets)
+            == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
+    }
+
+    /// Returns true if only standby routers make the rules differ from those that earlier controllers send.
+    pub(crate) fn has_standby_denies(&self) -> bool {
+        self.rules().is_some_and(|rules| !rules.matches_addresses())
+            && self.tenant.needs_subnets(self.node.cvlan)
+    }
+
+    /// Returns true if the tenant has rules, and routes or routers may have changed after `from`.
+    pub(crate) fn is_rerouted(&self, from: Seq) -> bool {
+        self.cvlan.routes_revision > from && self.rules().is_some()
     }
 
     /// The networks behind the machine whose hosts may open connections into the CVLAN.
@@ -295,11 +319,14 @@ impl NodeView {
     }
 
     /// Adds the peers that it sees by today's rules and did not see by those `before`, and removes those that it no
-    /// longer sees.
-    pub(crate) fn sight_changed(&self, before: &Sight, changes: &mut Changes) {
+    /// longer sees. `changes` already has the peers that changed after `from`.
+    pub(crate) fn sight_changed(&self, before: &Sight, from: Seq, changes: &mut Changes) {
         // A gateway saw all, and still does.
         let Some(sight) = self.sight().filter(|_| !self.is_gateway()) else { return };
         for (id, sees) in sight.difference(before, self.node.id) {
+            if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
+                continue;
+            }
             match self.peer_node(id) {
                 Some(node) if sees => changes.upserts.push(node.clone()),
                 // It is the gateway.
@@ -311,7 +338,7 @@ impl NodeView {
 
     /// Did anything change for it after `from`?
     pub fn changed(&self, from: Seq) -> bool {
-        self.cvlan.scope.any_after(from) || self.rules_since() > from
+        self.cvlan.scope.any_after(from) || self.rules_since() > from || self.is_rerouted(from)
     }
 }
 

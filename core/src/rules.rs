@@ -158,6 +158,10 @@ impl Machine for Rules {
     fn load(bytes: &[u8]) -> Result<State, Unreadable> {
         snapshot::load(bytes)
     }
+
+    fn set_loaded_at(state: &mut State, seq: Seq) {
+        snapshot::set_loaded_at(state, seq);
+    }
 }
 
 fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {

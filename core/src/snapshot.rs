@@ -5,7 +5,7 @@
 //! and reads its own. Indexes, address pools and live rows of the change index are derived from the
 //! rows when they are read back.
 
-use crate::id::TenantId;
+use crate::id::{Seq, TenantId};
 use crate::machine::Unreadable;
 use crate::saved_row::{Rows, bad, id};
 use crate::state::State;
@@ -36,4 +36,16 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
         nouns::load(&mut state, tenant, row)?;
     }
     Ok(state)
+}
+
+/// A snapshot does not record when routes last changed, so its last event stands in. Only access rules need that.
+pub(crate) fn set_loaded_at(state: &mut State, seq: Seq) {
+    let ruled = state.tenants.values().filter(|home| home.rules().is_some());
+    let cvlans = ruled.flat_map(|home| home.cvlans.keys().map(|id| (home.record.id, *id)));
+    let cvlans: Vec<_> = cvlans.collect();
+    for (tenant, id) in cvlans {
+        if let Some(cvlan) = state.tenant_mut(tenant).and_then(|home| home.cvlan_mut(id)) {
+            cvlan.routes_revision = seq;
+        }
+    }
 }

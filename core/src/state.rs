@@ -163,6 +163,9 @@ pub struct CvlanState {
     pub names: SharedIndex<NodeId>,
     /// What changed when: the class "all in the CVLAN".
     pub scope: ChangeIndex,
+    /// Neither the routes nor the labels of their routers have changed after this event. Snapshots omit it, so members
+    /// may have different values, and no decision may read it.
+    pub routes_revision: Seq,
 }
 
 impl State {

@@ -259,7 +259,8 @@ impl<S: Clone> Head<S> {
         let voters = from.list(|from| Ok(from.list(Reader::u64)?.into_iter().collect()))?;
         let addresses = from.list(|from| Ok((from.u64()?, from.text()?)))?.into_iter().collect();
         let sessions = Sessions::load(&mut from)?;
-        let machine = M::load(from.0)?;
+        let mut machine = M::load(from.0)?;
+        M::set_loaded_at(&mut machine, seq);
         let members = Arc::new(Members { voters, addresses });
         Ok(Self {
             epoch,

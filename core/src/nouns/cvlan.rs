@@ -83,7 +83,7 @@ impl CvlanState {
         scope.change(None, record.revision, Thing::Network);
         let (pool4, pool6) =
             (Pool::ipv4(record.ipv4), record.ipv6.map(Pool::ipv6).unwrap_or_default());
-        Self { record, pool4, pool6, names: SharedIndex::default(), scope }
+        Self { record, pool4, pool6, names: SharedIndex::default(), scope, routes_revision: Seq(0) }
     }
 }
 

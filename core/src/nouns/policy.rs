@@ -8,7 +8,7 @@
 //!
 //! Once a tenant has rules of its own, its machines are told of them, and of peers by them: see `network_map.rs`.
 
-use super::route_choice::file_change;
+use super::route_choice::{file_change, note_routes_changed};
 use crate::Command;
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::event::{Fact, HEALTH_LEVEL, Stamp, check_revision, timestamp};
@@ -95,6 +95,10 @@ pub(crate) fn relabel(home: &mut TenantState, nodes: &[NodeId], now: Seq) {
             continue;
         };
         file_change(home, *id, now);
+        let routed = home.routes_via(*id).next().map(|(route, _)| route.cvlan);
+        if let Some(cvlan) = routed {
+            note_routes_changed(home, cvlan, now);
+        }
         if let Some(node) = home.nodes.get_mut(id).map(Arc::make_mut) {
             (node.described_revision, node.home_since) = (described, now);
         }

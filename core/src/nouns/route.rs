@@ -13,7 +13,7 @@
 
 use super::offer::{deleted, offer};
 use super::route_change::{Here, create, is_gateway, machine, update};
-use super::route_choice::{concerned, file_change, in_force, settle};
+use super::route_choice::{concerned, file_change, in_force, note_routes_changed, settle};
 use super::route_prefix::is_internet;
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{network_parse, overlap};
@@ -457,6 +457,9 @@ fn insert(home: &mut TenantState, route: Route, now: Option<Seq>) {
     home.route_prefixes.insert((cvlan, prefix, created), id);
     home.routes.insert(id, Arc::new(route));
     settle(home, cvlan, prefix, now);
+    if let Some(now) = now {
+        note_routes_changed(home, cvlan, now);
+    }
 }
 
 fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated) {
@@ -493,6 +496,7 @@ fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated)
         file_change(home, before, stamp.seq);
     }
     settle(home, cvlan, prefix, Some(stamp.seq));
+    note_routes_changed(home, cvlan, stamp.seq);
 }
 
 fn remove(home: &mut TenantState, id: RouteId, now: Seq) {
@@ -502,6 +506,7 @@ fn remove(home: &mut TenantState, id: RouteId, now: Seq) {
         file_change(home, route.via, now);
     }
     settle(home, route.cvlan, route.prefix, Some(now));
+    note_routes_changed(home, route.cvlan, now);
 }
 
 #[cfg(test)]

@@ -135,7 +135,15 @@ pub(super) fn settle(home: &mut TenantState, cvlan: CvlanId, prefix: IpNet, now:
         let was_in_force = home.route_machines.insert(route, is_in_force).unwrap_or_default();
         if let Some(now) = now.filter(|_| was_in_force != is_in_force) {
             file_change(home, route.0, now);
+            note_routes_changed(home, cvlan, now);
         }
+    }
+}
+
+/// Records a change that access rules depend on. The change index misses those of standby routes.
+pub(super) fn note_routes_changed(home: &mut TenantState, cvlan: CvlanId, now: Seq) {
+    if let Some(cvlan) = home.cvlan_mut(cvlan) {
+        cvlan.routes_revision = now;
     }
 }
 

@@ -4,12 +4,14 @@
 //!  Policy ─ rules_of ─► v1::AccessRule ─ controller, agent ─► Access ─ sides ─► the rules about a machine, for each end
 //!                                                                └──── judge ──► open or closed, and by which rule
 //! ```
-//! Controllers choose by the same [`Access`] which machines are told of each other.
+//! Controllers use the same [`Access`] to decide which machines see each other. `external.rs` finds the [`Sides`] of
+//! addresses behind routers.
 //!
 //! Deliberately absent: owners. No machine has one, so selectors of users match none.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::Bits;
+use crate::policy::external::AddressTable;
 use crate::policy::port::{Port, Ports};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::{End, Selector, Term};
@@ -19,22 +21,34 @@ use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// A condition of selectors: the first 8 bytes of the hash of its text in the log.
-type Label = u64;
+pub(crate) type Label = u64;
 
-fn label(text: &str) -> Label {
+/// Every machine has this label. It tells `same-cvlan` from `any`, which also matches external addresses.
+static MACHINE_LABEL: LazyLock<Label> = LazyLock::new(|| label("machine"));
+
+/// The endpoints that compiled rules can match.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Endpoints {
+    /// For every agent. Selectors of external addresses are left out.
+    Machines,
+    /// For agents with the feature `subnets`.
+    All,
+}
+
+pub(crate) fn label(text: &str) -> Label {
     let hash: [u8; 32] = Sha256::digest(text).into();
     hash.first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 /// As messages have them.
-fn packed(labels: impl Iterator<Item = Label>) -> Vec<u8> {
+pub(crate) fn packed(labels: impl Iterator<Item = Label>) -> Vec<u8> {
     labels.flat_map(Label::to_be_bytes).collect()
 }
 
-fn unpacked(bytes: &[u8]) -> impl Iterator<Item = Label> {
+pub(crate) fn unpacked(bytes: &[u8]) -> impl Iterator<Item = Label> {
     let labels = bytes.chunks_exact(size_of::<Label>());
     labels.filter_map(|bytes| <[u8; 8]>::try_from(bytes).ok()).map(Label::from_be_bytes)
 }
@@ -47,61 +61,84 @@ pub(crate) fn labels(home: &TenantState, node: &Node) -> Vec<u8> {
     packed(tags.chain(groups.map(|group| label(&Term::Group(group.id).to_string()))))
 }
 
-/// The labels that a machine of this CVLAN needs for a selector; `None` if no machine there can have it.
-fn needed(selector: &Selector, cvlan: CvlanId) -> Option<Vec<u8>> {
-    let mut needed = Vec::new();
+/// The labels that an endpoint of this CVLAN needs for a selector; `None` if no endpoint there matches it.
+fn needed(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<Vec<u8>> {
+    let (mut needed, is_external) = (Vec::new(), selector.is_external());
+    if selector.0.is_empty() || is_external && endpoints == Endpoints::Machines {
+        return None;
+    }
     for term in &selector.0 {
         match term {
             Term::Any | Term::SameCvlan => {}
             Term::Cvlan(id) if *id == cvlan => {}
             Term::Cvlan(_) | Term::SameUser | Term::User(_) => return None,
-            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => return None,
-            Term::Group(_) | Term::Tag(_) | Term::Node(_) | Term::Network(_) => {
-                needed.push(label(&term.to_string()));
-            }
+            _ if term.is_external() != is_external => return None,
+            _ => needed.push(label(&term.to_string())),
         }
     }
-    (!selector.0.is_empty()).then(|| packed(needed.into_iter()))
+    if endpoints == Endpoints::All && needed.is_empty() && !selector.is_any() {
+        needed.push(*MACHINE_LABEL);
+    }
+    Some(packed(needed.into_iter()))
 }
 
-fn end_of(end: &End, cvlan: CvlanId) -> v1::AccessEnd {
+/// The entries of `AccessRule.ports`.
+pub(crate) fn port_texts(ports: &Ports) -> Vec<String> {
+    ports.to_string().split(", ").map(str::to_owned).collect()
+}
+
+/// Compiles a rule for one CVLAN.
+pub(crate) fn rule_of(
+    policy: &Policy,
+    cvlan: CvlanId,
+    (number, rule): (u32, &Rule),
+    endpoints: Endpoints,
+) -> v1::AccessRule {
     let all = |selectors: &[Selector]| -> Vec<Vec<u8>> {
-        selectors.iter().filter_map(|selector| needed(selector, cvlan)).collect()
+        selectors.iter().filter_map(|selector| needed(selector, cvlan, endpoints)).collect()
     };
-    v1::AccessEnd { any_of: all(&end.any_of), except: all(&end.except) }
+    let end = |end: &End| v1::AccessEnd { any_of: all(&end.any_of), except: all(&end.except) };
+    let networks = rule.pairs.terms().filter_map(|term| match term {
+        Term::Network(net) => Some(net.to_string()),
+        _ => None,
+    });
+    let networks: BTreeSet<String> = networks.collect();
+    v1::AccessRule {
+        number,
+        name: rule.name.to_string(),
+        deny: rule.effect == Effect::Deny,
+        ports: port_texts(&policy.ports(&rule.ports)),
+        from: Some(end(&rule.pairs.from)),
+        to: Some(end(&rule.pairs.to)),
+        networks: networks.into_iter().collect(),
+        until_ms: rule.until_ms.unwrap_or_default(),
+    }
+}
+
+/// Returns false for a compiled rule that can match nothing.
+pub(crate) fn has_both_ends(rule: &v1::AccessRule) -> bool {
+    [&rule.from, &rule.to].iter().all(|end| end.as_ref().is_some_and(|end| !end.any_of.is_empty()))
 }
 
 /// The rules that may be about two machines of this CVLAN, in the order of their numbers.
 pub(crate) fn rules_of(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
-    let rule = |(number, rule): (&u32, &Arc<Rule>)| {
-        let (from, to) = (end_of(&rule.pairs.from, cvlan), end_of(&rule.pairs.to, cvlan));
-        if from.any_of.is_empty() || to.any_of.is_empty() {
-            return None;
-        }
-        let networks = rule.pairs.terms().filter_map(|term| match term {
-            Term::Network(net) => Some(net.to_string()),
-            _ => None,
-        });
-        let networks: BTreeSet<String> = networks.collect();
-        Some(v1::AccessRule {
-            number: *number,
-            name: rule.name.to_string(),
-            deny: rule.effect == Effect::Deny,
-            ports: policy.ports(&rule.ports).to_string().split(", ").map(str::to_owned).collect(),
-            from: Some(from),
-            to: Some(to),
-            networks: networks.into_iter().collect(),
-            until_ms: rule.until_ms.unwrap_or_default(),
-        })
-    };
-    policy.rules.iter().filter_map(rule).collect()
+    let rules = policy.rules.iter();
+    let rules =
+        rules.map(|(number, rule)| rule_of(policy, cvlan, (*number, rule), Endpoints::Machines));
+    rules.filter(has_both_ends).collect()
 }
 
-/// What two parts of a map or delta say of the machine itself: the later one only brings more rules.
+/// What two parts of a map or delta say of the machine itself: the later one only brings more rules and prefixes.
 pub fn own_joined(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<v1::Self_> {
     let Some(mut own) = first else { return later };
     if let Some(more) = later.and_then(|later| later.access) {
-        own.access.get_or_insert_default().rules.extend(more.rules);
+        let access = own.access.get_or_insert_default();
+        access.rules.extend(more.rules);
+        if let Some(more) = more.subnets {
+            let subnets = access.subnets.get_or_insert_default();
+            subnets.rules.extend(more.rules);
+            subnets.prefixes.extend(more.prefixes);
+        }
     }
     Some(own)
 }
@@ -110,11 +147,21 @@ pub fn own_joined(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Class(Vec<Label>);
 
-/// The rules about a machine as the first of a pair, and those about it as the second.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+impl Class {
+    pub(crate) fn of(labels: impl Iterator<Item = Label>) -> Self {
+        Self(labels.collect::<BTreeSet<Label>>().into_iter().collect())
+    }
+
+    pub(crate) fn labels(&self) -> impl Iterator<Item = Label> {
+        self.0.iter().copied()
+    }
+}
+
+/// The rules about an endpoint as the initiator, and those about it as the responder.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sides {
-    from: Bits,
-    to: Bits,
+    pub(crate) from: Bits,
+    pub(crate) to: Bits,
 }
 
 impl Sides {
@@ -179,9 +226,23 @@ pub struct Access {
     /// Sorted.
     named: Vec<Label>,
     networks: Vec<(IpNet, Label)>,
+    /// `None` if each external address has the rules of its router.
+    pub(crate) addresses: Option<Arc<AddressTable>>,
 }
 
 impl Access {
+    /// Reads what a controller sent, at `now_ms`. `host_addresses` are those of this machine's network interfaces.
+    pub fn from_rules(
+        sent: &v1::AccessRules,
+        host_addresses: &BTreeSet<IpAddr>,
+        now_ms: u64,
+    ) -> Self {
+        let Some(subnets) = &sent.subnets else { return Self::read(&sent.rules, now_ms) };
+        let mut table = AddressTable::read(subnets);
+        table.host_addresses.clone_from(host_addresses);
+        Self { addresses: Some(Arc::new(table)), ..Self::read(&subnets.rules, now_ms) }
+    }
+
     /// The rules whose time is not over at `now_ms`, milliseconds since 1970.
     pub fn read(rules: &[v1::AccessRule], now_ms: u64) -> Self {
         let live = rules.iter().filter(|rule| rule.until_ms == 0 || rule.until_ms > now_ms);
@@ -207,7 +268,8 @@ impl Access {
         let rules: Vec<Known> = known.collect();
         let named = rules.iter().flat_map(|rule| rule.from.labels().chain(rule.to.labels()));
         let named: BTreeSet<Label> = named.copied().collect();
-        Self { named: named.into_iter().collect(), networks: networks.into_iter().collect(), rules }
+        let (named, networks) = (named.into_iter().collect(), networks.into_iter().collect());
+        Self { rules, named, networks, addresses: None }
     }
 
     /// Numbers and names of the rules, by place.
@@ -219,11 +281,9 @@ impl Access {
     pub fn class(&self, node: NodeId, addresses: &[IpAddr], labels: &[u8]) -> Class {
         let is_in = |network: &IpNet| addresses.iter().any(|address| network.contains(address));
         let networks = self.networks.iter().filter(|(network, _)| is_in(network));
-        let own = label(&Term::Node(node).to_string());
-        let all = unpacked(labels).chain(networks.map(|(_, label)| *label)).chain([own]);
-        let named: BTreeSet<Label> =
-            all.filter(|label| self.named.binary_search(label).is_ok()).collect();
-        Class(named.into_iter().collect())
+        let own = [label(&Term::Node(node).to_string()), *MACHINE_LABEL];
+        let all = unpacked(labels).chain(networks.map(|(_, label)| *label)).chain(own);
+        Class::of(all.filter(|label| self.named.binary_search(label).is_ok()))
     }
 
     /// The rules about the machines of a class.
@@ -239,6 +299,19 @@ impl Access {
             }
         }
         sides
+    }
+
+    /// Adds the denies that are about another class: that of a standby router.
+    pub(crate) fn add_denies(&self, sides: &mut Sides, class: &Class) {
+        let rules = self.rules.iter().enumerate();
+        for (index, rule) in rules.filter(|(_, rule)| rule.effect == Effect::Deny) {
+            if rule.from.is_met(class) {
+                sides.from.insert(index);
+            }
+            if rule.to.is_met(class) {
+                sides.to.insert(index);
+            }
+        }
     }
 
     /// What the rules say about a connection from one machine to this port of another one.

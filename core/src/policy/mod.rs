@@ -16,8 +16,11 @@
 pub mod access;
 pub mod check;
 mod classes;
+pub(crate) mod compiled;
 pub mod draft;
 pub mod explain;
+pub mod external;
+mod fallback;
 pub mod names;
 pub mod port;
 pub mod preview;

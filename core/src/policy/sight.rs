@@ -1,124 +1,162 @@
-//! Who is told of whom: machines of a CVLAN between which the rules leave something open, in one direction at least.
+//! Peer visibility: two machines of a CVLAN see each other if the rules leave something open between them.
 //!
 //! ```text
-//!  rules, tags, groups ─► Sight: the machines of a CVLAN, by class ─► sees, difference
-//!                           └─ Sights keeps the last ones: streams of one CVLAN share them
+//!  rules, routes, tags, groups ─► Sight: the machines of a CVLAN, by class ─► sees, difference
+//!                                   └─ Sights caches the last ones: streams of one CVLAN share them
 //! ```
+//! A router also stands for the addresses that it carries, in both directions.
 
 use crate::id::{CvlanId, Epoch, NodeId, Seq};
-use crate::policy::access::{Access, Class, Sides, labels, rules_of};
+use crate::policy::access::{Access, Class, Sides};
+use crate::policy::compiled::{Compiled, RuleSet};
 use crate::policy::rule::Policy;
-use crate::state::{CvlanState, Node, TenantState};
-use cvlan_proto::v1;
+use crate::state::{CvlanState, TenantState};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Those that are kept: a change of rules needs two for each CVLAN.
+/// Cached sights: a change of rules needs two for each CVLAN.
 const KEPT_MAX: usize = 16;
+
+/// Whose peers a [`Sight`] chooses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Viewer {
+    /// An agent with a packet filter.
+    #[default]
+    Filtering,
+    /// An agent without one. All ports of its peers are open to it, so a subnet rule must not add a peer.
+    Unfiltered,
+}
+
+impl Viewer {
+    fn rules(self, compiled: &Compiled) -> &RuleSet {
+        match self {
+            Self::Filtering => compiled.exact(),
+            Self::Unfiltered => compiled.strict(),
+        }
+    }
+}
+
+/// The machines of one class, or one router with the addresses that it carries.
+#[derive(Debug)]
+struct Member {
+    own: Sides,
+    carried: Option<Arc<[Sides]>>,
+}
+
+impl Member {
+    fn endpoints(&self) -> impl Iterator<Item = &Sides> {
+        [&self.own].into_iter().chain(self.carried.as_deref().unwrap_or_default())
+    }
+
+    fn sees(&self, other: &Self, access: &Access) -> bool {
+        let is_open = |a, b| access.opens(a, b).is_some() || access.opens(b, a).is_some();
+        self.endpoints().any(|one| other.endpoints().any(|other| is_open(one, other)))
+    }
+}
 
 /// One CVLAN at one moment.
 #[derive(Debug)]
 pub struct Sight {
-    rules: Vec<v1::AccessRule>,
-    access: Access,
-    /// Each machine, by id, with the place of its class.
+    pub(crate) compiled: Arc<Compiled>,
+    viewer: Viewer,
+    /// Each machine, by id, with its index in `members`.
     nodes: Vec<(NodeId, usize)>,
-    classes: Vec<Sides>,
-}
-
-/// The addresses of a machine.
-fn addresses(node: &Node) -> Vec<IpAddr> {
-    [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)].into_iter().flatten().collect()
+    members: Vec<Member>,
 }
 
 impl Sight {
-    /// The machines of today, by the rules of `policy`. Rules count until an event ends them.
-    pub(crate) fn of(home: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
-        let rules = rules_of(policy, cvlan.record.id);
-        let access = Access::read(&rules, 0);
-        let (mut known, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
+    /// The present machines of the CVLAN, by these rules.
+    pub(crate) fn of(
+        (home, cvlan): (&TenantState, &CvlanState),
+        compiled: Arc<Compiled>,
+        viewer: Viewer,
+    ) -> Self {
+        let rules = viewer.rules(&compiled);
+        let mut known = BTreeMap::<(Class, Option<NodeId>), usize>::new();
+        let mut members = Vec::new();
         let here = cvlan.scope.nodes().filter_map(|id| home.nodes.get(&id));
         let mut nodes: Vec<(NodeId, usize)> = here
             .map(|node| {
-                let class = access.class(node.id, &addresses(node), &labels(home, node));
-                let at = *known.entry(class).or_insert_with_key(|class| {
-                    classes.push(access.sides(class));
-                    classes.len() - 1
+                let carried = compiled.carried(node.id).filter(|_| viewer == Viewer::Filtering);
+                let key = (rules.class(home, node), carried.map(|_| node.id));
+                let index = *known.entry(key).or_insert_with_key(|(class, _)| {
+                    let own = rules.access.sides(class);
+                    members.push(Member { own, carried: carried.cloned() });
+                    members.len() - 1
                 });
-                (node.id, at)
+                (node.id, index)
             })
             .collect();
         nodes.sort_unstable();
-        Self { rules, access, nodes, classes }
+        Self { compiled, viewer, nodes, members }
     }
 
-    fn sides(&self, node: NodeId) -> Option<&Sides> {
+    fn member(&self, node: NodeId) -> Option<&Member> {
         let at = self.nodes.binary_search_by_key(&node, |(id, _)| *id).ok()?;
-        self.classes.get(self.nodes.get(at)?.1)
+        self.members.get(self.nodes.get(at)?.1)
     }
 
-    fn is_open(&self, one: &Sides, other: &Sides) -> bool {
-        self.access.opens(one, other).is_some() || self.access.opens(other, one).is_some()
+    fn access(&self) -> &Access {
+        &self.viewer.rules(&self.compiled).access
     }
 
-    /// True if something is open between the two.
+    /// Returns true if something is open between the two.
     pub(crate) fn sees(&self, one: NodeId, other: NodeId) -> bool {
-        let both = self.sides(one).zip(self.sides(other));
-        both.is_some_and(|(one, other)| self.is_open(one, other))
+        let both = self.member(one).zip(self.member(other));
+        both.is_some_and(|(one, other)| one.sees(other, self.access()))
     }
 
-    /// The machines that `node` sees here or there, but not in both; true: here. Both are of the same machines.
+    /// The machines that `node` sees here or there, but not in both; true: here. Skips machines that only one sight has.
     pub(crate) fn difference(&self, there: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
         let seen = |sight: &Self| -> Vec<bool> {
-            let own = sight.sides(node);
-            let sees = |other| own.is_some_and(|own| sight.is_open(own, other));
-            sight.classes.iter().map(sees).collect()
+            let own = sight.member(node);
+            let sees = |other| own.is_some_and(|own| own.sees(other, sight.access()));
+            sight.members.iter().map(sees).collect()
         };
         let (seen_here, seen_there) = (seen(self), seen(there));
-        let both = self.nodes.iter().zip(&there.nodes).filter(|((id, _), _)| *id != node);
-        let differs = both.filter_map(|((id, here), (_, there))| {
+        let mut others = there.nodes.iter().peekable();
+        let differs = self.nodes.iter().filter(|(id, _)| *id != node).filter_map(|(id, here)| {
+            while others.next_if(|(other, _)| other < id).is_some() {}
+            let (_, there) = others.next_if(|(other, _)| other == id)?;
             let is_here = seen_here.get(*here).copied().unwrap_or_default();
             let is_there = seen_there.get(*there).copied().unwrap_or_default();
             (is_here != is_there).then_some((*id, is_here))
         });
         differs.collect()
     }
-
-    /// The rules that are about a machine; the gateway needs all, for the devices behind it.
-    pub(crate) fn rules_about(&self, node: NodeId, is_gateway: bool) -> Vec<v1::AccessRule> {
-        let own = self.sides(node);
-        let is_about = |at: usize| is_gateway || own.is_some_and(|own| own.has(at));
-        let rules = self.rules.iter().enumerate().filter(|(at, _)| is_about(*at));
-        rules.map(|(_, rule)| rule.clone()).collect()
-    }
 }
 
-/// What a [`Sight`] was made of: the log, the CVLAN, its rules, the last edit of groups and tags, and which machines
-/// there are.
-type Key = (Epoch, CvlanId, Seq, Seq, (usize, Seq));
+/// The inputs of [`Compiled`]: the log, the CVLAN, and the revisions of its rules and routes.
+type RulesKey = (Epoch, CvlanId, Seq, Seq);
+/// The inputs of a [`Sight`]: its rules, the last edit of groups and tags, the set of machines, and the viewer.
+type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 
 /// The last ones, for all streams of a controller.
 #[derive(Debug, Default)]
 pub(crate) struct Sights(Mutex<Vec<(Key, Arc<Sight>)>>);
 
 impl Sights {
-    /// The machines of today, by the rules of `policy`, which may be earlier ones.
+    /// The present machines and routes, by the rules of `policy`, which may be earlier ones.
     pub(crate) fn get(
         &self,
         epoch: Epoch,
         (home, cvlan): (&TenantState, &CvlanState),
         policy: &Policy,
+        viewer: Viewer,
     ) -> Arc<Sight> {
         let edited = home.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
-        let members = cvlan.scope.members();
-        let key = (epoch, cvlan.record.id, policy.revision, edited, members);
+        let rules_key = (epoch, cvlan.record.id, policy.revision, cvlan.routes_revision);
+        let key = (rules_key, edited, cvlan.scope.members(), viewer);
         // Others who need the same one wait for it.
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, sight)) = kept.iter().find(|(known, _)| *known == key) {
             return sight.clone();
         }
-        let sight = Arc::new(Sight::of(home, cvlan, policy));
+        let compiled = match kept.iter().find(|(known, _)| known.0 == rules_key) {
+            Some((_, sight)) => sight.compiled.clone(),
+            None => Arc::new(Compiled::of(home, cvlan, policy)),
+        };
+        let sight = Arc::new(Sight::of((home, cvlan), compiled, viewer));
         if kept.len() >= KEPT_MAX {
             kept.remove(0);
         }

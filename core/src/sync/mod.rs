@@ -15,6 +15,7 @@
 //! Where a tenant has access rules of its own, a session remembers those by which it chose peers. So it can tell what
 //! other rules change. To an agent that connects after such a change it sends a whole map.
 
+mod own_parts;
 mod shared_peers;
 
 pub use shared_peers::SharedPeers;
@@ -25,16 +26,17 @@ use crate::fault::HEALTH;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::member::urls_checksum;
 use crate::network_map::{
-    Changes, EXITS, GATEWAYS, INBOUND, Knows, LABELS, NodeView, POLICY, node_view,
+    Changes, EXITS, GATEWAYS, INBOUND, Knows, LABELS, NodeView, POLICY, SUBNETS, node_view,
 };
 use crate::node::Node;
 use crate::policy::access::labels;
 use crate::policy::rule::Policy;
-use crate::policy::sight::{Sight, Sights};
+use crate::policy::sight::{Sight, Sights, Viewer};
 use crate::relay::{FEATURE, relays_of};
 use crate::state::State;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use own_parts::OwnParts;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use shared_peers::Blocks;
 use std::collections::VecDeque;
@@ -63,7 +65,8 @@ pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The feature of agents that install another version when an administrator asks for it.
 pub const UPGRADE: &str = "upgrade";
 /// Features that agents of this version know beyond the first one.
-pub const KNOWN: [&str; 8] = [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS];
+pub const KNOWN: [&str; 9] =
+    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS];
 /// An agent names this beside its features as long as it has peers that an earlier version of it was
 /// told of: it may lack what that version did not know.
 pub const LEARNS: &str = "learns";
@@ -155,9 +158,7 @@ struct Sending {
     node: NodeView,
     to: Checkpoint,
     full: bool,
-    own: Option<v1::Self_>,
-    /// Of the machine itself: there may be more than a part has room for.
-    rules: VecDeque<v1::AccessRule>,
+    own: OwnParts,
     upserts: VecDeque<Arc<Node>>,
     /// Where those of a whole map go on.
     rest: Option<Row>,
@@ -178,18 +179,6 @@ impl Sending {
         }
         !self.upserts.is_empty()
     }
-
-    /// What the next part says of the machine itself, and how long its access rules are.
-    fn own_part(&mut self) -> (Option<v1::Self_>, usize) {
-        let (mut own, mut bytes) = (self.own.take(), 0);
-        while bytes < PART_BYTES
-            && let Some(rule) = self.rules.pop_front()
-        {
-            bytes += rule.encoded_len() + 4;
-            own.get_or_insert_default().access.get_or_insert_default().rules.push(rule);
-        }
-        (own, bytes)
-    }
 }
 
 /// One agent's stream.
@@ -202,6 +191,8 @@ pub struct Session {
     needs_map: bool,
     /// The agent has what an earlier version of it was told: see [`LEARNS`].
     learns: bool,
+    /// The stream is new. A controller of an earlier version may have sent the agent's rules, and ignored standby routers.
+    is_resumed: bool,
     sending: Option<Sending>,
     /// Look at the state at this time.
     due_ms: Option<u64>,
@@ -224,6 +215,8 @@ pub struct Session {
     exits: bool,
     /// The agent knows the feature [`POLICY`].
     policy: bool,
+    /// The agent knows the feature [`SUBNETS`].
+    subnets: bool,
     /// The agent knows the feature [`UPGRADE`].
     upgrade: bool,
     /// The agent knows the feature [`ca::FEATURE`].
@@ -246,6 +239,7 @@ impl Session {
             sent: None,
             needs_map: false,
             learns: false,
+            is_resumed: false,
             sending: None,
             due_ms: None,
             was_due_ms: now_ms,
@@ -259,6 +253,7 @@ impl Session {
             inbound: false,
             exits: false,
             policy: false,
+            subnets: false,
             upgrade: false,
             ca: false,
             labels: false,
@@ -305,10 +300,13 @@ impl Session {
                 self.inbound = knows(INBOUND);
                 self.exits = knows(EXITS);
                 self.policy = knows(POLICY);
+                self.subnets = knows(SUBNETS);
                 self.upgrade = knows(UPGRADE);
                 self.ca = knows(ca::FEATURE);
                 self.labels = knows(LABELS);
                 self.learns = knows(LEARNS);
+                // A poll names no version. It would end at once, every time.
+                self.is_resumed = !hello.agent_version.is_empty();
                 self.endpoints_said(hello.endpoints);
                 Ok(Upward::Nothing)
             }
@@ -475,28 +473,43 @@ impl Session {
         self.needs_map |=
             std::mem::take(&mut self.learns) && (here.has_routers() || rules.is_some());
         let revision = rules.as_ref().map(|rules| rules.revision);
+        let viewer = if self.policy { Viewer::Filtering } else { Viewer::Unfiltered };
+        let is_rerouted = here.is_rerouted(sent.seq)
+            || std::mem::take(&mut self.is_resumed) && here.has_standby_denies();
+        let peers_follow_routes = is_rerouted
+            && rules.as_ref().is_some_and(|rules| !self.policy || rules.matches_addresses());
         let before = std::mem::replace(&mut self.rules, rules);
         // By which rules the agent's peers were chosen is not known.
         self.needs_map |= before.is_none() && revision.is_some_and(|changed| changed > sent.seq);
+        let before = before.filter(|before| Some(before.revision) != revision);
+        let has_other_peers = peers_follow_routes || before.is_some();
+        // Earlier routes are not known either.
+        self.needs_map |= is_rerouted && has_other_peers && self.sight.is_none();
         if self.needs_map || !here.can_delta(view.epoch, sent) {
             self.needs_map = false;
-            here.sight_share(view.epoch, sights);
+            here.sight_share(view.epoch, sights, viewer);
             self.sight = here.sight_kept();
             let own = Some(here.own(self.gateways));
             let mut sending = self.sending_to(here, to, Changes { own, ..Changes::default() });
             (sending.full, sending.rest) = (true, Some(FIRST_ROW));
             return Some(sending);
         }
-        if !here.changed(sent.seq) {
+        if !is_rerouted && !here.changed(sent.seq) {
             return None;
         }
-        here.sight_share(view.epoch, sights);
+        here.sight_share(view.epoch, sights, viewer);
         let mut changes = here.changes(sent.seq, self.gateways);
-        if let Some(before) = before.filter(|before| Some(before.revision) != revision) {
-            let before = sights.get(view.epoch, (&here.tenant, &here.cvlan), &before);
-            here.sight_changed(&before, &mut changes);
+        let told = std::mem::replace(&mut self.sight, here.sight_kept());
+        let earlier =
+            || Some(sights.get(view.epoch, (&here.tenant, &here.cvlan), &*before?, viewer));
+        if has_other_peers && let Some(before) = told.clone().or_else(earlier) {
+            here.sight_changed(&before, sent.seq, &mut changes);
         }
-        let told = std::mem::replace(&mut self.sight, here.sight_kept()).filter(|_| self.labels);
+        let has_same_access = |told: &Arc<Sight>| here.has_same_access(told, self.subnets);
+        if is_rerouted && self.policy && !told.as_ref().is_some_and(has_same_access) {
+            changes.own = Some(here.own(self.gateways));
+        }
+        let told = told.filter(|_| self.labels);
         let relabelled = told.map(|told| here.take_relabelled(&told, sent.seq, &mut changes));
         let mut sending = self.sending_to(here, to, changes);
         sending.relabelled = relabelled.unwrap_or_default().into();
@@ -506,15 +519,12 @@ impl Session {
     /// A delta with these changes.
     fn sending_to(&self, node: NodeView, to: Checkpoint, changes: Changes) -> Sending {
         let Changes { own, upserts, removed } = changes;
-        let mut own = own.map(|own| self.own(&node, own));
-        let access = own.as_mut().and_then(|own| own.access.as_mut());
-        let rules = access.map(|access| std::mem::take(&mut access.rules)).unwrap_or_default();
+        let own = OwnParts::new(own.map(|own| self.own(&node, own)));
         Sending {
             node,
             to,
             full: false,
             own,
-            rules: rules.into(),
             upserts: upserts.into(),
             rest: None,
             removed: removed.into(),
@@ -526,7 +536,7 @@ impl Session {
     /// What the machine is told about itself, with what only some agents know.
     fn own(&self, here: &NodeView, own: v1::Self_) -> v1::Self_ {
         let networks_inbound = self.inbound.then(|| here.networks_inbound()).flatten();
-        let access = self.policy.then(|| here.access()).flatten();
+        let access = self.policy.then(|| here.access(self.subnets)).flatten();
         v1::Self_ { networks_inbound, access, ..own }
     }
 
@@ -538,7 +548,7 @@ impl Session {
         let knows = self.knows();
         let sending = self.sending.as_mut()?;
         let checkpoint = sending.to.to_string();
-        let (own, mut bytes) = sending.own_part();
+        let (own, mut bytes) = sending.own.next_part();
         let (mut peers, mut removed, mut relabelled) = (Vec::new(), Vec::new(), Vec::new());
         while bytes < PART_BYTES {
             if let Some(id) = sending.removed.pop_front() {
@@ -559,7 +569,7 @@ impl Session {
                 break;
             }
         }
-        let has_rules = !sending.rules.is_empty();
+        let has_rules = sending.own.has_more();
         let has_known = !sending.removed.is_empty() || !sending.relabelled.is_empty();
         let more = has_rules || sending.has_upserts() || has_known;
         let frame = if sending.full {
@@ -581,7 +591,7 @@ impl Session {
     fn next_map_part(&mut self, peers: &SharedPeers) -> Option<Vec<u8>> {
         let knows = self.knows();
         let sending = self.sending.as_mut()?;
-        let (own, own_bytes) = sending.own_part();
+        let (own, own_bytes) = sending.own.next_part();
         let shared = sending.blocks.get_or_insert_with(|| peers.blocks());
         let (mut blocks, mut bytes) = (Vec::new(), 0);
         while let Some(row) = sending.rest
@@ -593,7 +603,7 @@ impl Session {
             blocks.push((block, told));
             sending.rest = rest;
         }
-        let more = sending.rest.is_some() || !sending.rules.is_empty();
+        let more = sending.rest.is_some() || sending.own.has_more();
         let checkpoint = sending.to.to_string();
         if !more {
             self.sent = Some(sending.to);

@@ -15,7 +15,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
-    has_carrier, has_default_route, interface_exists, is_ipv6_off, name_servers, packets_of,
+    has_carrier, has_default_route, host_addresses, interface_exists, is_ipv6_off, name_servers,
+    packets_of,
 };
 
 /// Endpoints that are reported, as many as a controller takes.

@@ -79,7 +79,7 @@ impl AgentHealth {
         self.of_agent.iter().any(|fault| fault.code == AGENT_OLD)
     }
 
-    /// The agent is of a version that knows no access rules.
+    /// The agent is of a version that knows no access rules, or no subnets in them.
     pub fn ignores_rules(&self) -> bool {
         !self.of_agent.is_empty()
     }

@@ -241,7 +241,9 @@ impl Streams {
                 self.unsettled.notify_one();
             }
         }
-        let has_rules = events.iter().any(|event| matches!(event.body, Some(Body::Policy(_))));
+        // A route can make the rules depend on subnets.
+        let has_rules =
+            events.iter().any(|event| matches!(event.body, Some(Body::Policy(_) | Body::Route(_))));
         let mut old = Vec::new();
         for scope in &touched {
             let Some(streams) = inner.by_scope.get(scope) else { continue };

@@ -5,7 +5,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::Wanted;
 use crate::service::{App, Caller, Output, node};
-use cvlan_core::fault::RULES_UNENFORCED;
+use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
 use cvlan_core::network_map::NodeView;
 use cvlan_core::route::{Route, RouteCommand, route_unknown};
@@ -91,7 +91,8 @@ async fn agent_checked(app: &App, via: NodeId) {
         let last = head.machine.presence(via).filter(|last| last.online);
         let is_elsewhere = last.is_some_and(|last| last.member != app.member);
         let is_well = head.machine.node_find(via).is_some_and(|(home, _)| {
-            home.faults(via).iter().all(|fault| *fault.code == *RULES_UNENFORCED)
+            let harmless = [RULES_UNENFORCED, SUBNETS_UNSUPPORTED];
+            home.faults(via).iter().all(|fault| harmless.contains(&&*fault.code))
         });
         (is_elsewhere || app.streams.is_old(via)) && is_well
     };

@@ -6,7 +6,8 @@ use cvlan_link::local;
 use cvlan_proto::{Message as _, v1};
 use cvlan_tunnel::{Dropped, Filter, FilterMember, FilterMemory, RuleCount};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use uuid::Uuid;
@@ -19,6 +20,8 @@ pub struct AccessTable {
     /// The tunnel has had a filter. It needs one also without rules, for connection tracking.
     has_filter: bool,
     is_gateway: bool,
+    /// The addresses of this machine's network interfaces.
+    host_addresses: BTreeSet<IpAddr>,
     /// The tunnel has not been told yet.
     is_new: bool,
     /// When the next rule ends, milliseconds since 1970.
@@ -30,7 +33,7 @@ pub struct AccessTable {
 struct AccessInput {
     own: FilterMember,
     /// `None` while the tenant has none of its own.
-    rules: Option<Vec<v1::AccessRule>>,
+    rules: Option<v1::AccessRules>,
     others: BTreeMap<NodeId, FilterMember>,
 }
 
@@ -38,6 +41,13 @@ impl AccessTable {
     /// For a gateway: its filter judges the packets that it passes on.
     pub fn of_gateway() -> Self {
         Self { is_gateway: true, ..Self::default() }
+    }
+
+    /// Sets the addresses of this machine's network interfaces. An exit node must not treat them as the internet.
+    pub(super) fn set_host_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
+        let has_subnets = self.input.rules.as_ref().is_some_and(|rules| rules.subnets.is_some());
+        self.is_new |= has_subnets && addresses != self.host_addresses;
+        self.host_addresses = addresses;
     }
 
     /// Forgets what it was told before. True if packets are to be judged anew.
@@ -60,7 +70,7 @@ impl AccessTable {
         let input = &mut self.input;
         let (had_rules, mut changes) = (input.rules.is_some(), false);
         if let Some(own) = own {
-            let rules = own.access.as_ref().map(|access| access.rules.clone());
+            let rules = own.access.clone();
             let own = own_member(own);
             changes = input.own != own || input.rules != rules;
             (input.own, input.rules) = (own, rules);
@@ -85,7 +95,10 @@ impl AccessTable {
         let now_ms = since.unwrap_or_default().as_millis() as u64;
         self.is_new |= !std::mem::replace(&mut self.has_filter, true);
         if std::mem::take(&mut self.is_new) || self.ends_ms.is_some_and(|end_ms| end_ms <= now_ms) {
-            let ends = self.input.rules.iter().flatten().map(|rule| rule.until_ms);
+            let rules = self.input.rules.iter().flat_map(|sent| {
+                sent.subnets.as_ref().map_or(&sent.rules, |subnets| &subnets.rules)
+            });
+            let ends = rules.map(|rule| rule.until_ms);
             self.ends_ms = ends.filter(|end_ms| *end_ms > now_ms).min();
             filter_set(Some(self.filter(now_ms)));
         }
@@ -102,7 +115,7 @@ impl AccessTable {
         let AccessInput { own, rules, others } = &self.input;
         let memory = self.memory();
         let Some(rules) = rules else { return Arc::new(Filter::without_rules(memory)) };
-        let access = Access::read(rules, now_ms);
+        let access = Access::from_rules(rules, &self.host_addresses, now_ms);
         let own = (!self.is_gateway).then_some(own);
         Arc::new(Filter::new(access, own, others.values(), memory))
     }
@@ -111,11 +124,10 @@ impl AccessTable {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let AccessInput { own, rules, others } = &self.input;
         let Some(rules) = rules.clone() else { return Vec::new() };
-        let labels = own.labels.clone();
         let own = v1::Self_ {
             node_id: own.node.text(),
             addresses: own.addresses.iter().map(|ip| IpNet::from(*ip).to_string()).collect(),
-            access: Some(v1::AccessRules { labels, rules }),
+            access: Some(rules),
             ..v1::Self_::default()
         };
         let peers = others.values().map(peer).collect();
@@ -207,6 +219,7 @@ mod tests {
                     .iter()
                     .map(|until_ms| v1::AccessRule { until_ms: *until_ms, ..Default::default() })
                     .collect(),
+                subnets: None,
             }),
             ..v1::Self_::default()
         };

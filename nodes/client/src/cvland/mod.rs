@@ -311,6 +311,10 @@ impl<T: Tunnel> Daemon<T> {
     /// is tried first, so this is to be called before the first tick.
     pub fn host_network_set(&mut self, host_network: HostNetwork) {
         self.host_network = host_network;
+        match cvlan_system::interfaces::host_addresses() {
+            Ok(addresses) => self.access.set_host_addresses(addresses),
+            Err(error) => tracing::warn!("cannot read the addresses of the interfaces: {error}"),
+        }
         self.update_host_network();
     }
 

@@ -59,6 +59,17 @@ pub fn interfaces_read() -> io::Result<Interfaces> {
     Ok(Interfaces { addresses, mac, routers })
 }
 
+/// The addresses of all interfaces, including loopback and those that are down. The kernel delivers to all of them.
+pub fn host_addresses() -> io::Result<BTreeSet<IpAddr>> {
+    let all = getifaddrs::getifaddrs()?.take(ADDRESSES_MAX);
+    let addresses = all.filter_map(|iface| match iface.address {
+        Address::V4(v4) => Some(IpAddr::V4(v4.address)),
+        Address::V6(v6) => Some(IpAddr::V6(v6.address)),
+        Address::Mac(_) => None,
+    });
+    Ok(addresses.collect())
+}
+
 /// True where a device of this name is in the network namespace of this process.
 pub fn interface_exists(name: &str) -> bool {
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None);

@@ -21,7 +21,9 @@ mod watch;
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use hosts::{NameBlock, entries, file_of_system};
-pub use interfaces::{has_carrier, interface_exists, interfaces_read, is_ipv6_off, packets_of};
+pub use interfaces::{
+    has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
+};
 pub use needs::{has_default_route, name_servers};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};

@@ -4,6 +4,7 @@ use super::FastMap;
 use crate::PublicKey;
 use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::{Access, Class, Sides};
+use cvlan_core::policy::external::ExternalSides;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -23,10 +24,12 @@ pub struct FilterMember {
 /// The endpoints that a filter knows.
 pub(super) struct Hosts {
     /// This machine; `None` for a gateway, which forwards the packets of others.
-    own: Option<Sides>,
+    own: Option<(FilterMember, Sides)>,
     classes: Vec<Sides>,
     addresses: FastMap<IpAddr, usize>,
-    keys: FastMap<PublicKey, usize>,
+    keys: FastMap<PublicKey, (NodeId, usize)>,
+    /// `None` if each external address has the rules of its router.
+    externals: Option<ExternalSides>,
 }
 
 impl Hosts {
@@ -36,9 +39,15 @@ impl Hosts {
         own: Option<&FilterMember>,
         members: impl IntoIterator<Item = &'m FilterMember>,
     ) -> Self {
-        let class =
-            |member: &FilterMember| access.class(member.node, &member.addresses, &member.labels);
-        let own = own.map(|own| access.sides(&class(own)));
+        let mut externals = ExternalSides::new(access);
+        let mut class = |member: &FilterMember| {
+            let class = access.class(member.node, &member.addresses, &member.labels);
+            if let Some(externals) = &mut externals {
+                externals.add_node(access, member.node, &class);
+            }
+            class
+        };
+        let own = own.map(|own| (own.clone(), access.sides(&class(own))));
         let (mut known, mut classes) = (BTreeMap::<Class, usize>::new(), Vec::new());
         let (mut addresses, mut keys) = (FastMap::default(), FastMap::default());
         for member in members {
@@ -47,20 +56,33 @@ impl Hosts {
                 classes.len() - 1
             });
             addresses.extend(member.addresses.iter().map(|address| (*address, at)));
-            keys.insert(member.public_key, at);
+            keys.insert(member.public_key, (member.node, at));
         }
-        Self { own, classes, addresses, keys }
+        Self { own, classes, addresses, keys, externals }
     }
 
     /// An address on this side of the tunnel: this machine, or a host behind it.
-    pub fn local(&self, _ip: IpAddr) -> Option<&Sides> {
-        self.own.as_ref()
+    pub fn local(&self, ip: IpAddr) -> Option<&Sides> {
+        let (own, sides) = self.own.as_ref()?;
+        match &self.externals {
+            // The public address of an exit node leads to its own ports, so it is not the internet.
+            Some(externals) if !own.addresses.contains(&ip) && !externals.is_host(ip) => {
+                externals.local(ip, own.node)
+            }
+            _ => Some(sides),
+        }
     }
 
     /// An address on the other side: a machine, or a host behind `peer`.
     pub fn remote(&self, ip: IpAddr, peer: Option<&PublicKey>) -> Option<&Sides> {
-        let at = self.addresses.get(&ip).or_else(|| self.keys.get(peer?))?;
-        self.classes.get(*at)
+        if let Some(at) = self.addresses.get(&ip) {
+            return self.classes.get(*at);
+        }
+        let (router, at) = self.keys.get(peer?)?;
+        match &self.externals {
+            Some(externals) => externals.remote(ip, *router),
+            None => self.classes.get(*at),
+        }
     }
 
     /// An address of a packet that a gateway forwards. `peer` finds the peer that leads to an external address.
@@ -72,3 +94,6 @@ impl Hosts {
         self.remote(ip, None).or_else(|| self.remote(ip, Some(&peer(ip)?)))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -115,9 +115,45 @@ export interface AccessRules {
   labels: Uint8Array;
   /**
    * Those that are about the machine; the gateway of a CVLAN has all. If a map or delta has several parts, each part may
-   * bring some.
+   * bring some. An address behind a router counts as that router, so these rules open only what is allowed for both.
    */
   rules: AccessRule[];
+  /**
+   * Replaces `rules`. Absent while every external address has the rules of its router, and for agents that do not know the
+   * feature "subnets".
+   */
+  subnets?: AccessSubnets | undefined;
+}
+
+/**
+ * AccessSubnets are rules that tell external addresses from their routers. Each part of a map or delta may bring some
+ * rules and prefixes.
+ *
+ * An external address has the labels of all prefixes that contain it, and those of the active router of its longest route.
+ * A deny also matches with the labels of a standby router. A public address outside every route has the label of
+ * "internet", and the labels of the exit node in use. Every machine has the label of "machine".
+ */
+export interface AccessSubnets {
+  /** Those that are about the machine, or about an address that it carries. */
+  rules: AccessRule[];
+  /** All routes of the CVLAN except default routes, its own ranges, and the prefixes that the rules name. */
+  prefixes: AccessPrefix[];
+  /** The node ids of the exit nodes. */
+  exits: string[];
+  /** True if the internet does not have the labels of its exit node. */
+  separate: boolean;
+}
+
+/** AccessPrefix is a route, a prefix of a "subnet:" selector, or both. */
+export interface AccessPrefix {
+  /** CIDR notation. */
+  prefix: string;
+  /** Of the selectors that name it, 8 bytes each. */
+  labels: Uint8Array;
+  /** The active router: "local" (this machine), "remote" or "none". Empty if the prefix is no route. */
+  route: string;
+  /** The labels of each router, the active router first. Empty if the policy has "routers: separate". */
+  routers: Uint8Array[];
 }
 
 /** AccessRule is a rule of the policy, as far as it is about connections within one CVLAN. */
@@ -236,8 +272,8 @@ export interface Health {
 export interface Fault {
   /**
    * Stable, snake_case: tunnel_down, port_taken, network_down, forwarding_blocked, agent_old, gateway_unreached,
-   * rules_unenforced, upgrade_failed. The last two keep no packet from passing: the machine does not keep to access rules,
-   * or runs the old version again.
+   * rules_unenforced, subnets_unsupported, upgrade_failed. The last three keep no packet from passing: the machine does not
+   * enforce access rules, cannot tell subnets apart in them, or runs the old version again.
    */
   code: string;
   /** What is wrong and what to do, a sentence for people; at most 300 bytes. */
@@ -280,8 +316,9 @@ export interface Hello {
   agentVersion: string;
   endpoints: string[];
   /**
-   * What the agent knows beyond the first version: relay, gateways, inbound, health, exits, policy, upgrade, ca, labels. Polls say
-   * it in the header Cvlan-Features, with commas between. An agent is sent nothing that it has not named.
+   * What the agent knows beyond the first version: relay, gateways, inbound, health, exits, policy, upgrade, ca, labels,
+   * subnets. Polls say it in the header Cvlan-Features, with commas between. An agent is sent nothing that it has
+   * not named.
    */
   features: string[];
   /** As the machine is called and what it runs now; registration said it first. Polls do not say it. */

@@ -1,0 +1,317 @@
+//! The policy of one CVLAN, compiled with its routes: what each agent is sent, and what lies behind each router.
+//!
+//! ```text
+//!  Policy, Topology ─► exact rules, prefixes ─► AccessRules.subnets   agents with the feature `subnets`
+//!                        └─ fallback.rs ──────► AccessRules.rules     all agents
+//! ```
+//! Every agent gets the fallback rules. They apply after a downgrade, and in a `cvland` that still runs an earlier version.
+
+use crate::id::{CvlanId, NodeId};
+use crate::internet::beyond_internet;
+use crate::policy::access::{
+    Access, Class, Endpoints, Label, Sides, has_both_ends, label, labels, packed, rule_of,
+    rules_of, unpacked,
+};
+use crate::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
+use crate::policy::fallback::{Router, fallback_rules};
+use crate::policy::rule::{Effect, Policy};
+use crate::policy::selector::Term;
+use crate::policy::subnet::Routers;
+use crate::policy::topology::Topology;
+use crate::state::{CvlanState, Node, Reached, TenantState};
+use cvlan_proto::v1;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+impl Policy {
+    /// Whether the rules match external addresses by address, and not only by their router.
+    pub(crate) fn matches_addresses(&self) -> bool {
+        self.routers == Routers::Separate
+            || self.rules.values().any(|rule| rule.pairs.terms().any(Term::is_external))
+    }
+
+    /// Whether an external address can have other rules than its active router.
+    fn distinguishes_subnets(&self, topology: &Topology) -> bool {
+        let has_standby = topology.prefixes.values().any(|routers| routers.all.len() > 1);
+        self.matches_addresses()
+            || has_standby && self.rules.values().any(|rule| rule.effect == Effect::Deny)
+    }
+}
+
+impl TenantState {
+    /// Whether agents without the feature `subnets` may get less access in this CVLAN than the rules allow.
+    pub(crate) fn needs_subnets(&self, cvlan: CvlanId) -> bool {
+        self.rules().is_some_and(|policy| {
+            let topology = Topology::of(self, cvlan);
+            let has_routes = !topology.prefixes.is_empty() || !topology.exits.is_empty();
+            has_routes && policy.distinguishes_subnets(&topology)
+        })
+    }
+}
+
+/// Rules as agents receive them, and as they evaluate them. Both have the same order.
+#[derive(Debug)]
+pub(crate) struct RuleSet {
+    rules: Vec<v1::AccessRule>,
+    pub(crate) access: Access,
+}
+
+impl RuleSet {
+    /// Rules count until an event ends them.
+    fn new(rules: Vec<v1::AccessRule>) -> Self {
+        Self { access: Access::read(&rules, 0), rules }
+    }
+
+    pub(crate) fn class(&self, home: &TenantState, node: &Node) -> Class {
+        let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
+        let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
+        self.access.class(node.id, &addresses, &labels(home, node))
+    }
+
+    /// The rules about a machine and the addresses that it carries. A gateway needs all, for its devices.
+    fn about(&self, home: &TenantState, node: &Node, carried: &[Sides]) -> Vec<v1::AccessRule> {
+        let own = self.access.sides(&self.class(home, node));
+        let is_about = |index: usize| {
+            node.reached == Reached::AsGateway
+                || own.has(index)
+                || carried.iter().any(|sides| sides.has(index))
+        };
+        let rules = self.rules.iter().enumerate().filter(|(index, _)| is_about(*index));
+        rules.map(|(_, rule)| rule.clone()).collect()
+    }
+}
+
+/// The rules that tell external addresses from their routers.
+#[derive(Debug)]
+struct Exact {
+    rules: RuleSet,
+    /// Without rules, and with every route as a remote route.
+    table: v1::AccessSubnets,
+    /// The active router of each of the table's prefixes.
+    active: Vec<Option<NodeId>>,
+    /// The distinct endpoints behind each active router and exit node.
+    carried: BTreeMap<NodeId, Arc<[Sides]>>,
+}
+
+/// One CVLAN's rules. They depend on the policy, the routes, and the labels of the routers.
+#[derive(Debug)]
+pub(crate) struct Compiled {
+    /// For agents that treat an external address as its router.
+    fallback: RuleSet,
+    /// The same for routers; `None` if it equals `fallback`. A router of an earlier version also forwards to the
+    /// addresses of a more specific route, so these limit its rules too.
+    router_fallback: Option<RuleSet>,
+    /// `None` if the fallback rules are exact.
+    exact: Option<Exact>,
+}
+
+impl Compiled {
+    pub(crate) fn of(home: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
+        let id = cvlan.record.id;
+        let topology = Topology::of(home, id);
+        if !policy.distinguishes_subnets(&topology) {
+            let fallback = RuleSet::new(rules_of(policy, id));
+            return Self { fallback, router_fallback: None, exact: None };
+        }
+        let both = policy.rules.iter().map(|(number, rule)| {
+            let compile = |endpoints| rule_of(policy, id, (*number, rule), endpoints);
+            (compile(Endpoints::All), compile(Endpoints::Machines))
+        });
+        let (rules, machine_rules): (Vec<_>, Vec<_>) =
+            both.filter(|(rule, _)| has_both_ends(rule)).unzip();
+        let rules = RuleSet::new(rules);
+        let source = Source { home, policy, topology: &topology, rules: &rules };
+        let (table, active) = source.table(cvlan);
+        let addresses = AddressTable::read(&table);
+        let [behind, nested] = [false, true].map(|nested| source.behind(&addresses, nested));
+        // A standby router alone must not change what a wider route's router allows.
+        let router_fallback = (policy.matches_addresses() && nested != behind).then(|| {
+            RuleSet::new(fallback_rules(&machine_rules, &source.routers(&addresses, nested)))
+        });
+        let routers = source.routers(&addresses, behind);
+        let fallback = RuleSet::new(fallback_rules(&machine_rules, &routers));
+        let carried = routers.into_iter().map(|router| (router.node, router.carried)).collect();
+        Self { fallback, router_fallback, exact: Some(Exact { rules, table, active, carried }) }
+    }
+
+    /// The fallback rules that hold even if the other end enforces nothing.
+    pub(crate) fn strict(&self) -> &RuleSet {
+        self.router_fallback.as_ref().unwrap_or(&self.fallback)
+    }
+
+    /// The rules that agree with `explain`.
+    pub(crate) fn exact(&self) -> &RuleSet {
+        self.exact.as_ref().map_or(&self.fallback, |exact| &exact.rules)
+    }
+
+    /// The endpoints behind a node, by [`Self::exact`]; `None` if they all have the node's rules.
+    pub(crate) fn carried(&self, node: NodeId) -> Option<&Arc<[Sides]>> {
+        self.exact.as_ref()?.carried.get(&node)
+    }
+
+    /// What the agent of `node` needs to enforce the rules. `knows_subnets`: it has the feature `subnets`.
+    pub(crate) fn access_rules(
+        &self,
+        home: &TenantState,
+        node: &Node,
+        knows_subnets: bool,
+    ) -> v1::AccessRules {
+        let exact = self.exact.as_ref().filter(|_| knows_subnets);
+        let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
+        let fallback = if is_router { self.strict() } else { &self.fallback };
+        v1::AccessRules {
+            labels: labels(home, node),
+            rules: fallback.about(home, node, &[]),
+            subnets: exact.map(|exact| exact.subnets(home, node)),
+        }
+    }
+}
+
+impl Exact {
+    /// A node gets all routes, but only the `subnet:` prefixes of its own rules.
+    fn subnets(&self, home: &TenantState, node: &Node) -> v1::AccessSubnets {
+        let carried = self.carried.get(&node.id).map_or(&[][..], |carried| carried);
+        let rules = self.rules.about(home, node, carried);
+        let ends = rules.iter().flat_map(|rule| rule.from.iter().chain(&rule.to));
+        let selectors = ends.flat_map(|end| end.any_of.iter().chain(&end.except));
+        let named: BTreeSet<Label> = selectors.flat_map(|labels| unpacked(labels)).collect();
+        let prefixes =
+            self.table.prefixes.iter().zip(&self.active).filter_map(|(known, active)| {
+                let labels = packed(unpacked(&known.labels).filter(|label| named.contains(label)));
+                let route = if *active == Some(node.id) { LOCAL_ROUTER } else { &known.route };
+                let is_needed = !labels.is_empty() || !route.is_empty();
+                is_needed.then(|| v1::AccessPrefix {
+                    labels,
+                    route: route.to_owned(),
+                    ..known.clone()
+                })
+            });
+        let (exits, separate) = (self.table.exits.clone(), self.table.separate);
+        v1::AccessSubnets { prefixes: prefixes.collect(), rules, exits, separate }
+    }
+}
+
+/// What the exact rules are compiled from.
+struct Source<'s> {
+    home: &'s TenantState,
+    policy: &'s Policy,
+    topology: &'s Topology,
+    rules: &'s RuleSet,
+}
+
+/// The endpoints behind one router, as indexes of [`AddressTable::externals`]. `None` is an unreachable address.
+#[derive(Default, PartialEq)]
+struct Behind {
+    carried: BTreeSet<usize>,
+    targets: BTreeSet<Option<usize>>,
+    sources: BTreeSet<Option<usize>>,
+}
+
+impl Source<'_> {
+    fn class(&self, node: NodeId) -> Class {
+        let node = self.home.nodes.get(&node);
+        node.map(|node| self.rules.class(self.home, node)).unwrap_or_default()
+    }
+
+    /// The prefixes of selectors and routes, and the active router of each.
+    fn table(&self, cvlan: &CvlanState) -> (v1::AccessSubnets, Vec<Option<NodeId>>) {
+        let separate = self.policy.routers == Routers::Separate;
+        let mut prefixes = BTreeMap::<IpNet, (v1::AccessPrefix, Option<NodeId>)>::new();
+        let terms = self.policy.rules.values().flat_map(|rule| rule.pairs.terms());
+        for term in terms.filter(|term| term.is_external()).collect::<BTreeSet<_>>() {
+            let label = label(&term.to_string()).to_be_bytes();
+            for net in self.policy.prefixes(term) {
+                prefixes.entry(*net).or_default().0.labels.extend(label);
+            }
+        }
+        // The CVLAN's own addresses are never external.
+        let ranges = [Some(IpNet::V4(cvlan.record.ipv4)), cvlan.record.ipv6.map(IpNet::V6)];
+        for net in ranges.into_iter().flatten() {
+            prefixes.entry(net).or_default().0.route = NO_ROUTER.to_owned();
+        }
+        for (net, routers) in &self.topology.prefixes {
+            let (prefix, active) = prefixes.entry(*net).or_default();
+            *active = routers.active;
+            prefix.route = if active.is_some() { REMOTE_ROUTER } else { NO_ROUTER }.to_owned();
+            if let Some(active) = routers.active.filter(|_| !separate) {
+                let standbys = routers.all.iter().copied().filter(|node| *node != active);
+                let all = [active].into_iter().chain(standbys);
+                prefix.routers = all.map(|node| packed(self.class(node).labels())).collect();
+            }
+        }
+        let named = prefixes.into_iter().map(|(net, (prefix, active))| {
+            (v1::AccessPrefix { prefix: net.to_string(), ..prefix }, active)
+        });
+        let (prefixes, active) = named.unzip();
+        let exits: BTreeSet<String> = self.topology.exits.iter().map(|(_, id)| id.text()).collect();
+        let exits = exits.into_iter().collect();
+        (v1::AccessSubnets { rules: Vec::new(), prefixes, exits, separate }, active)
+    }
+
+    /// Every active router and exit node, with the endpoints behind it.
+    fn routers(&self, table: &AddressTable, behind: BTreeMap<NodeId, Behind>) -> Vec<Router> {
+        let access = &self.rules.access;
+        let router = |(node, behind): (NodeId, Behind)| {
+            let class = self.class(node);
+            let own = access.sides(&class);
+            let (lent, none) = (table.lent_class(class), Class::default());
+            let sides = |index: &Option<usize>| {
+                let external = index.and_then(|index| table.externals.get(index));
+                let exit = |path| if path == Path::Internet { &lent } else { &none };
+                let sides = external.map(|external| external.sides(access, exit(external.path)));
+                (*index, sides.unwrap_or_default())
+            };
+            let all: BTreeMap<Option<usize>, Sides> = behind.targets.iter().map(sides).collect();
+            let distinct = |indexes: &mut dyn Iterator<Item = Option<usize>>| -> Vec<Sides> {
+                let sides: BTreeSet<&Sides> = indexes.filter_map(|index| all.get(&index)).collect();
+                sides.into_iter().cloned().collect()
+            };
+            Router {
+                node,
+                own,
+                carried: distinct(&mut behind.carried.iter().copied().map(Some)).into(),
+                targets: distinct(&mut behind.targets.iter().copied()),
+                sources: distinct(&mut behind.sources.iter().copied()),
+            }
+        };
+        behind.into_iter().map(router).collect()
+    }
+
+    /// With `counts_nested`, the addresses of a more specific route are also behind the router of a wider route.
+    fn behind(&self, table: &AddressTable, counts_nested: bool) -> BTreeMap<NodeId, Behind> {
+        let beyond = beyond_internet();
+        let routes = self.topology.prefixes.iter();
+        let routes = routes.filter_map(|(net, routers)| Some((*net, routers.active?)));
+        let mut all = BTreeMap::<NodeId, Behind>::new();
+        for (net, node) in routes.chain(self.topology.exits.iter().copied()) {
+            let (behind, is_inbound) = (all.entry(node).or_default(), self.is_inbound(net, node));
+            let first = table.ranges.partition_point(|(first, _)| *first < net.network());
+            let ranges = table.ranges.iter().skip(first);
+            for (address, index) in ranges.take_while(|(address, _)| net.contains(address)) {
+                if net.prefix_len() == 0 && beyond.iter().any(|range| range.contains(address)) {
+                    continue;
+                }
+                let is_carried = match self.topology.longest_match(*address) {
+                    Some((_, routers)) => routers.active == Some(node),
+                    None if index.is_some() => true,
+                    // An address of the CVLAN itself.
+                    None => continue,
+                };
+                behind.carried.extend(index.filter(|_| is_carried));
+                if is_carried || counts_nested {
+                    behind.targets.insert(*index);
+                    behind.sources.extend(is_inbound.then_some(*index));
+                }
+            }
+        }
+        all
+    }
+
+    /// Whether hosts behind the route may initiate connections.
+    fn is_inbound(&self, net: IpNet, node: NodeId) -> bool {
+        self.home.nodes.get(&node).is_some_and(|node| node.reached == Reached::AsGateway)
+            || self.home.routes_via(node).any(|(route, _)| route.prefix == net && route.inbound)
+    }
+}

@@ -1,0 +1,63 @@
+//! Splits `Self` over the parts of a map or delta: its rules and prefixes can exceed a frame.
+//! [`own_joined`](crate::policy::access::own_joined) reassembles it.
+
+use super::PART_BYTES;
+use cvlan_proto::{Message, v1};
+use std::collections::VecDeque;
+use std::mem::take;
+
+/// What is left to send of a machine's own description.
+#[derive(Default)]
+pub(super) struct OwnParts {
+    /// Everything but the lists below.
+    head: Option<v1::Self_>,
+    rules: VecDeque<v1::AccessRule>,
+    exact_rules: VecDeque<v1::AccessRule>,
+    prefixes: VecDeque<v1::AccessPrefix>,
+}
+
+impl OwnParts {
+    pub(super) fn new(mut own: Option<v1::Self_>) -> Self {
+        let mut parts = Self::default();
+        if let Some(access) = own.as_mut().and_then(|own| own.access.as_mut()) {
+            parts.rules = take(&mut access.rules).into();
+            if let Some(subnets) = &mut access.subnets {
+                parts.exact_rules = take(&mut subnets.rules).into();
+                parts.prefixes = take(&mut subnets.prefixes).into();
+            }
+        }
+        Self { head: own, ..parts }
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        !self.rules.is_empty() || !self.exact_rules.is_empty() || !self.prefixes.is_empty()
+    }
+
+    /// The next part, and the bytes of its lists.
+    pub(super) fn next_part(&mut self) -> (Option<v1::Self_>, usize) {
+        let (mut own, mut bytes) = (self.head.take(), 0);
+        if self.has_more() {
+            let access = own.get_or_insert_default().access.get_or_insert_default();
+            access.rules = fill(&mut self.rules, &mut bytes);
+            let rules = fill(&mut self.exact_rules, &mut bytes);
+            let prefixes = fill(&mut self.prefixes, &mut bytes);
+            if !rules.is_empty() || !prefixes.is_empty() {
+                let subnets = access.subnets.get_or_insert_default();
+                (subnets.rules, subnets.prefixes) = (rules, prefixes);
+            }
+        }
+        (own, bytes)
+    }
+}
+
+/// Takes items until the part is full.
+fn fill<Item: Message>(left: &mut VecDeque<Item>, bytes: &mut usize) -> Vec<Item> {
+    let mut items = Vec::new();
+    while *bytes < PART_BYTES
+        && let Some(item) = left.pop_front()
+    {
+        *bytes += item.encoded_len() + 4;
+        items.push(item);
+    }
+    items
+}
