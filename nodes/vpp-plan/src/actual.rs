@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use vpp_api_client::acl::{AclDetails, AclDump, AclInterfaceListDetails, AclInterfaceListDump};
 use vpp_api_client::fib::FibSourceDump;
 use vpp_api_client::ikev2::{Ikev2Profile, Ikev2ProfileDump};
 use vpp_api_client::interface::{
@@ -43,10 +42,6 @@ pub struct Dumps {
     pub peers: Vec<WireguardPeer>,
     /// Limits of TCP's segment size.
     pub clamps: Vec<MssClampDetails>,
-    /// Access lists,
-    pub acls: Vec<AclDetails>,
-    /// and who uses them.
-    pub acl_users: Vec<AclInterfaceListDetails>,
     /// IP-in-IP tunnels,
     pub tunnels: Vec<IpipTunnel>,
     /// and what IKE knows of their other ends.
@@ -62,8 +57,6 @@ pub struct Dumps {
 pub struct Indexes {
     /// Of each CVLAN's interface.
     pub interfaces: BTreeMap<Number, u32>,
-    /// Of each CVLAN's access list.
-    pub acls: BTreeMap<Number, u32>,
     /// Of each peer.
     pub peers: BTreeMap<PublicKey, u32>,
     /// The place of each route's counter in `/net/route/to`.
@@ -116,23 +109,11 @@ impl Dumps {
         let peers = vpp.dump(WireguardPeersDump::default()).await?;
         dumps.peers = peers.into_iter().map(|found| found.peer).collect();
         dumps.clamps = vpp.dump(MssClampGet::default()).await?;
-        dumps.acls = if_loaded(vpp.dump(AclDump::default()).await)?;
-        dumps.acl_users = if_loaded(vpp.dump(AclInterfaceListDump::default()).await)?;
         let tunnels = vpp.dump(IpipTunnelDump::default()).await?;
         dumps.tunnels = tunnels.into_iter().map(|found| found.tunnel).collect();
         let profiles = vpp.dump(Ikev2ProfileDump {}).await?;
         dumps.profiles = profiles.into_iter().map(|found| found.profile).collect();
         Ok(dumps)
-    }
-}
-
-/// Nothing where VPP runs without the plugin that has these.
-fn if_loaded<D>(found: Result<Vec<D>, Error>) -> Result<Vec<D>, Error> {
-    match found {
-        Err(Error::Incompatible { missing }) if missing.iter().all(|one| one.found.is_none()) => {
-            Ok(Vec::new())
-        }
-        found => found,
     }
 }
 
@@ -154,19 +135,12 @@ pub fn actual(dumps: &Dumps) -> (State, Indexes) {
             *(if table.is_ip6 { ip6 } else { ip4 }) = true;
         }
     }
-    for list in &dumps.acls {
-        if let Some(number) = number_of(&list.tag) {
-            state.entry(number).or_default().rules = Some(list.r.clone());
-            indexes.acls.insert(number, list.acl_index);
-        }
-    }
     for (found, tables) in dumps.wireguard.iter().zip(&dumps.interface_tables) {
         let number = found.user_instance.and_then(|instance| instance.checked_sub(FIRST_NUMBER));
         let (Some(number), Some(sw_if_index)) = (number, found.sw_if_index) else { continue };
         let parts = state.entry(number).or_default();
-        let acl = indexes.acls.get(&number).copied();
         parts.interface =
-            Some(interface(dumps, found, sw_if_index, acl, *tables == [number + FIRST_NUMBER; 2]));
+            Some(interface(dumps, found, sw_if_index, *tables == [number + FIRST_NUMBER; 2]));
         parts.peers = peers(dumps, sw_if_index, &mut indexes);
         indexes.interfaces.insert(number, sw_if_index);
     }
@@ -200,14 +174,12 @@ fn interface(
     dumps: &Dumps,
     found: &WireguardInterface,
     sw_if_index: u32,
-    acl: Option<u32>,
     is_in_tables: bool,
 ) -> Interface {
     let details = dumps.interfaces.iter().find(|each| each.sw_if_index == sw_if_index);
     let [mtu, ..] = details.map(|details| details.mtu).unwrap_or_default();
     let clamp = dumps.clamps.iter().find(|each| each.sw_if_index == sw_if_index);
     let addresses = dumps.addresses.iter().filter(|(index, _)| *index == sw_if_index);
-    let user = dumps.acl_users.iter().find(|each| each.sw_if_index == sw_if_index);
     Interface {
         identity: Identity {
             public_key: found.public_key,
@@ -219,7 +191,6 @@ fn interface(
         mtu,
         mss: clamp.map_or(0, |clamp| clamp.ipv4_mss),
         addresses: addresses.map(|(_, prefix)| *prefix).collect::<BTreeSet<_>>(),
-        has_rules: acl.is_some_and(|acl| user.is_some_and(|user| user.acls.input == [acl])),
         is_up: details.is_some_and(|details| details.flags.contains(IfStatusFlags::ADMIN_UP)),
     }
 }
@@ -238,7 +209,7 @@ fn peers(dumps: &Dumps, sw_if_index: u32, indexes: &mut Indexes) -> BTreeMap<Pub
     peers
 }
 
-/// The name of a CVLAN's table, and the tag of its access list.
+/// The name of a CVLAN's table.
 pub(crate) fn name_of(number: Number) -> String {
     format!("cvlan:{number}")
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use vpp_api_client::acl::AclRule;
 use vpp_api_client::{Prefix, Secret};
 
 use crate::{Identity, Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
@@ -27,8 +26,6 @@ pub struct Cvlan {
     pub mss: u16,
     /// Whether this gateway is the active one.
     pub is_active: bool,
-    /// The rules for packets from members; `None` lets all pass.
-    pub rules: Option<Vec<AclRule>>,
     /// Machines and devices.
     pub members: Vec<Member>,
     /// Networks that VPP itself reaches.
@@ -69,13 +66,11 @@ fn parts(cvlan: &Cvlan) -> Parts {
         mtu: cvlan.mtu,
         mss: cvlan.mss,
         addresses: cvlan.addresses.iter().copied().collect(),
-        has_rules: cvlan.rules.is_some(),
         is_up: cvlan.is_active,
     };
     let mut parts = Parts {
         tables: [true; 2],
         interface: Some(interface),
-        rules: cvlan.rules.clone(),
         // VPP keeps a tunnel up by itself, so a standby gateway has none.
         sites: if cvlan.is_active { cvlan.sites.clone() } else { BTreeMap::new() },
         ranges: cvlan.ranges.iter().copied().collect(),

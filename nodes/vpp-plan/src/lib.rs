@@ -14,7 +14,6 @@
 //! leaves nothing that the next plan does not find:
 //! - tables by their name, `cvlan:7`, and all routes in them that came by the API;
 //! - WireGuard interfaces by their number, 1,000 and the CVLAN's, and all their peers;
-//! - access lists by their tag, `cvlan:7`;
 //! - routes in VPP's main table by their source, `cvlan`;
 //! - tunnels to sites by their number, from 1,000,000 on, and their IKE profiles by name,
 //!   `cvlan:7:203.0.113.9`.
@@ -39,7 +38,6 @@ pub use desired::{Cvlan, Member, desired};
 pub use plan::{Step, plan};
 pub use run::{APIS, run};
 pub use site::{Site, TUNNEL_MTU};
-use vpp_api_client::acl::AclRule;
 use vpp_api_client::{Prefix, Secret};
 
 /// The number of a CVLAN on this gateway.
@@ -62,8 +60,6 @@ pub struct Parts {
     pub tables: [bool; 2],
     /// The WireGuard interface.
     pub interface: Option<Interface>,
-    /// The rules that packets from members must pass.
-    pub rules: Option<Vec<AclRule>>,
     /// The peers of the interface.
     pub peers: BTreeMap<PublicKey, Peer>,
     /// The tunnels to sites, by the public address of each site's router.
@@ -98,8 +94,6 @@ pub struct Interface {
     pub mss: u16,
     /// The gateway's own addresses.
     pub addresses: BTreeSet<Prefix>,
-    /// Whether packets must pass the rules.
-    pub has_rules: bool,
     /// Whether it works. A standby gateway has everything, switched off.
     pub is_up: bool,
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use vpp_api_client::Prefix;
-use vpp_api_client::acl::AclRule;
 
 use crate::{Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
 
@@ -20,9 +19,6 @@ pub enum Step {
     RemovePeer {
         number: Number,
         public_key: PublicKey,
-    },
-    DeleteRules {
-        number: Number,
     },
     RemoveAddress {
         number: Number,
@@ -60,16 +56,6 @@ pub enum Step {
     AddAddress {
         number: Number,
         prefix: Prefix,
-    },
-    /// Makes the access list or replaces its rules.
-    SetRules {
-        number: Number,
-        rules: Vec<AclRule>,
-    },
-    /// Lets packets pass the access list, or no more.
-    UseRules {
-        number: Number,
-        is_used: bool,
     },
     AddPeer {
         number: Number,
@@ -165,10 +151,6 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     }
 
     if let Some(interface) = &mut kept.interface {
-        if interface.has_rules && !(keeps_interface && wanted.rules.is_some()) {
-            steps.push(Step::UseRules { number, is_used: false });
-            interface.has_rules = false;
-        }
         let addresses = wanted.interface.as_ref().map(|wanted| &wanted.addresses);
         interface.addresses.retain(|prefix| {
             let stays = keeps_interface && addresses.is_some_and(|wanted| wanted.contains(prefix));
@@ -185,10 +167,6 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
             steps.push(Step::DeleteInterface { number });
             kept.interface = None;
         }
-    }
-    if kept.rules.is_some() && wanted.rules.is_none() {
-        steps.push(Step::DeleteRules { number });
-        kept.rules = None;
     }
     for (is_ip6, (found, wanted)) in families(&mut kept.tables, &wanted.tables) {
         if *found && !wanted {
@@ -214,7 +192,6 @@ fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>)
             mtu: 0,
             mss: 0,
             addresses: BTreeSet::new(),
-            has_rules: false,
             is_up: false,
             ..interface.clone()
         }
@@ -227,12 +204,6 @@ fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>)
     }
     for prefix in interface.addresses.difference(&found.addresses) {
         steps.push(Step::AddAddress { number, prefix: *prefix });
-    }
-    if let Some(rules) = wanted.rules.as_ref().filter(|rules| kept.rules.as_ref() != Some(*rules)) {
-        steps.push(Step::SetRules { number, rules: rules.clone() });
-    }
-    if interface.has_rules && !found.has_rules {
-        steps.push(Step::UseRules { number, is_used: true });
     }
     for (public_key, peer) in wanted.peers.iter().filter(|(key, _)| !kept.peers.contains_key(*key))
     {

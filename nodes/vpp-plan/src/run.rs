@@ -7,7 +7,6 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vpp_api_client::acl::{AclAddReplace, AclDel, AclInterfaceSetAclList, AclLists};
 use vpp_api_client::fib::{FibSource, FibSourceAdd};
 use vpp_api_client::interface::{
     IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags, SwInterfaceSetMtu,
@@ -27,7 +26,7 @@ use vpp_api_client::{fib, ikev2, interface, ip, ipip, mss_clamp, wireguard};
 use crate::actual::{Indexes, SOURCE, name_of};
 use crate::{FIRST_NUMBER, NextHop, Number, Peer, PublicKey, Step, site};
 
-/// The APIs of VPP that every gateway needs. Access lists are only for gateways with rules.
+/// The APIs of VPP that every gateway needs.
 pub const APIS: &[Api] =
     &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API, ipip::API, ikev2::API];
 
@@ -176,24 +175,6 @@ impl Run<'_> {
                 let sw_if_index = self.interface(number)?;
                 self.later(SwInterfaceAddDelAddress { sw_if_index, is_add, del_all: false, prefix })
                     .await
-            }
-            Step::DeleteRules { number } => {
-                let acl_index = known(self.indexes.acls.remove(&number).as_ref())?;
-                self.later(AclDel { acl_index }).await
-            }
-            Step::SetRules { number, rules } => {
-                let acl_index = self.indexes.acls.get(&number).copied();
-                let request = AclAddReplace { acl_index, tag: name_of(number), r: rules };
-                let made = self.vpp.call(request).await?.acl_index;
-                self.indexes.acls.insert(number, made);
-                nothing()
-            }
-            Step::UseRules { number, is_used } => {
-                let list = known(self.indexes.acls.get(&number))?;
-                let input = if is_used { vec![list] } else { Vec::new() };
-                let acls = AclLists { input, output: Vec::new() };
-                let sw_if_index = self.interface(number)?;
-                self.later(AclInterfaceSetAclList { sw_if_index, acls }).await
             }
             Step::SetUp { number, is_up, hosts } => {
                 let sw_if_index = self.interface(number)?;

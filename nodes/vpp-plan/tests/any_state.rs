@@ -14,7 +14,6 @@ use cvlan_vpp_plan::{
 };
 use real::RealVpp;
 use tempfile::TempDir;
-use vpp_api_client::acl::{self, AclAction, AclAddReplace, AclRule};
 use vpp_api_client::fake::Fake;
 use vpp_api_client::interface::{
     CreateLoopbackInstance, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags,
@@ -41,12 +40,8 @@ struct Vpp {
 
 impl Vpp {
     async fn fake() -> Self {
-        Self::fake_without(&[]).await
-    }
-
-    async fn fake_without(messages: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let fake = Fake::start_without(folder.path().join("api.sock"), messages).unwrap();
+        let fake = Fake::start(folder.path().join("api.sock")).unwrap();
         let client = Client::connect(fake.path(), APIS).await.unwrap();
         Self { client, fake: Some(fake), _running: None, _folder: folder }
     }
@@ -120,19 +115,6 @@ async fn go_from_state_to_state(vpp: &Vpp, seed: u64) {
         assert_eq!(vpp.mistakes(), earlier_mistakes, "{told}");
         assert_eq!(foreign_parts(&vpp.dumps().await), foreign, "{told}");
     }
-}
-
-#[tokio::test]
-async fn gateways_without_rules_need_no_plugin_for_rules() {
-    let messages = acl::API.messages().map(|message| message.name());
-    let messages: Vec<_> = messages.filter(|name| name.starts_with("acl_")).collect();
-    let vpp = Vpp::fake_without(&messages).await;
-    let mut map = Random(1).map();
-    map.values_mut().for_each(|cvlan| cvlan.rules = None);
-    let (steps, mut indexes) = vpp.steps(&map).await;
-    assert!(!steps.is_empty());
-    run(&vpp.client, &mut indexes, steps).await.unwrap();
-    assert_eq!(vpp.steps(&map).await.0, []);
 }
 
 #[tokio::test]
@@ -272,11 +254,6 @@ impl Random {
         if self.below(2) == 0 {
             addresses.push("fd00::1/64".parse().unwrap());
         }
-        let rule = AclRule {
-            is_permit: AclAction::Permit,
-            proto: self.below(3) as u8,
-            ..Default::default()
-        };
         Cvlan {
             private_key: Secret(private_key),
             public_key: PublicKey::from(&StaticSecret::from(private_key)).to_bytes(),
@@ -286,7 +263,6 @@ impl Random {
             mtu: 1400 + self.below(2) as u32,
             mss: [0, 1360][self.below(2)],
             is_active: self.below(2) == 0,
-            rules: [None, Some(vec![rule])][self.below(2)].clone(),
             members: Vec::new(),
             networks: Vec::new(),
             ranges: Vec::new(),
@@ -366,7 +342,7 @@ async fn damage(vpp: &Client, random: &mut Random) {
     }
 }
 
-/// An operator's own table, interfaces, peer and access list.
+/// An operator's own table, interfaces and peer.
 async fn make_foreign_parts(vpp: &Client) {
     let table = IpTable { table_id: 5, is_ip6: false, name: "operator".to_owned() };
     vpp.call(IpTableAddDel { is_add: true, table }).await.unwrap();
@@ -383,9 +359,6 @@ async fn make_foreign_parts(vpp: &Client) {
     let peer =
         WireguardPeer { public_key: [1; 32], sw_if_index, allowed_ips, ..Default::default() };
     vpp.call(WireguardPeerAdd { peer }).await.unwrap();
-    let list =
-        AclAddReplace { acl_index: None, tag: "operator".to_owned(), r: vec![AclRule::default()] };
-    vpp.call(list).await.unwrap();
 }
 
 /// Interfaces of the operator have low numbers.
@@ -401,12 +374,10 @@ fn foreign_parts(dumps: &Dumps) -> String {
     let is_foreign = |index: u32| interfaces.iter().any(|each| each.sw_if_index == index);
     let addresses = dumps.addresses.iter().filter(|(index, _)| is_foreign(*index));
     let peers = dumps.peers.iter().filter(|peer| is_foreign(peer.sw_if_index));
-    let acls = dumps.acls.iter().filter(|list| !list.tag.starts_with("cvlan:"));
     format!(
-        "{:#?} {interfaces:#?} {:#?} {:#?} {:#?}",
+        "{:#?} {interfaces:#?} {:#?} {:#?}",
         tables.collect::<Vec<_>>(),
         addresses.collect::<Vec<_>>(),
         peers.collect::<Vec<_>>(),
-        acls.collect::<Vec<_>>()
     )
 }

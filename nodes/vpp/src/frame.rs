@@ -4,8 +4,7 @@ use std::io::{Error, ErrorKind, Result};
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The largest message, either way. VPP's own largest are dumps of access lists: 10,000 rules are
-/// half a megabyte.
+/// The largest message, either way.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
 /// The smallest message has its number and its context.

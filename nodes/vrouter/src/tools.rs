@@ -299,9 +299,6 @@ impl Names {
             Step::AddRange { number, prefix } => (*number, "add way back to", prefix.to_string()),
             Step::RemoveSite { number, remote } => (*number, "remove site", remote.to_string()),
             Step::AddSite { number, remote, .. } => (*number, "add site", remote.to_string()),
-            Step::DeleteRules { number } => (*number, "delete rules", String::new()),
-            Step::SetRules { number, .. } => (*number, "set rules", String::new()),
-            Step::UseRules { number, is_used } => (*number, "use rules", is_used.to_string()),
             Step::RemoveAddress { number, prefix } => {
                 (*number, "remove address", prefix.to_string())
             }

@@ -1,6 +1,6 @@
 //! A small VPP for tests. It speaks the real protocol, so that any client can talk to it.
 //!
-//! It keeps tables, routes, interfaces, WireGuard peers, access lists and IPsec tunnels. It refuses
+//! It keeps tables, routes, interfaces, WireGuard peers and IPsec tunnels. It refuses
 //! what VPP 24.10 refuses, with the same codes, and forwards no packets. It has no other messages: a
 //! client that requires them gets an error when it connects.
 //!
@@ -21,7 +21,6 @@
 //! # }
 //! ```
 
-mod acls;
 mod handlers;
 mod interfaces;
 mod ipsec;

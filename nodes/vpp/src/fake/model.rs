@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::handlers::bytes;
-use crate::acl::{AclDetails, AclLists};
 use crate::code::Code;
 use crate::define::Event;
 use crate::fib::FibSource;
@@ -27,7 +26,6 @@ pub(super) struct Model {
     pub last_stats_index: u32,
     pub interfaces: Pool<Interface>,
     pub peers: Pool<WireguardPeer>,
-    pub acls: Pool<AclDetails>,
     pub profiles: Vec<Ikev2Profile>,
     /// By interface. As in VPP, they outlive it.
     pub clamps: BTreeMap<u32, MssClampDetails>,
@@ -71,7 +69,6 @@ pub(super) struct Interface {
     /// For IPv4 and IPv6.
     pub tables: [u32; 2],
     pub addresses: Vec<Prefix>,
-    pub acls: AclLists,
 }
 
 pub(super) enum InterfaceKind {
@@ -91,7 +88,6 @@ impl Interface {
             mtu: [9000, 0, 0, 0],
             tables: [0; 2],
             addresses: Vec::new(),
-            acls: AclLists::default(),
         }
     }
 
@@ -117,7 +113,6 @@ impl Default for Model {
             last_stats_index: 0,
             interfaces: Pool::default(),
             peers: Pool::default(),
-            acls: Pool::default(),
             profiles: Vec::new(),
             clamps: BTreeMap::new(),
             interface_events: BTreeSet::new(),

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::handlers::{Handlers, bytes};
 use super::model::Model;
-use super::{acls, interfaces, ipsec, routes, wireguard};
+use super::{interfaces, ipsec, routes, wireguard};
 use crate::control::{
     ControlPing, ControlPingReply, MemclntKeepalive, ShowVersion, ShowVersionReply,
 };
@@ -174,7 +174,6 @@ fn handlers() -> Handlers {
     interfaces::register(&mut handlers);
     routes::register(&mut handlers);
     wireguard::register(&mut handlers);
-    acls::register(&mut handlers);
     ipsec::register(&mut handlers);
     handlers
 }

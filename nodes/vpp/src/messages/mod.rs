@@ -1,6 +1,5 @@
 //! The messages, one file for each API of VPP.
 
-pub mod acl;
 pub mod af_packet;
 pub mod control;
 pub mod fib;
@@ -22,7 +21,6 @@ pub const ALL: &[Api] = &[
     ip::API,
     fib::API,
     wireguard::API,
-    acl::API,
     af_packet::API,
     tap::API,
     ipip::API,

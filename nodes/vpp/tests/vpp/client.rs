@@ -16,7 +16,7 @@ use vpp_api_client::wireguard::{
     WantWireguardPeerEvents, WireguardInterface, WireguardInterfaceCreate, WireguardPeer,
     WireguardPeerAdd, WireguardPeerEvent, WireguardPeerFlags, WireguardPeersDump,
 };
-use vpp_api_client::{Client, Code, Error, Prefix, Secret, acl, ikev2, interface, wireguard};
+use vpp_api_client::{Client, Code, Error, Prefix, Secret, ikev2, interface, wireguard};
 
 use crate::common::{self, pair};
 
@@ -92,13 +92,13 @@ async fn a_refusal_has_its_name() {
 async fn all_messages_that_differ_are_found_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("api.sock");
-    let lacking = ["wireguard_peer_add", "acl_dump", "ikev2_sa_dump"];
+    let lacking = ["wireguard_peer_add", "ikev2_sa_dump"];
     let fake = Fake::start_without(&path, &lacking).unwrap();
-    let connected = Client::connect(fake.path(), &[wireguard::API, acl::API]).await;
+    let connected = Client::connect(fake.path(), &[wireguard::API, ikev2::API]).await;
     let Err(Error::Incompatible { missing }) = connected else { panic!("it connected") };
     let wanted: Vec<_> = missing.iter().map(|message| message.wanted).collect();
     assert!(wanted.contains(&"wireguard_peer_add_9b8aad61"), "{wanted:?}");
-    assert!(wanted.contains(&"acl_dump_ef34fea4"), "{wanted:?}");
+    assert!(wanted.iter().any(|name| name.starts_with("ikev2_sa_dump_")), "{wanted:?}");
 
     // A program that does without the API connects, and hears of it when it needs it after all.
     let vpp = Client::connect(fake.path(), &[interface::API]).await.unwrap();

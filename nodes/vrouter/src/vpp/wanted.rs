@@ -121,7 +121,6 @@ impl Gateway {
             mss: MTU - TCP_HEADERS,
             // A vrouter that stands by has no gateway in VPP.
             is_active: true,
-            rules: None,
             members: names
                 .iter()
                 .chain(&config.peers)

@@ -6,10 +6,6 @@
 use std::collections::HashMap;
 use std::fmt::Debug;
 
-use vpp_api_client::acl::{
-    AclAction, AclAddReplace, AclDel, AclDump, AclInterfaceListDump, AclInterfaceSetAclList,
-    AclLists, AclRule,
-};
 use vpp_api_client::fib::FibSourceDump;
 use vpp_api_client::interface::{
     CreateLoopbackInstance, DeleteLoopback, IfStatusFlags, SwInterfaceAddDelAddress,
@@ -26,10 +22,10 @@ use vpp_api_client::wireguard::{
     WireguardPeer, WireguardPeerAdd, WireguardPeerRemove, WireguardPeersDump,
 };
 use vpp_api_client::{Api, Call, Client, Error, Prefix, Secret};
-use vpp_api_client::{acl, fib, interface, ip, mss_clamp, wireguard};
+use vpp_api_client::{fib, interface, ip, mss_clamp, wireguard};
 
 pub const APIS: &[Api] =
-    &[interface::API, ip::API, fib::API, wireguard::API, acl::API, mss_clamp::API];
+    &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API];
 
 /// The text of every VPP 24.10.
 pub const EXPECTED: &str = include_str!("expected.txt");
@@ -127,31 +123,9 @@ impl Scenario<'_> {
         let no_table = vec![FibPath::table(4712, prefix("0.0.0.0/0"))];
         self.refused("a route to no table", route("10.79.0.0/16", no_table, true)).await;
 
-        let rule = AclRule {
-            is_permit: AclAction::Permit,
-            src_prefix: prefix("10.77.0.2/32"),
-            dst_prefix: prefix("10.77.0.0/24"),
-            proto: 6,
-            srcport_or_icmptype_last: 65535,
-            dstport_or_icmpcode_first: 443,
-            dstport_or_icmpcode_last: 443,
-            ..Default::default()
-        };
-        let rules = |acl_index, r| AclAddReplace { acl_index, tag: "scenario".to_owned(), r };
-        let list = vpp.call(rules(None, vec![rule])).await?.acl_index;
-        vpp.call(rules(Some(list), vec![rule, AclRule::default()])).await?;
-        self.refused("an unknown access list", rules(Some(9999), vec![])).await;
-        let lists = |input| AclInterfaceSetAclList {
-            sw_if_index: wg,
-            acls: AclLists { input, output: vec![] },
-        };
-        vpp.call(lists(vec![list])).await?;
-        self.refused("an access list in use", AclDel { acl_index: list }).await;
         vpp.call(SwInterfaceSetFlags { sw_if_index: wg, flags: IfStatusFlags::ADMIN_UP }).await?;
         self.dump("all of it").await?;
 
-        vpp.call(lists(vec![])).await?;
-        vpp.call(AclDel { acl_index: list }).await?;
         for to in ["10.77.0.2/32", "10.77.0.3/32", "10.78.0.0/16", "192.0.2.0/24"] {
             vpp.call(route(to, vec![], false)).await?;
         }
@@ -186,8 +160,7 @@ impl Scenario<'_> {
         self.line(format!("-- {title}"));
         self.interfaces(&names, &interfaces).await?;
         self.peers(&names).await?;
-        self.routes(&names).await?;
-        self.access_lists(&names).await
+        self.routes(&names).await
     }
 
     async fn interfaces(
@@ -249,23 +222,6 @@ impl Scenario<'_> {
             let mut routes: Vec<_> = routes.collect();
             routes.sort();
             routes.into_iter().for_each(|route| self.line(route));
-        }
-        Ok(())
-    }
-
-    async fn access_lists(&mut self, names: &Names) -> Result<(), Error> {
-        let used = self.vpp.dump(AclInterfaceListDump::default()).await?;
-        let lists = self.vpp.dump(AclDump::default()).await?;
-        for list in lists.into_iter().filter(|list| list.tag == "scenario") {
-            let users = used.iter().filter(|each| each.acls.input.contains(&list.acl_index));
-            let users: Vec<_> = users.map(|each| names.of(Some(each.sw_if_index))).collect();
-            self.line(format!("acl {} {}", list.tag, users.join(",")));
-            for rule in list.r {
-                let ports = (rule.dstport_or_icmpcode_first, rule.dstport_or_icmpcode_last);
-                let (action, proto) = (rule.is_permit as u8, rule.proto);
-                let (from, to) = (rule.src_prefix, rule.dst_prefix);
-                self.line(format!("rule {action} {from} {to} {proto} {}-{}", ports.0, ports.1));
-            }
         }
         Ok(())
     }

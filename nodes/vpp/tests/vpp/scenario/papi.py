@@ -69,19 +69,6 @@ def peer(number, index, allowed):
     return dict(peer=fields)
 
 
-def rule(permit, source, target, proto, last_source, port):
-    return dict(
-        is_permit=permit, src_prefix=source, dst_prefix=target, proto=proto,
-        srcport_or_icmptype_first=0, srcport_or_icmptype_last=last_source,
-        dstport_or_icmpcode_first=port, dstport_or_icmpcode_last=port,
-        tcp_flags_mask=0, tcp_flags_value=0,
-    )
-
-
-def rules(index, items):
-    return dict(acl_index=index, tag="scenario", count=len(items), r=items)
-
-
 def dump(title):
     print("--", title)
     interfaces = api.sw_interface_dump(sw_if_index=NONE)
@@ -123,16 +110,6 @@ def dump(title):
                     paths.append(f"table {way.table_id}")
             routes.append(f"route {each.route.prefix} {','.join(paths)}")
         print("\n".join(sorted(routes)))
-    used = api.acl_interface_list_dump(sw_if_index=NONE)
-    for found in api.acl_dump(acl_index=NONE):
-        if found.tag != "scenario":
-            continue
-        users = [each for each in used if found.acl_index in each.acls[: each.n_input]]
-        print("acl", found.tag, ",".join(names[each.sw_if_index] for each in users))
-        for each in found.r:
-            ports = f"{each.dstport_or_icmpcode_first}-{each.dstport_or_icmpcode_last}"
-            action, proto = int(each.is_permit), int(each.proto)
-            print("rule", action, each.src_prefix, each.dst_prefix, proto, ports)
 
 
 uplink = dict(mac_address=bytes(6), is_specified=True, user_instance=77)
@@ -183,18 +160,9 @@ refused("a route to no interface", "ip_route_add_del", **nowhere)
 no_table = route("10.79.0.0/16", [path(table=4712)], True)
 refused("a route to no table", "ip_route_add_del", **no_table)
 
-https = rule(1, "10.77.0.2/32", "10.77.0.0/24", 6, 65535, 443)
-nothing = rule(0, "0.0.0.0/0", "0.0.0.0/0", 0, 0, 0)
-acl = call("acl_add_replace", **rules(NONE, [https])).acl_index
-call("acl_add_replace", **rules(acl, [https, nothing]))
-refused("an unknown access list", "acl_add_replace", **rules(9999, []))
-call("acl_interface_set_acl_list", sw_if_index=wg, count=1, n_input=1, acls=[acl])
-refused("an access list in use", "acl_del", acl_index=acl)
 call("sw_interface_set_flags", sw_if_index=wg, flags=1)
 dump("all of it")
 
-call("acl_interface_set_acl_list", sw_if_index=wg, count=0, n_input=0, acls=[])
-call("acl_del", acl_index=acl)
 for prefix in ("10.77.0.2/32", "10.77.0.3/32", "10.78.0.0/16", "192.0.2.0/24"):
     call("ip_route_add_del", **route(prefix, [], False))
 for index in (first, second):
