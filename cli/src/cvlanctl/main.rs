@@ -15,6 +15,7 @@
 )]
 
 mod account;
+mod address_set;
 mod api_key;
 mod authority;
 mod backup;
@@ -74,8 +75,10 @@ mod similar_name;
 mod site;
 mod status;
 mod support_bundle;
+mod tailscale_addresses;
 mod tailscale_policy;
 mod tailscale_sections;
+mod tailscale_selectors;
 mod target;
 mod tenant;
 mod token;

@@ -6,9 +6,10 @@ use crate::policy_file::{PolicyFile, read_text};
 use crate::print::{Format, document, lines, plain, talk};
 use crate::tailscale_policy::{Converted, Rule, Test, convert};
 use clap::Args;
+use cvlan_core::policy::subnet::Routers;
 use serde::Serialize;
 use serde_json::json;
-use serde_saphyr::FlowMap;
+use serde_saphyr::{FlowMap, FlowSeq};
 
 /// A selector that no machine has.
 const NO_MACHINE: &str = "0.0.0.0/32";
@@ -17,8 +18,8 @@ const NO_MACHINE: &str = "0.0.0.0/32";
 #[derive(Args)]
 #[command(after_help = "\
 It reads HuJSON, and prints a file for `policy apply`. No rule opens more than it did: those that would \
-are switched off, and the report on stderr says why. People and addresses of the file become groups, \
-to which you add their nodes.
+are switched off, and the report on stderr says why. Users and the addresses of nodes become groups, \
+to which you add their nodes. Other addresses become subnets.
 
 Examples:
   cvlanctl policy import acl.hujson > policy.yaml
@@ -43,10 +44,10 @@ impl Import {
         for (line, note) in &converted.notes {
             talk(&plain(&format!("{file}, line {line}: {note}")));
         }
-        if converted.rules.iter().any(|rule| rule.limited_by.is_none() && rule.to != ["any"]) {
+        if converted.rules.iter().any(Rule::may_match_subnets) {
             talk(
-                "networks and the internet behind a node count as that node: look at the rules \
-                 that open nodes with routes",
+                "the import adds no routes: add subnet routers and exit nodes with `cvlanctl route add`, \
+                 and --inbound where hosts of a subnet open connections",
             );
         }
         Ok(converted)
@@ -94,17 +95,32 @@ impl Import {
             let (from, to) = (known(&test.from), known(&test.to));
             (test.line, json!(Test { from, to, ..test.clone() }))
         });
-        PolicyFile::converted(&self.file, rules.collect(), tests.collect())
+        let subnets = converted.subnets.iter();
+        let subnets = subnets.map(|(name, it)| json!({"name": name, "prefixes": it.prefixes}));
+        let mut file = PolicyFile::converted(&self.file, rules.collect(), tests.collect());
+        if let Some(body) = file.body.as_object_mut() {
+            body.insert("routers".to_owned(), Routers::Separate.as_str().into());
+            body.insert("subnets".to_owned(), json!({"items": subnets.collect::<Vec<_>>()}));
+        }
+        file
     }
 }
 
 /// Lines for `policy apply -f`, each with its line in the other file.
 fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
     let mut all = vec![format!("# From {}, with its lines.", plain(file))];
+    all.push(format!("routers: {}", Routers::Separate.as_str()));
+    if !converted.subnets.is_empty() {
+        all.push("subnets:".to_owned());
+    }
+    for (name, subnet) in &converted.subnets {
+        let (name, prefixes) = (one_line(name)?, one_line(&FlowSeq(&subnet.prefixes))?);
+        all.push(format!("  {name}: {prefixes} # line {}", subnet.line));
+    }
     let is_closed = converted.rules.iter().all(|rule| rule.limited_by.is_some());
     all.push(if is_closed { "rules: []" } else { "rules:" }.to_owned());
     for rule in &converted.rules {
-        let (text, line) = (flow(rule)?, rule.line);
+        let (text, line) = (one_line(&FlowMap(rule))?, rule.line);
         all.push(match &rule.limited_by {
             None => format!("- {text} # line {line}"),
             Some(field) => format!("# - {text} # line {line}, switched off: {}", plain(field)),
@@ -114,13 +130,13 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
         all.push("tests:".to_owned());
     }
     for test in &converted.tests {
-        all.push(format!("- {} # line {}", flow(test)?, test.line));
+        all.push(format!("- {} # line {}", one_line(&FlowMap(test))?, test.line));
     }
     Ok(all)
 }
 
-/// An item on one line.
-fn flow(item: &impl Serialize) -> Result<String, Failure> {
-    let text = serde_saphyr::to_string(&FlowMap(item));
+/// Serializes a scalar, or a collection in flow style.
+fn one_line(item: &impl Serialize) -> Result<String, Failure> {
+    let text = serde_saphyr::to_string(item);
     Ok(text.map_err(|error| Failure::new("yaml", error.to_string()))?.trim_end().to_owned())
 }

@@ -1,15 +1,15 @@
 //! A policy of Tailscale or Headscale, as access rules. No rule opens more than it did there.
 //!
 //! ```text
-//!  acls, grants ─► rules        people, roles, addresses ─► groups
-//!  tests        ─► tests        all else                 ─► the report
+//!  acls, grants ─► rules        users, roles, addresses of nodes ─► groups
+//!  tests        ─► tests        other addresses                  ─► subnets
+//!                               everything else                  ─► the report
 //! ```
-//! Deliberately absent: networks in selectors. Machines have other addresses here, so that a network of the file would
-//! match machines that it never meant.
+//! The result needs `routers: separate`: in Tailscale, a rule for a router does not open its subnets.
 
 use crate::hujson::Part;
 use crate::tailscale_sections::{DEFAULT_POSTURE, entries, reason};
-use cvlan_core::name::{DESCRIPTION_MAX, NAME_MAX, name_check, text_shown};
+use crate::tailscale_selectors::{NAMED_SECTIONS, Selectors, Side, Subnet};
 use cvlan_core::policy::draft::LIST_MAX;
 use cvlan_core::policy::port::Ports;
 use serde::Serialize;
@@ -19,19 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACL_FIELDS: &[&str] = &["action", "proto", "src", "users", "dst", "ports"];
 const GRANT_FIELDS: &[&str] = &["src", "dst", "ip", "app"];
 const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"];
-/// Sections that give names to machines. They are read where a rule or a test has such a name.
-const NAMED_SECTIONS: [&str; 3] = ["groups", "hosts", "ipsets"];
-/// Selectors without an equivalent, by their beginnings, and why.
-const NO_EQUIVALENT: [(&str, &str); 3] = [
-    (
-        "autogroup:internet",
-        "the internet behind an exit is open to machines that may reach the exit",
-    ),
-    ("autogroup:shared", "a tenant shares no machines with others"),
-    ("svc:", "name the machines that offer the service"),
-];
-/// The longest name of a group that needs no number behind it.
-const PLAIN_NAME_MAX: usize = NAME_MAX - 6;
 
 /// An allow.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -46,6 +33,14 @@ pub struct Rule {
     /// The field without which it would open more than it did. Such a rule is switched off.
     #[serde(skip)]
     pub limited_by: Option<String>,
+}
+
+impl Rule {
+    /// Returns true if the rule is on, and either end can be an external address.
+    pub fn may_match_subnets(&self) -> bool {
+        let is_external = |selector: &String| selector == "any" || selector.contains("subnet:");
+        self.limited_by.is_none() && self.from.iter().chain(&self.to).any(is_external)
+    }
 }
 
 /// What has to hold.
@@ -67,6 +62,8 @@ pub struct Converted {
     pub tests: Vec<Test>,
     /// Groups that the rules and tests name, and what the file calls their machines.
     pub groups: BTreeMap<String, String>,
+    /// The subnets that the rules and tests name.
+    pub subnets: BTreeMap<String, Subnet>,
     /// What is otherwise than it was: lines of the file, and sentences.
     pub notes: BTreeSet<(u64, String)>,
 }
@@ -74,38 +71,7 @@ pub struct Converted {
 /// Reads the text of a file. An error names the place.
 pub fn convert(text: &str) -> Result<Converted, String> {
     let root = Part::read(text)?;
-    let names = Names::default();
-    Converter { root: &root, names, made: Converted::default() }.all()
-}
-
-/// Names of groups, by what the file calls their machines.
-#[derive(Default)]
-struct Names {
-    known: BTreeMap<String, String>,
-    taken: BTreeSet<String>,
-}
-
-impl Names {
-    /// Two words never share a name: a rule about one of them would open the machines of the other.
-    fn name(&mut self, word: &str) -> String {
-        if let Some(known) = self.known.get(word) {
-            return known.clone();
-        }
-        let plain = word.strip_prefix("group:").unwrap_or(word).to_ascii_lowercase();
-        let parts = plain.split(|c: char| !c.is_ascii_alphanumeric());
-        let mut plain = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
-        plain.truncate(PLAIN_NAME_MAX);
-        let plain = match plain.trim_end_matches('-') {
-            "" => "group",
-            plain => plain,
-        };
-        let numbered = (2..).map(|number: u32| format!("{plain}-{number}"));
-        let mut free = std::iter::once(plain.to_owned()).chain(numbered);
-        let name = free.find(|name| !self.taken.contains(name)).unwrap_or_default();
-        self.taken.insert(name.clone());
-        self.known.insert(word.to_owned(), name.clone());
-        name
-    }
+    Converter { root: &root, selectors: Selectors::new(&root)?, made: Converted::default() }.all()
 }
 
 /// Who takes connections, and on which ports of ours.
@@ -117,16 +83,12 @@ struct Target<'p> {
 
 struct Converter<'p> {
     root: &'p Part,
-    names: Names,
+    selectors: Selectors<'p>,
     made: Converted,
 }
 
 impl<'p> Converter<'p> {
     fn all(mut self) -> Result<Converted, String> {
-        // The groups of the file keep their names, whatever else becomes a group.
-        for (group, _) in self.named("groups")? {
-            self.names.name(group);
-        }
         for (number, acl) in (1..).zip(self.items("acls")?) {
             self.acl(&format!("acl-{number}"), acl)?;
         }
@@ -136,26 +98,16 @@ impl<'p> Converter<'p> {
         for test in self.items("tests")? {
             self.test(test)?;
         }
-        for section in NAMED_SECTIONS {
-            for (word, part) in self.named(section)? {
-                let name = self.names.known.get(word);
-                if !name.is_some_and(|name| self.made.groups.contains_key(name)) {
-                    self.note(part, format!("{word} is left out: no rule and no test names it"));
-                }
-            }
-        }
+        self.selectors.note_unused()?;
         self.other_sections()?;
-        Ok(self.made)
+        let Selectors { groups, subnets, notes, .. } = self.selectors;
+        self.made.notes.extend(notes);
+        Ok(Converted { groups, subnets, ..self.made })
     }
 
     /// The items of a section. One that is null is as good as absent.
     fn items(&self, section: &str) -> Result<&'p [Part], String> {
         Ok(self.root.field(section).map(Part::list).transpose()?.unwrap_or_default())
-    }
-
-    /// What a section gives names to.
-    fn named(&self, section: &str) -> Result<&'p [(String, Part)], String> {
-        Ok(self.root.field(section).map(Part::fields).transpose()?.unwrap_or_default())
     }
 
     /// Reports the sections that are not converted. A file without rules opens everything.
@@ -253,24 +205,24 @@ impl<'p> Converter<'p> {
         }
         let protocol = test.field("proto").map(Part::text).transpose()?.unwrap_or_default();
         let src = one_of(test, &["src", "user"])?;
-        let Some(from) = self.selector(src, src.text()?) else { return Ok(()) };
+        let from = self.selectors.convert(src, src.text()?, Side::Source);
         for (fields, expect) in [(&["accept", "allow"][..], "allow"), (&["deny"], "deny")] {
             let Ok(targets) = one_of(test, fields) else { continue };
             // There, one open protocol is enough. Here, all ports of a test have to be open.
             let protocol = if protocol.is_empty() && expect == "allow" { "tcp" } else { protocol };
             for part in targets.list()? {
                 let Target { whom, ports, .. } = self.target(part, protocol)?;
-                let Some(to) = self.selector(part, &whom).filter(|_| !ports.is_empty()) else {
-                    continue;
-                };
-                let (from, line) = (vec![from.clone()], part.place.line);
-                self.made.tests.push(Test { from, to: vec![to], ports, expect, line });
+                let to = self.selectors.convert(part, &whom, Side::Destination);
+                let line = part.place.line;
+                for (from, to) in list_pairs(&from, &to).filter(|_| !ports.is_empty()) {
+                    self.made.tests.push(Test { from, to, ports: ports.clone(), expect, line });
+                }
             }
         }
         Ok(())
     }
 
-    /// Reads `tag:db:22,443` or `[fd7a::1]:22`.
+    /// Reads `tag:db:22,443` or `[fd7a:115c:a1e0::1]:22`.
     fn target<'t>(&mut self, part: &'t Part, protocol: &str) -> Result<Target<'t>, String> {
         let text = part.text()?;
         let plain = text.replace(['[', ']'], "");
@@ -312,16 +264,17 @@ impl<'p> Converter<'p> {
     ) -> Result<(), String> {
         let mut from = Vec::new();
         for part in src.list()? {
-            from.extend(self.selector(part, part.text()?));
+            from.extend(self.selectors.convert(part, part.text()?, Side::Source));
         }
         let mut opened: Vec<(Vec<String>, Vec<String>)> = Vec::new();
         for Target { part, whom, ports } in targets {
-            let Some(to) = self.selector(part, &whom).filter(|_| !ports.is_empty()) else {
+            let to = self.selectors.convert(part, &whom, Side::Destination);
+            if to.is_empty() || ports.is_empty() {
                 continue;
-            };
+            }
             match opened.iter_mut().find(|(known, _)| *known == ports) {
-                Some((_, all)) => all.push(to),
-                None => opened.push((ports, vec![to])),
+                Some((_, all)) => all.extend(to),
+                None => opened.push((ports, to)),
             }
         }
         let limited_by = self.limit(item.fields()?, converted);
@@ -331,12 +284,11 @@ impl<'p> Converter<'p> {
             let why = "has no equivalent, and without it the rule would open more";
             self.note(item, format!("rule {name} is switched off: {field} {why}"));
         }
-        let ends = opened.iter().flat_map(|(ports, to)| {
-            let ports = ports.chunks(LIST_MAX);
-            ports.flat_map(move |ports| to.chunks(LIST_MAX).map(move |to| (ports, to)))
-        });
-        let all = ends.flat_map(|(ports, to)| {
-            from.chunks(LIST_MAX).map(move |from| (ports.to_vec(), from.to_vec(), to.to_vec()))
+        let port_lists = opened
+            .iter()
+            .flat_map(|(ports, to)| ports.chunks(LIST_MAX).map(move |ports| (ports, to)));
+        let all = port_lists.flat_map(|(ports, to)| {
+            list_pairs(&from, to).map(move |(from, to)| (ports.to_vec(), from, to))
         });
         let rules = all.zip(1..).map(|((allow, from, to), number)| Rule {
             name: if number == 1 { name.to_owned() } else { format!("{name}-{number}") },
@@ -349,41 +301,16 @@ impl<'p> Converter<'p> {
         self.made.rules.extend(rules);
         Ok(())
     }
+}
 
-    /// Our selector for one of theirs. `None`: it has no equivalent, and the report says so.
-    fn selector(&mut self, part: &Part, word: &str) -> Option<String> {
-        if let Some((_, why)) = NO_EQUIVALENT.iter().find(|(begin, _)| word.starts_with(begin)) {
-            self.note(part, format!("{word} has no equivalent: {why}"));
-            return None;
-        }
-        let is_tag = |tag| name_check("tag", tag).is_ok();
-        Some(match word {
-            "*" | "autogroup:danger-all" => "any".to_owned(),
-            "autogroup:self" => {
-                let why = "is same-user, which matches no machine while machines have no owners";
-                self.note(part, format!("{word} {why}"));
-                "same-user".to_owned()
-            }
-            tag if tag.strip_prefix("tag:").is_some_and(is_tag) => tag.to_owned(),
-            _ => format!("group:{}", self.group(word)),
-        })
-    }
-
-    /// The group of the machines that the file calls so.
-    fn group(&mut self, word: &str) -> String {
-        let name = self.names.name(word);
-        if !self.made.groups.contains_key(&name) {
-            let found =
-                NAMED_SECTIONS.iter().find_map(|section| self.root.field(section)?.field(word));
-            let items = found.and_then(|part| part.list().ok()).unwrap_or_default().iter();
-            let texts = items.chain(found).filter_map(|part| part.text().ok());
-            let texts = texts.collect::<Vec<_>>().join(", ");
-            let mut meaning = text_shown(if texts.is_empty() { word } else { &texts });
-            meaning.truncate(meaning.floor_char_boundary(DESCRIPTION_MAX));
-            self.made.groups.insert(name.clone(), meaning);
-        }
-        name
-    }
+/// Splits both ends into lists that the controller accepts, and pairs them. An empty end gives no pair.
+fn list_pairs<'l>(
+    from: &'l [String],
+    to: &'l [String],
+) -> impl Iterator<Item = (Vec<String>, Vec<String>)> {
+    let with_sources =
+        move |to: &'l [String]| from.chunks(LIST_MAX).map(move |from| (from.to_vec(), to.to_vec()));
+    to.chunks(LIST_MAX).flat_map(with_sources)
 }
 
 /// A field that may have an older name.
@@ -477,13 +404,13 @@ mod tests {
                     "acl-1-2: tag:a,tag:b > tag:d,tag:e tcp/22,udp/22",
                 ],
             ),
-            // Names that a tag cannot have, and addresses, are groups.
+            // Users, names that a tag cannot have, and addresses of nodes are groups.
             (
                 "\"ann@example.com\", \"tag:Big_Data\", \"autogroup:member\"",
-                "\"[fd7a::1]:22\", \"10.0.0.0/8:22\", \"db:22\"",
+                "\"[fd7a:115c:a1e0::1]:22\", \"10.0.0.0/8:22\", \"db:22\"",
                 "",
                 &["acl-1: group:ann-example-com,group:tag-big-data,group:autogroup-member > \
-                   group:fd7a-1,group:10-0-0-0-8,group:db tcp/22,udp/22"],
+                   group:fd7a-115c-a1e0-1,subnet:10.0.0.0/8,group:db tcp/22,udp/22"],
             ),
         ] {
             check(&acl(src, dst, more), wanted, "");
@@ -542,7 +469,7 @@ mod tests {
         ] {
             check(text, wanted, note);
         }
-        for (selector, ip) in [("autogroup:internet", "*"), ("svc:web", "*"), ("tag:a", "icmp:*")] {
+        for (selector, ip) in [("autogroup:shared", "*"), ("svc:web", "*"), ("tag:a", "icmp:*")] {
             let grant = format!("{{\"src\": [\"*\"], \"dst\": [{selector:?}], \"ip\": [{ip:?}]}}");
             let made = convert(&format!("{{\"grants\": [{grant}]}}")).unwrap();
             let notes: String = made.notes.iter().map(|(_, note)| note.as_str()).collect();
@@ -579,7 +506,7 @@ mod tests {
     fn groups_have_names_of_their_own_and_say_whom_they_are_for() {
         let text = "{
             \"hosts\": {\"web\": \"100.64.0.5\"},
-            \"ipsets\": {\"ipset:lan\": [\"add 10.0.0.0/8\", \"remove 10.1.0.0/16\"]},
+            \"ipsets\": {\"ipset:lan\": [\"add 100.64.0.7\", \"add 100.64.0.9\"]},
             \"acls\": [{\"src\": [\"a.b@c\", \"a_b@c\", \"web\", \"group:web\", \"ipset:lan\"], \"dst\": [\"*:*\"]}],
             \"groups\": {\"group:web\": [\"ann@\", \"bob@\"], \"group:idle\": [\"eve@\"]},
         }";
@@ -588,7 +515,7 @@ mod tests {
         let wanted = [
             ("a-b-c", "a.b@c"),
             ("a-b-c-2", "a_b@c"),
-            ("ipset-lan", "add 10.0.0.0/8, remove 10.1.0.0/16"),
+            ("ipset-lan", "add 100.64.0.7, add 100.64.0.9"),
             ("web", "ann@, bob@"),
             ("web-2", "100.64.0.5"),
         ];
@@ -597,6 +524,52 @@ mod tests {
         assert_eq!(made.rules[0].from.join(","), from);
         let unused = "group:idle is left out: no rule and no test names it".to_owned();
         assert_eq!(made.notes, BTreeSet::from([(5, unused)]));
+    }
+
+    #[test]
+    fn addresses_become_subnets_at_both_ends_and_in_tests() {
+        let internet = "internet+subnet:global-addresses";
+        for (src, dst, from, to, note) in [
+            ("tag:a", "192.168.5.9", "tag:a", "subnet:192.168.5.9/32", ""),
+            ("tag:a", "fd00:1::/64", "tag:a", "subnet:fd00:1::/64", ""),
+            ("10.1.0.0/16", "tag:a", "subnet:10.1.0.0/16", "tag:a", "its route has --inbound"),
+            ("tag:a", "autogroup:internet", "tag:a", internet, "excludes the CVLAN's routes"),
+            ("tag:a", "0.0.0.0/0", "tag:a", "subnet:0.0.0.0/0,group:0-0-0-0-0", "own range"),
+            ("tag:a", "100.64.0.0/24", "tag:a", "group:100-64-0-0-24", "own range"),
+        ] {
+            let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["tcp:80"]}}"#);
+            let test = format!(r#"{{"src": "{src}", "accept": ["{dst}:80"]}}"#);
+            let wanted = ["grant-1", "allow"].map(|kind| format!("{kind}: {from} > {to} tcp/80"));
+            let wanted = wanted.each_ref().map(String::as_str);
+            check(&format!(r#"{{"grants": [{grant}], "tests": [{test}]}}"#), &wanted, note);
+        }
+        for (src, dst, note) in [
+            ("autogroup:internet", "*", "has no equivalent as a source"),
+            ("*", "fd7a:115c:a1e0:b1a::/64", "the 4via6 addresses"),
+            ("*", "ipset:none", "ipset:none is left out: the file does not define"),
+        ] {
+            let grant = format!(r#"{{"src": ["{src}"], "dst": ["{dst}"], "ip": ["*"]}}"#);
+            let made = convert(&format!(r#"{{"grants": [{grant}]}}"#)).unwrap();
+            assert!(made.rules.is_empty(), "{:?}", made.rules);
+            assert!(made.notes.iter().any(|(_, text)| text.contains(note)), "{:?}", made.notes);
+        }
+    }
+
+    #[test]
+    fn hosts_and_ip_sets_become_subnets_with_names_of_their_own() {
+        let many = (0..1001).map(|n| format!("\"10.9.{}.{}\"", n / 100, n % 100 * 2));
+        let many = many.collect::<Vec<_>>().join(",");
+        let text = format!(
+            r#"{{"hosts": {{"lan": "10.0.0.0/24", "db": "10.0.0.128/25"}},
+            "ipsets": {{"ipset:lan": ["host:lan", "remove host:db"], "ipset:many": [{many}]}},
+            "grants": [{{"src": ["*"], "dst": ["lan", "ipset:lan", "ipset:many"], "ip": ["tcp:1"]}}]}}"#
+        );
+        let rule = "grant-1: any > subnet:lan,subnet:lan-2,subnet:many,subnet:many-2 tcp/1";
+        check(&text, &[rule], "");
+        let subnets = convert(&text).unwrap().subnets;
+        assert_eq!(subnets["lan"], Subnet { prefixes: vec!["10.0.0.0/24".into()], line: 1 });
+        assert_eq!(subnets["lan-2"], Subnet { prefixes: vec!["10.0.0.0/25".into()], line: 2 });
+        assert_eq!([subnets["many"].prefixes.len(), subnets["many-2"].prefixes.len()], [1000, 1]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod import;
 mod nouns;
 mod policy;
 mod policy_file;
+mod policy_import;
 mod proof;
 mod restart;
 mod route;

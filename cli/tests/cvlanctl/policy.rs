@@ -129,6 +129,7 @@ const TAILSCALE: &str = "\
 ";
 
 const CONVERTED: &str = "\
+routers: separate
 rules:
 - {name: acl-1, allow: [tcp/5432], from: [group:dba, tag:ci], to: [tag:db]} # line 5
 # - {name: acl-2, allow: [tcp, udp], from: [any], to: [any]} # line 6, switched off: srcPosture
