@@ -624,6 +624,31 @@ mod tests {
     }
 
     #[test]
+    fn a_gateway_without_a_filter_is_named_before_it_reports_a_fault() {
+        use crate::policy::{Policy, enforcement};
+        let mut w = world();
+        w.ok(create(1, "berlin", "203.0.113.9", LAN));
+        let warnings = |w: &World, policy: &Policy| {
+            enforcement::warnings(&w.state, &w.state.tenants[&tenant(1)], policy, |_| true)
+        };
+        let closed = crate::policy::testing::policy(&[
+            "a allow all from any to any",
+            "b deny udp from any to any",
+        ]);
+        let wanted = "access rules are not enforced on the gateway of net and its IPsec sites (berlin): \
+                      vrouter edge1 forwards with VPP; start its vrouterd without --vpp";
+        assert_eq!(warnings(&w, &closed), [wanted]);
+        assert!(warnings(&w, &Policy::default()).is_empty(), "the default rule closes nothing");
+
+        w.ok(Command::Site(SiteCommand::Delete { tenant: tenant(1), id: site(1) }));
+        w.ok(about(false));
+        assert!(warnings(&w, &closed).is_empty());
+        let request = v1::VRouterAboutRequest { version: "0.1.0".into(), ..Default::default() };
+        w.ok(Command::Vrouter(VRouterCommand::About { id: vrouter(1), request }));
+        assert!(warnings(&w, &closed)[0].ends_with("edge1 is too old; upgrade CVLAN there"));
+    }
+
+    #[test]
     fn machines_reach_a_site_through_the_gateway_until_either_ends() {
         let mut w = world();
         let gateway_routes = |w: &World| {

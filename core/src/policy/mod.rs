@@ -18,6 +18,7 @@ pub mod check;
 mod classes;
 pub(crate) mod compiled;
 pub mod draft;
+pub mod enforcement;
 pub mod explain;
 pub mod external;
 mod fallback;

@@ -5,6 +5,7 @@ use crate::address::overlap;
 use crate::event::timestamp;
 use crate::id::{CvlanId, GroupId, NodeId, Seq, UserId};
 use crate::name::name_check;
+use crate::policy::enforcement;
 use crate::policy::rule::{Policy, services_proto};
 use crate::policy::selector::{Selector, Term};
 use crate::policy::subnet::{parse_prefix, subnets_proto};
@@ -148,7 +149,11 @@ impl Names<'_> {
             updated_at: (policy.revision > Seq(0)).then(|| timestamp(policy.updated_ms)),
             revision: policy.revision.0,
             enforced: true,
-            warnings: [self.home.rules_ignored(|_| true), self.networks_elsewhere()].concat(),
+            warnings: [
+                enforcement::warnings(self.state, self.home, policy, |_| true),
+                self.networks_elsewhere(),
+            ]
+            .concat(),
             confirm_by: policy.trial.as_ref().map(|trial| timestamp(trial.until_ms)),
             subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
             routers: policy.routers.unless_default(),

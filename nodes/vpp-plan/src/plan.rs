@@ -188,13 +188,7 @@ fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>)
     let found = kept.interface.unwrap_or_else(|| {
         steps.push(Step::CreateInterface { number, interface: interface.clone() });
         steps.extend([false, true].map(|is_ip6| Step::SetTable { number, is_ip6 }));
-        Interface {
-            mtu: 0,
-            mss: 0,
-            addresses: BTreeSet::new(),
-            is_up: false,
-            ..interface.clone()
-        }
+        Interface { mtu: 0, mss: 0, addresses: BTreeSet::new(), is_up: false, ..interface.clone() }
     });
     if found.mtu != interface.mtu {
         steps.push(Step::SetMtu { number, mtu: interface.mtu });

@@ -59,7 +59,7 @@ pub(super) fn trouble(status: &Status) -> Option<Warning> {
             let what = if status.data_plane.is_none() { "does not run" } else { "has no tunnel" };
             ("exit_unused", format!("cvland {what}: internet traffic does not go through {exit}"))
         }
-        (_, None) => ("exit_gone", blocked("is not in this CVLAN")),
+        (_, None) => ("exit_gone", blocked("is not in this CVLAN, or access rules hide it")),
         (_, Some(peer)) if peer.internet.is_empty() => {
             ("exit_gone", blocked("is no exit any more"))
         }

@@ -24,8 +24,7 @@ use vpp_api_client::wireguard::{
 use vpp_api_client::{Api, Call, Client, Error, Prefix, Secret};
 use vpp_api_client::{fib, interface, ip, mss_clamp, wireguard};
 
-pub const APIS: &[Api] =
-    &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API];
+pub const APIS: &[Api] = &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API];
 
 /// The text of every VPP 24.10.
 pub const EXPECTED: &str = include_str!("expected.txt");
