@@ -11,7 +11,7 @@ use crate::policy_output::{
     RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
 };
 use crate::policy_query::{check, explain, preview, who};
-use crate::policy_request::{Trial, explain_unsupported, put_file};
+use crate::policy_request::{Trial, explain_unsupported, preview_file, put_file};
 use crate::policy_subnet::{SeparateRouters, SubnetVerb};
 use crate::print::{Format, Names, lines, talk, text};
 use crate::prompt::confirm;
@@ -409,9 +409,13 @@ async fn import(
         }
         talk(&format!("group {name} is there already; the rules take its nodes for {meaning}"));
     }
-    if !import.yes {
-        let new: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
-        preview(client, global, &path, &import.policy(&converted, &new)).await?;
+    let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
+    let draft = import.policy(&converted, &new_names);
+    if import.yes {
+        // A controller that cannot take this policy refuses it before any group exists.
+        preview_file(client, &path, &draft).await?;
+    } else {
+        preview(client, global, &path, &draft).await?;
         confirm("replace all rules, services and tests of the policy", false)?;
     }
     // The revision that a command names is the policy's.
