@@ -35,6 +35,8 @@ pub const POLICY: &str = "policy";
 pub const SUBNETS: &str = "subnets";
 /// The feature of agents that keep what they know of a peer when it gets other labels.
 pub const LABELS: &str = "labels";
+/// The feature of agents that get all prefixes of their CVLAN, and reject those without a visible router.
+pub const PREFIXES: &str = "prefixes";
 
 /// What of a peer an agent is told, beyond what every version knows: it knows the features [`GATEWAYS`], [`EXITS`] and
 /// [`POLICY`].
@@ -132,6 +134,7 @@ impl NodeView {
             networks_inbound: None,
             access: None,
             prefixes: None,
+            networks_standby: None,
         }
     }
 
@@ -145,7 +148,7 @@ impl NodeView {
         self.rules().map(|rules| rules.revision).unwrap_or_default()
     }
 
-    fn is_gateway(&self) -> bool {
+    pub(crate) fn is_gateway(&self) -> bool {
         self.node.reached == Reached::AsGateway
     }
 

@@ -16,8 +16,10 @@
 //! other rules change. To an agent that connects after such a change it sends a whole map.
 
 mod own_parts;
+mod routes;
 mod shared_peers;
 
+pub use routes::prefixes_feature;
 pub use shared_peers::SharedPeers;
 
 use crate::ca::{self, pins_checksum};
@@ -26,7 +28,8 @@ use crate::fault::HEALTH;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::member::urls_checksum;
 use crate::network_map::{
-    Changes, EXITS, GATEWAYS, INBOUND, Knows, LABELS, NodeView, POLICY, SUBNETS, node_view,
+    Changes, EXITS, GATEWAYS, INBOUND, Knows, LABELS, NodeView, POLICY, PREFIXES, SUBNETS,
+    node_view,
 };
 use crate::node::Node;
 use crate::policy::access::labels;
@@ -38,6 +41,7 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use own_parts::OwnParts;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use routes::RouteSync;
 use shared_peers::Blocks;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -65,8 +69,8 @@ pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The feature of agents that install another version when an administrator asks for it.
 pub const UPGRADE: &str = "upgrade";
 /// Features that agents of this version know beyond the first one.
-pub const KNOWN: [&str; 9] =
-    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS];
+pub const KNOWN: [&str; 10] =
+    [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES];
 /// An agent names this beside its features as long as it has peers that an earlier version of it was
 /// told of: it may lack what that version did not know.
 pub const LEARNS: &str = "learns";
@@ -167,6 +171,8 @@ struct Sending {
     relabelled: VecDeque<Arc<Node>>,
     /// The peers of whole maps, where they are shared.
     blocks: Option<Arc<Blocks>>,
+    /// The peer that discards the packets of hidden prefixes, for older agents.
+    sink: Option<v1::Peer>,
 }
 
 impl Sending {
@@ -228,6 +234,7 @@ pub struct Session {
     /// The access rules by which the agent was told of its peers. `None` until this session has sent a map or delta,
     /// and while the tenant has none of its own.
     rules: Option<Arc<Policy>>,
+    routes: RouteSync,
 }
 
 impl Session {
@@ -259,6 +266,7 @@ impl Session {
             labels: false,
             sight: None,
             rules: None,
+            routes: RouteSync::default(),
         }
     }
 
@@ -307,6 +315,7 @@ impl Session {
                 self.learns = knows(LEARNS);
                 // A poll names no version. It would end at once, every time.
                 self.is_resumed = !hello.agent_version.is_empty();
+                self.routes = RouteSync::new(&hello);
                 self.endpoints_said(hello.endpoints);
                 Ok(Upward::Nothing)
             }
@@ -425,7 +434,7 @@ impl Session {
         if self.sending.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
             self.due_ms = None;
             self.was_due_ms = now_ms;
-            self.sending = self.begin(here, sent, view, sights);
+            self.sending = self.begin_with_routes(here, sent, view, sights);
         }
         if self.sending.is_some() {
             return Some(Due::Part);
@@ -473,7 +482,7 @@ impl Session {
         self.needs_map |=
             std::mem::take(&mut self.learns) && (here.has_routers() || rules.is_some());
         let revision = rules.as_ref().map(|rules| rules.revision);
-        let viewer = if self.policy { Viewer::Filtering } else { Viewer::Unfiltered };
+        let viewer = self.viewer();
         let is_rerouted = here.is_rerouted(sent.seq)
             || std::mem::take(&mut self.is_resumed) && here.has_standby_denies();
         let peers_follow_routes = is_rerouted
@@ -530,6 +539,7 @@ impl Session {
             removed: removed.into(),
             relabelled: VecDeque::new(),
             blocks: None,
+            sink: None,
         }
     }
 
@@ -538,6 +548,10 @@ impl Session {
         let networks_inbound = self.inbound.then(|| here.networks_inbound()).flatten();
         let access = self.policy.then(|| here.access(self.subnets)).flatten();
         v1::Self_ { networks_inbound, access, ..own }
+    }
+
+    fn viewer(&self) -> Viewer {
+        if self.policy { Viewer::Filtering } else { Viewer::Unfiltered }
     }
 
     fn knows(&self) -> Knows {
@@ -550,6 +564,7 @@ impl Session {
         let checkpoint = sending.to.to_string();
         let (own, mut bytes) = sending.own.next_part();
         let (mut peers, mut removed, mut relabelled) = (Vec::new(), Vec::new(), Vec::new());
+        peers.extend(sending.sink.take());
         while bytes < PART_BYTES {
             if let Some(id) = sending.removed.pop_front() {
                 bytes += 40;
@@ -592,6 +607,7 @@ impl Session {
         let knows = self.knows();
         let sending = self.sending.as_mut()?;
         let (own, own_bytes) = sending.own.next_part();
+        let sink = Vec::from_iter(sending.sink.take());
         let shared = sending.blocks.get_or_insert_with(|| peers.blocks());
         let (mut blocks, mut bytes) = (Vec::new(), 0);
         while let Some(row) = sending.rest
@@ -609,7 +625,7 @@ impl Session {
             self.sent = Some(sending.to);
             self.sending = None;
         }
-        let map = v1::Map { checkpoint, self_: own, peers: Vec::new(), more };
+        let map = v1::Map { checkpoint, self_: own, peers: sink, more };
         let peers = blocks.iter();
         let peers = peers.flat_map(|(block, told)| told.iter().map(move |at| block.peers(at)));
         Some(map_frame(&map, bytes, peers))

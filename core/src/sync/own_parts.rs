@@ -10,7 +10,7 @@ use std::mem::take;
 #[derive(Default)]
 pub(super) struct OwnParts {
     /// Everything but the lists below.
-    head: Option<v1::Self_>,
+    pub(super) head: Option<v1::Self_>,
     rules: VecDeque<v1::AccessRule>,
     exact_rules: VecDeque<v1::AccessRule>,
     prefixes: VecDeque<v1::AccessPrefix>,

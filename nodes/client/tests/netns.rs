@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod namespaces;
+mod reject_routes;
 mod web_page;
 
 use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuestion};
@@ -692,7 +693,12 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
         let rules = [show(&["rule"]), show(&["-6", "rule"])].concat();
         let rules = String::from_utf8(rules).unwrap();
         let table = ["route", "show", "table", "3051820"];
-        !["5181:", "5182:", "5183:"].iter().any(|rule| rules.contains(rule))
+        // The rules for the machine's own CVLAN addresses stay while it is up.
+        let is_of_exit = |rule: &str| {
+            ["5181:", "5182:", "5183:"].iter().any(|priority| rule.starts_with(priority))
+                && !["from 10.77.0.1 ", "from fd77::1 "].iter().any(|own| rule.contains(own))
+        };
+        !rules.lines().any(is_of_exit)
             && show(&table).is_empty()
             && device(&a.netns, "203.0.113.9") == "lan"
             && device(&a.netns, "2001:db8::9") == "lan"

@@ -2,7 +2,7 @@
 
 use crate::https::{HttpsClient, HttpsOptions, RequestError, body_read};
 use crate::proxy::{self, Proxy};
-use cvlan_core::sync::{FEATURES, HEALTH_HEADER, KNOWN};
+use cvlan_core::sync::{FEATURES, KNOWN};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Upgraded, header};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -285,24 +285,27 @@ impl ControllerClient {
         path: &str,
         body: Vec<u8>,
     ) -> Result<A, ControllerError> {
-        self.post_slow(url, path, (body, None), ANSWER_MAX, BODY_MAX).await
+        self.post_slow(url, path, (body, Vec::new()), ANSWER_MAX, BODY_MAX).await
     }
 
-    /// The same where the answer takes `within` and has up to `bytes_max` bytes.
+    /// The same where the answer takes `within` and has up to `bytes_max` bytes. `headers` replace the usual ones.
     pub(crate) async fn post_slow<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
         path: &str,
-        (body, health): (Vec<u8>, Option<String>),
+        (body, headers): (Vec<u8>, Vec<(&'static str, String)>),
         within: Duration,
         bytes_max: usize,
     ) -> Result<A, ControllerError> {
         let with_body = |request: RequestBuilder| {
             let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
-            match health {
-                Some(health) => request.header(HEALTH_HEADER, health),
-                None => request,
-            }
+            let headers = headers.into_iter().filter_map(|(name, value)| {
+                Some((
+                    header::HeaderName::from_static(name),
+                    header::HeaderValue::try_from(value).ok()?,
+                ))
+            });
+            request.headers(headers.collect())
         };
         let response = self.send(url, Method::POST, path, within, with_body).await?;
         answer(url, response, bytes_max).await

@@ -2,6 +2,7 @@
 
 use cvlan_proto::{StringList, v1};
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// Networks of one machine that are looked at.
@@ -33,6 +34,20 @@ pub fn internet_behind(peer: &v1::Peer) -> Vec<IpNet> {
     let mut networks = parse(peer.routes.as_ref());
     networks.retain(is_internet);
     networks
+}
+
+/// The prefixes of the CVLAN that this machine rejects. `routed` are those of its visible routers.
+///
+/// A router rejects nothing inside its own routes, and a standby router reaches its prefix by its own network.
+pub fn rejected(own: &v1::Self_, routed: &BTreeSet<IpNet>) -> Vec<IpNet> {
+    let mut active = [&own.networks, &own.networks_plain].map(|list| parse(list.as_ref())).concat();
+    active.retain(|network| !is_internet(network));
+    let standby = parse(own.networks_standby.as_ref());
+    let is_own =
+        |prefix: &IpNet| standby.contains(prefix) || active.iter().any(|own| own.contains(prefix));
+    let mut prefixes = parse(own.prefixes.as_ref());
+    prefixes.retain(|prefix| !routed.contains(prefix) && !is_own(prefix));
+    prefixes
 }
 
 /// True for all addresses of a family. A machine uses such a network only if its user wants that.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-pub use crate::platform::{DeviceRouting, MARK, interface_to, internet_release, source_to};
+pub use crate::platform::{DeviceRouting, MARK, interface_to, release_rules, source_to};
 
 /// Where packets for a range go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,12 @@ pub struct RoutingPlan {
     pub routes: BTreeMap<IpNet, RouteTarget>,
     /// The same for the internet, after all other routes of the machine; empty = it uses no exit.
     pub internet: BTreeMap<IpNet, RouteTarget>,
+    /// The subnets of the CVLAN while the device is gone, as during a restart. An exit makes this unnecessary.
+    pub fallback: BTreeMap<IpNet, RouteTarget>,
+    /// Addresses of the device whose packets enter the tunnel even without a route.
+    pub sources: BTreeSet<IpAddr>,
+    /// The machine's own networks, which those packets still reach.
+    pub local: BTreeSet<IpNet>,
     /// The machine's own addresses that something else has that it needs: they count only for
     /// packets out of the tunnel.
     pub yielded: BTreeSet<IpAddr>,
@@ -63,8 +69,8 @@ pub struct AddressRefused {
     pub source: io::Error,
 }
 
-/// Keeps the addresses and routes of one device in the system. They end with it, but for those of an exit:
-/// see [`internet_release`].
+/// Keeps the addresses and routes of one device in the system. They end with it, except for the rules that prevent
+/// leaks: see [`release_rules`].
 pub trait Routing: Sized {
     /// For a device with this name and number, and a tunnel on this UDP port.
     fn open(ifname: &str, device: u32, port: u16) -> io::Result<Self>;

@@ -6,6 +6,7 @@
 //!  a network inside the range      the range but the network ─► tunnel; peers in the network ─► tunnel
 //!  a network around it, or equal   peers alone               ─► tunnel
 //!  behind a peer                   the network but own ones  ─► tunnel
+//!  a rejected prefix               the same; the tunnel returns the error, which also ends open connections
 //! ```
 //! - Every peer is reached, unless it has the address of a router, a name server or a controller that
 //!   the machine needs. Packets for a peer go into the tunnel or nowhere.
@@ -15,7 +16,7 @@
 //! A cloud gives its machines addresses with a prefix of full length. They say nothing about the size
 //! of the network, so such a network counts as being around the range.
 
-use crate::HostNetwork;
+use crate::{HostNetwork, PrefixAction, PrefixTable};
 use cvlan_core::internet::{around_machine, is_on_internet};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -114,17 +115,29 @@ impl AddressPlan {
         own: &[IpNet],
         peers: &BTreeSet<IpAddr>,
         networks: &BTreeSet<IpNet>,
+        prefixes: &PrefixTable,
         host: &HostNetwork,
     ) -> Self {
         let mut plan = Self::default();
         for own in own {
             plan.range_add(own, peers, host);
         }
-        for network in networks.iter().filter(|network| network.prefix_len() > 0) {
+        let routed = networks.iter().copied().chain(prefixes.with_action(PrefixAction::Route));
+        let routed: BTreeSet<IpNet> = routed.filter(|network| network.prefix_len() > 0).collect();
+        for network in &routed {
             plan.network_add(network, own, host);
         }
+        // An overlap with a rejected prefix costs the machine nothing, so it is no conflict.
+        let conflicts = plan.conflicts.len();
+        for network in prefixes.with_action(PrefixAction::Reject) {
+            plan.network_add(&network, own, host);
+        }
+        plan.conflicts.truncate(conflicts);
+        plan.local_add(prefixes, host);
         if host.exit {
             plan.internet_add(networks, host);
+            let local = prefixes.with_action(PrefixAction::Local);
+            plan.routing.internet.extend(local.map(|prefix| (prefix, RouteTarget::Outside)));
         }
         plan
     }
@@ -196,9 +209,33 @@ impl AddressPlan {
         self.conflicts
             .extend(needed.iter().map(|ip| Conflict::Needed { network: *network, address: *ip }));
         self.routing.routes.entry(*network).or_insert(RouteTarget::Tunnel);
+        self.routing.fallback.insert(*network, RouteTarget::Nowhere);
         for outside in own.into_iter().chain(needed.into_iter().map(IpNet::from)) {
             self.routing.routes.entry(outside).or_insert(RouteTarget::Outside);
         }
+    }
+
+    /// Keeps the machine's own networks out of the tunnel, including the subnets that it is a router of.
+    fn local_add(&mut self, prefixes: &PrefixTable, host: &HostNetwork) {
+        let routing = &mut self.routing;
+        let connected = || host.networks.iter().chain(&host.tunnels);
+        routing.local.extend(connected().map(IpNet::trunc));
+        for prefix in prefixes.with_action(PrefixAction::Local) {
+            routing.local.insert(prefix);
+            if routing.fallback.keys().any(|subnet| subnet.contains(&prefix)) {
+                routing.routes.entry(prefix).or_insert(RouteTarget::Outside);
+            }
+        }
+        if !routing.fallback.is_empty() {
+            let outside =
+                routing.routes.iter().filter(|(_, target)| **target == RouteTarget::Outside);
+            routing.fallback.extend(outside);
+        }
+        // If another interface has the same address, the source says nothing about a packet.
+        let is_unique = |own: &IpAddr| {
+            !routing.yielded.contains(own) && connected().all(|other| other.addr() != *own)
+        };
+        routing.sources = routing.addresses.iter().map(IpNet::addr).filter(is_unique).collect();
     }
 
     /// The halves of the internet lead into the tunnel, and the kernel removes them with its device. Then
@@ -401,7 +438,13 @@ mod tests {
                 ..HostNetwork::default()
             };
             let peers = list(case.peers).into_iter().collect();
-            let plan = AddressPlan::new(&list(case.own), &peers, &BTreeSet::new(), &host);
+            let plan = AddressPlan::new(
+                &list(case.own),
+                &peers,
+                &BTreeSet::new(),
+                &PrefixTable::default(),
+                &host,
+            );
             for (addresses, wanted) in
                 [(case.inside, RouteTarget::Tunnel), (case.outside, RouteTarget::Outside)]
             {
@@ -441,7 +484,8 @@ mod tests {
             let host = HostNetwork { required, exit, ..HostNetwork::default() };
             let networks = list(networks).into_iter().collect();
             let own: Vec<IpNet> = list("10.20.0.2/24");
-            let plan = AddressPlan::new(&own, &BTreeSet::new(), &networks, &host);
+            let plan =
+                AddressPlan::new(&own, &BTreeSet::new(), &networks, &PrefixTable::default(), &host);
             let internet = plan.routing.internet.iter();
             let shown = internet.filter(|(range, _)| around_machine().all(|near| near != **range));
             let shown = shown.map(|(range, target)| format!("{range} {target:?}"));
@@ -459,7 +503,13 @@ mod tests {
             ..HostNetwork::default()
         };
         let networks = list("0.0.0.0/0 ::/0 10.9.0.0/24").into_iter().collect();
-        let plan = AddressPlan::new(&list("10.20.0.2/24"), &BTreeSet::new(), &networks, &host);
+        let plan = AddressPlan::new(
+            &list("10.20.0.2/24"),
+            &BTreeSet::new(),
+            &networks,
+            &PrefixTable::default(),
+            &host,
+        );
         for (expected, addresses) in [
             (RouteTarget::Tunnel, "9.9.9.9 172.31.0.3 64:ff9b::909:909 2606:4700::1111"),
             (
@@ -515,7 +565,13 @@ mod tests {
             };
             let peers = list("10.20.0.3").into_iter().collect();
             let networks = list(network).into_iter().collect();
-            let plan = AddressPlan::new(&list("10.20.0.2/24"), &peers, &networks, &host);
+            let plan = AddressPlan::new(
+                &list("10.20.0.2/24"),
+                &peers,
+                &networks,
+                &PrefixTable::default(),
+                &host,
+            );
             for (addresses, wanted) in
                 [(inside, RouteTarget::Tunnel), (outside, RouteTarget::Outside)]
             {
@@ -532,5 +588,40 @@ mod tests {
             // The tunnel's own packets to a peer in that network do not go into the tunnel.
             assert_eq!(plan.routing.ranges, list("10.20.0.0/24"), "{network}, {own}");
         }
+    }
+
+    #[test]
+    fn a_rejected_prefix_enters_the_tunnel_unless_the_machine_has_it_itself() {
+        use PrefixAction::{Local, Reject};
+        use RouteTarget::{Nowhere, Outside, Tunnel};
+        let prefixes =
+            [("192.168.0.0/16", Reject), ("192.168.5.0/24", Local), ("fd05::/64", Reject)];
+        let prefixes = prefixes.iter().map(|(text, action)| (text.parse().unwrap(), *action));
+        let host = HostNetwork {
+            networks: list("192.168.1.7/24 fd20::2/64"),
+            required: list("192.168.9.9"),
+            ..HostNetwork::default()
+        };
+        let own: Vec<IpNet> = list("10.20.0.2/24 fd20::2/64");
+        let plan =
+            AddressPlan::new(&own, &BTreeSet::new(), &BTreeSet::new(), &prefixes.collect(), &host);
+        for (address, with_device, without) in [
+            ("192.168.2.9", Tunnel, Nowhere),
+            ("fd05::9", Tunnel, Nowhere),
+            ("192.168.1.9", Outside, Outside),
+            ("192.168.5.9", Outside, Outside),
+            ("192.168.9.9", Outside, Outside),
+            ("203.0.113.9", Outside, Outside),
+        ] {
+            let found =
+                [&plan.routing.routes, &plan.routing.fallback].map(|it| target(it, address));
+            assert_eq!(found, [with_device, without], "{address}");
+        }
+        assert_eq!(Vec::from_iter(plan.conflicts.iter().map(Conflict::code)), ["range_overlaps"]);
+        assert_eq!(
+            Vec::from_iter(plan.routing.local),
+            list("192.168.1.0/24 192.168.5.0/24 fd20::/64")
+        );
+        assert_eq!(plan.routing.sources, ["10.20.0.2".parse().unwrap()].into());
     }
 }

@@ -14,7 +14,9 @@ use crate::called_address::{CalledAddresses, HubPlace};
 use crate::clock::clock;
 use crate::datagram::Destination;
 use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
-use crate::{Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PublicKey, TunnelError};
+use crate::{
+    Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PrefixTable, PublicKey, TunnelError,
+};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -49,6 +51,7 @@ pub struct Hub<S: Switch> {
     listen_port: u16,
     switch: S,
     place: HubPlace,
+    prefixes: PrefixTable,
     running: Option<Running>,
 }
 
@@ -61,7 +64,16 @@ struct Running {
 impl<S: Switch> Hub<S> {
     /// A hub that is down.
     pub fn new(private_key: [u8; 32], listen_port: u16, switch: S) -> Self {
-        Self { private_key, listen_port, switch, place: HubPlace::default(), running: None }
+        let (place, prefixes) = Default::default();
+        Self { private_key, listen_port, switch, place, prefixes, running: None }
+    }
+
+    /// Sets all prefixes of the CVLAN. A peer may not send from a longer prefix inside its own route.
+    pub fn prefixes_set(&mut self, prefixes: PrefixTable) {
+        if let Some(running) = &self.running {
+            running.plane.plane.prefixes_set(prefixes.clone());
+        }
+        self.prefixes = prefixes;
     }
 
     /// The hub is there. To be called every few seconds while that is doubtful.
@@ -154,6 +166,7 @@ impl<S: Switch> Hub<S> {
                 offloads: Offloads::default(),
                 name: format!("gateway{port}"),
             })?;
+            plane.plane.prefixes_set(self.prefixes.clone());
             self.switch.connect(Outlet(Arc::downgrade(&plane.plane)));
             self.running = Some(Running { plane, called, peers: BTreeMap::new() });
         }

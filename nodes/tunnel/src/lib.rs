@@ -27,6 +27,7 @@
 //! - An endpoint inside a tunnel's network is never used: it would carry one tunnel through another,
 //!   or through itself.
 //! - Packets for a peer go into the tunnel or nowhere, whatever networks the machine is on.
+//! - The longest prefix of the CVLAN decides, also if no peer is its router. A wider route never takes its packets.
 //! - While the machine uses an exit, so do packets for the internet, but for the tunnel's own.
 //! - A [`Filter`] tracks each flow with a peer, and enforces the access rules at both of its ends.
 //! - Path choice does no I/O and reads no clock.
@@ -66,6 +67,7 @@ mod peer_paths;
 mod peer_transport;
 mod plain_peer;
 mod plane;
+mod prefix_table;
 mod public_address;
 mod reachability;
 mod wireguard;
@@ -90,6 +92,7 @@ pub use filter::{
 pub use hub::{Hub, Outlet, Switch};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{PacketPort, UserStack, Verdict};
+pub use prefix_table::{PrefixAction, PrefixTable};
 pub use wireguard::WireGuard;
 
 /// MTU of the TUN device, usually: 1500 less IPv6, UDP and WireGuard's own 80 bytes.
@@ -346,8 +349,8 @@ pub trait Tunnel: Send {
     /// Takes the tunnel down: no device, no socket, no peer.
     fn down(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Takes the tunnel down until another process brings it up. An exit stays in force, so packets for the internet are
-    /// refused meanwhile.
+    /// Takes the tunnel down until another process brings it up. Packets for subnets and for the exit are
+    /// rejected meanwhile.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send {
         self.down()
     }
@@ -377,6 +380,11 @@ pub trait Tunnel: Send {
     /// By what packets are judged, beginning with the next one; `None`: all pass.
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) {
         let _ = filter;
+    }
+
+    /// Sets all prefixes of the CVLAN. Call this before the peers change; the system's routes follow with that change.
+    fn prefixes_set(&mut self, prefixes: PrefixTable) {
+        let _ = prefixes;
     }
 
     /// What the filter has done so far.

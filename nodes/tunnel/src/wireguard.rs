@@ -12,9 +12,9 @@ use crate::plane::{
 use crate::reachability::Reachability;
 use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
-    Patch, Peer, PeerStats, PublicKey, Tunnel, TunnelError,
+    Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use cvlan_system::routing::{DeviceRouting, MARK, Routing, RoutingPlan, internet_release};
+use cvlan_system::routing::{DeviceRouting, MARK, Routing, RoutingPlan, release_rules};
 use cvlan_system::tun_device::{Tun, TunDevice};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -58,6 +58,7 @@ pub struct WireGuard {
     /// As a controller says.
     offloads: Offloads,
     filter: Option<Arc<Filter>>,
+    prefixes: PrefixTable,
 }
 
 struct LostDevice {
@@ -87,6 +88,7 @@ struct Running {
     /// Some peers have routes of their own: another peer needs another plan.
     is_by_peer: bool,
     host_network: HostNetwork,
+    prefixes: PrefixTable,
     /// Something in the kernel may be missing.
     repair: bool,
     /// The machine has slept since the last step.
@@ -103,8 +105,19 @@ impl WireGuard {
     pub fn new(device: Device) -> Self {
         let (transport, port) = PeerTransport::new(device.private_key);
         let (stack, running, lost, host_network, offloads, filter) = Default::default();
-        let port = Some(port);
-        Self { device, stack, running, lost, transport, port, host_network, offloads, filter }
+        let (port, prefixes) = (Some(port), PrefixTable::default());
+        Self {
+            device,
+            stack,
+            running,
+            lost,
+            transport,
+            port,
+            host_network,
+            offloads,
+            filter,
+            prefixes,
+        }
     }
 
     /// The same without a TUN device: it needs no privilege, and changes nothing in the system.
@@ -153,6 +166,7 @@ impl WireGuard {
                 conflicts,
                 is_by_peer: false,
                 host_network,
+                prefixes: self.prefixes.clone(),
                 repair: false,
                 has_slept: false,
                 peers,
@@ -165,7 +179,7 @@ impl WireGuard {
         self.running.as_mut().ok_or(TunnelError::Down)
     }
 
-    /// Takes the device down. An exit stays in force.
+    /// Takes the device down. The rules that prevent leaks stay in force.
     async fn stop(&mut self) {
         self.lost = None;
         if let Some(Running { plane, .. }) = self.running.take() {
@@ -220,8 +234,8 @@ impl Tunnel for WireGuard {
             return self.stop().await;
         }
         self.stop().await;
-        if let Err(error) = internet_release(&self.device.ifname, self.device.listen_port) {
-            tracing::warn!("packets for the internet may still be refused: {error}");
+        if let Err(error) = release_rules(&self.device.ifname, self.device.listen_port) {
+            tracing::warn!("packets for subnets or the internet may still be rejected: {error}");
         }
     }
 
@@ -268,6 +282,14 @@ impl Tunnel for WireGuard {
             running.plane.plane.filter_set(filter.clone());
         }
         self.filter = filter;
+    }
+
+    fn prefixes_set(&mut self, prefixes: PrefixTable) {
+        if let Some(running) = &mut self.running {
+            (running.prefixes, running.repair) = (prefixes.clone(), true);
+            running.share_prefixes();
+        }
+        self.prefixes = prefixes;
     }
 
     fn filter_report(&self) -> FilterReport {
@@ -349,18 +371,26 @@ impl Running {
     fn patch(&mut self, patch: &Patch, now: Instant) -> Result<(), TunnelError> {
         if let Some(addresses) = &patch.addresses {
             self.addresses = addresses.clone();
+            self.share_prefixes();
             // Before the peers: none of their endpoints may be inside the tunnel's own ranges.
             self.routing_set()?;
         }
         if patch.removed.is_empty() && patch.upserts.is_empty() {
-            return Ok(());
+            return if self.repair { self.routing_set() } else { Ok(()) };
         }
         let is_router = |peer: &Peer| !peer.networks.is_empty();
         let known = patch.removed.iter().chain(patch.upserts.iter().map(|peer| &peer.public_key));
         let routers = patch.upserts.iter().any(is_router)
             || known.filter_map(|key| self.peers.get(key)).any(is_router);
         self.peers_patch(patch, now);
-        if routers || self.is_by_peer { self.routing_set() } else { Ok(()) }
+        if routers || self.is_by_peer || self.repair { self.routing_set() } else { Ok(()) }
+    }
+
+    /// The CVLAN's own ranges count as routed: a packet may be waiting for a peer that is about to join.
+    fn share_prefixes(&self) {
+        let mut prefixes = self.prefixes.clone();
+        prefixes.extend(self.addresses.iter().map(|own| (*own, PrefixAction::Route)));
+        self.plane.plane.prefixes_set(prefixes);
     }
 
     fn peers_patch(&mut self, patch: &Patch, now: Instant) {
@@ -400,7 +430,13 @@ impl Running {
     fn routing_set(&mut self) -> Result<(), TunnelError> {
         let peers = self.peers.values().flat_map(|peer| &peer.addresses).copied().collect();
         let networks = self.peers.values().flat_map(|peer| &peer.networks).copied().collect();
-        let plan = AddressPlan::new(&self.addresses, &peers, &networks, &self.host_network);
+        let plan = AddressPlan::new(
+            &self.addresses,
+            &peers,
+            &networks,
+            &self.prefixes,
+            &self.host_network,
+        );
         for conflict in plan.conflicts.iter().filter(|c| !self.conflicts.contains(c)) {
             tracing::warn!("{conflict}");
         }

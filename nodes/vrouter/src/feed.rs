@@ -11,7 +11,7 @@ use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::networks;
 use cvlan_link::store::{Position, StoreError};
 use cvlan_proto::v1;
-use cvlan_tunnel::{Config, Patch, Peer, PeerStats, PublicKey, TunnelError};
+use cvlan_tunnel::{Config, Patch, Peer, PeerStats, PrefixAction, PublicKey, TunnelError};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -104,6 +104,11 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         }
         self.plane.external_networks_set(self.external_networks(position));
         self.plane.place_set(self.gateway.place());
+        // A gateway sees every router, so its peers alone decide which prefixes have one.
+        let prefixes = networks::parse(position.own.as_ref().and_then(|own| own.prefixes.as_ref()));
+        self.plane.prefixes_set(
+            prefixes.into_iter().map(|prefix| (prefix, PrefixAction::Route)).collect(),
+        );
         self.access.whole(position.own.as_ref(), &peers);
         self.update_filter();
         let config = self.config(position, &peers);

@@ -4,7 +4,8 @@ use crate::dns::Names;
 use crate::exits::Exits;
 use cvlan_proto::v1::VRouterSite;
 use cvlan_tunnel::{
-    Config, DropReason, Filter, FilterReport, HubPlace, Patch, PeerStats, PublicKey, TunnelError,
+    Config, DropReason, Filter, FilterReport, HubPlace, Patch, PeerStats, PrefixTable, PublicKey,
+    TunnelError,
 };
 use ipnet::IpNet;
 use std::cell::RefCell;
@@ -47,6 +48,9 @@ pub trait GatewayPlane {
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
         filter.is_none_or(|filter| !filter.has_rules())
     }
+
+    /// Sets all prefixes of the CVLAN. A prefix without a router is a reject route.
+    fn prefixes_set(&mut self, _prefixes: PrefixTable) {}
 
     /// What the filter has done so far.
     fn filter_report(&self) -> FilterReport {
@@ -112,6 +116,10 @@ impl<G: GatewayPlane> GatewayPlane for Watched<G> {
 
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
         self.plane.filter_set(filter)
+    }
+
+    fn prefixes_set(&mut self, prefixes: PrefixTable) {
+        self.plane.prefixes_set(prefixes);
     }
 
     fn filter_report(&self) -> FilterReport {

@@ -5,8 +5,8 @@ use crate::exits::Exits;
 use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
 use cvlan_tunnel::{
-    Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PublicKey,
-    TunnelError,
+    Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PrefixTable,
+    PublicKey, TunnelError,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +54,11 @@ impl GatewayPlane for SoftwareGateway {
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
         self.switch.filter_set(filter);
         true
+    }
+
+    fn prefixes_set(&mut self, prefixes: PrefixTable) {
+        self.switch.prefixes_set(prefixes.clone());
+        self.hub.prefixes_set(prefixes);
     }
 
     fn filter_report(&self) -> FilterReport {

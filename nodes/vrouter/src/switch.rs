@@ -12,8 +12,8 @@ use crate::icmp::{Unreachable, is_icmp_error, pong, unreachable};
 use cvlan_core::address::names_ipv4;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
-    Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PublicKey, Switch,
-    Verdict, uptime_ms,
+    Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PrefixTable,
+    PublicKey, Switch, Verdict, uptime_ms,
 };
 use ipnet::IpNet;
 use std::collections::HashMap;
@@ -44,6 +44,8 @@ struct Table {
     addresses: HashMap<PublicKey, Vec<IpAddr>>,
     /// Networks behind peers. Only routers have an entry.
     networks: HashMap<PublicKey, Vec<IpNet>>,
+    /// All prefixes of the CVLAN, including those without a router.
+    prefixes: PrefixTable,
     filter: Option<Arc<Filter>>,
 }
 
@@ -76,7 +78,13 @@ impl CvlanSwitch {
         config.peers.iter().for_each(|peer| table.upsert(peer));
         let mut known = self.write();
         table.filter = known.filter.take();
+        table.prefixes = std::mem::take(&mut known.prefixes);
         *known = table;
+    }
+
+    /// Sets all prefixes of the CVLAN. Neither a wider route nor an exit node takes the packets of one without a router.
+    pub fn prefixes_set(&self, prefixes: PrefixTable) {
+        self.write().prefixes = prefixes;
     }
 
     /// By what packets between peers are judged, beginning with the next one; `None`: all pass.
@@ -175,6 +183,9 @@ impl Switch for CvlanSwitch {
         if table.is_for_many(to) {
             return Verdict::Drop;
         }
+        if table.is_rejected(to) {
+            return self.refuse(&table, packet, Unreachable::Network);
+        }
         if table.is_behind_peer(to) {
             return ruled(Verdict::Forward);
         }
@@ -224,6 +235,14 @@ impl Table {
     fn is_behind_peer(&self, to: IpAddr) -> bool {
         !self.own.iter().any(|own| own.contains(&to))
             && self.networks.values().flatten().any(|network| network.contains(&to))
+    }
+
+    /// Returns true if no peer is the router of the longest prefix that contains the address.
+    fn is_rejected(&self, to: IpAddr) -> bool {
+        self.prefixes.longest_match(to).is_some_and(|(length, _)| {
+            let mut routes = self.networks.values().flatten();
+            !routes.any(|route| route.prefix_len() >= length && route.contains(&to))
+        })
     }
 
     /// The peer whose network has this address; the smallest one counts.

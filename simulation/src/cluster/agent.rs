@@ -14,7 +14,7 @@ use cvlan_core::generator::Rng;
 use cvlan_core::id::{Checkpoint, CommandId, NodeId};
 use cvlan_core::network_map::node_view;
 use cvlan_core::node::{NodeCommand, Status};
-use cvlan_core::sync::{Output, Session, SharedOutput, View};
+use cvlan_core::sync::{Output, Session, SharedOutput, View, prefixes_feature};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, State};
 use cvlan_link::sync::{Effect, Session as Client};
 use cvlan_proto::Message;
@@ -121,8 +121,12 @@ impl Cluster {
         let mut client = Client::new(local.have);
         let endpoints =
             if self.one_in(3) { vec![format!("203.0.113.{agent}:51820")] } else { Vec::new() };
+        let mut hello = client.hello(endpoints);
+        if let Some(Frame::Hello(hello)) = &mut hello.frame {
+            hello.features.extend(prefixes_feature(local.own.as_ref()));
+        }
         // An agent's own frames always make sense.
-        let _ = server.handle(now_ms(), client.hello(endpoints));
+        let _ = server.handle(now_ms(), hello);
         let (mut seen, mut still_us) = (0, 0);
         while !self.over() {
             if up.process.is_dead() {

@@ -106,6 +106,10 @@ impl Sink for Shared {
         Ok(self.store.borrow().position()?.checkpoint)
     }
 
+    fn own(&self) -> Result<Option<v1::Self_>, StoreError> {
+        Ok(self.store.borrow().position()?.own)
+    }
+
     fn learns(&self) -> bool {
         self.store.borrow().learns()
     }

@@ -6,7 +6,7 @@ use cvlan_link::local::{
     self, CLOCK_LATE, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
     PeerState, RELAYED, RuleCount, Warning,
 };
-use cvlan_link::networks::internet_behind;
+use cvlan_link::networks::{behind, internet_behind, rejected};
 use cvlan_link::store::{Store, StoreError};
 use cvlan_link::sync::Live;
 use cvlan_link::tls;
@@ -26,6 +26,9 @@ pub const GATEWAY: &str = "gateway";
 
 /// The status of a machine whose node is gone.
 const DELETED: &str = "deleted";
+
+/// Maximum number of blocked routes in the text of a status. Its JSON has all.
+const BLOCKED_SHOWN_MAX: usize = 8;
 
 /// A peer may take so long to answer after the start.
 const NEW_MS: u64 = 5_000;
@@ -62,6 +65,9 @@ pub struct Status {
     /// Networks that it forwards packets into, CIDR notation.
     #[serde(default)]
     pub networks: Vec<String>,
+    /// Prefixes of the CVLAN without a visible router: access rules block them, or all their routers are disabled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_routes: Vec<String>,
     /// Until when its certificate is good, RFC 3339; it is renewed long before.
     #[serde(default)]
     pub certificate_until: String,
@@ -173,6 +179,7 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
         let now = peers.iter().find(|peer| peer.node_id == id).map(|peer| peer.name.clone());
         now.unwrap_or(exit.name)
     });
+    let blocked = rejected(&own, &peers.iter().flat_map(behind).collect());
     let peers = peers.into_iter().map(|peer| PeerStatus {
         internet: internet_behind(&peer).iter().map(ToString::to_string).collect(),
         path: if peer.behind_gateway() { GATEWAY } else { "" }.to_owned(),
@@ -206,6 +213,7 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
             .flatten()
             .flat_map(Vec::from)
             .collect(),
+        blocked_routes: blocked.iter().map(ToString::to_string).collect(),
         checkpoint: position.checkpoint.map(|at| at.to_string()).unwrap_or_default(),
         full_maps: position.full_maps.saturating_sub(daemon.full_maps_from),
         deltas: position.deltas.saturating_sub(daemon.deltas_from),
@@ -232,6 +240,19 @@ impl Status {
     /// Returns true if this machine's tunnel is up. The state of controllers and peers does not matter.
     pub fn is_ready(&self) -> bool {
         !self.addresses.is_empty() && self.data_plane.as_ref().is_some_and(|runs| !runs.is_empty())
+    }
+
+    /// The blocked routes on one line; `None` if there are none.
+    pub fn blocked_summary(&self) -> Option<String> {
+        let shown = self.blocked_routes.chunks(BLOCKED_SHOWN_MAX).next()?;
+        let more = match self.blocked_routes.len() - shown.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "{}{more}: access rules allow nothing there, or all routers are disabled",
+            shown.join(", ")
+        ))
     }
 
     /// Adds how the stream is doing.
@@ -482,6 +503,9 @@ impl fmt::Display for Status {
         writeln!(f, "addresses    {}", self.addresses.join(", "))?;
         if !self.networks.is_empty() {
             writeln!(f, "router for   {}", self.networks.join(", "))?;
+        }
+        if let Some(blocked) = self.blocked_summary() {
+            writeln!(f, "blocked      {blocked}")?;
         }
         if let Some(exit) = &self.exit {
             writeln!(f, "internet     through {exit}")?;

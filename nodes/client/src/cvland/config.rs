@@ -51,6 +51,15 @@ pub(crate) struct Routes {
     /// The exit that this machine uses.
     #[serde(default)]
     pub exit: Option<Exit>,
+    /// Prefixes without a visible router.
+    #[serde(default)]
+    pub rejected: Vec<IpNet>,
+    /// Prefixes for which this machine is a standby router.
+    #[serde(default)]
+    pub standby: Vec<IpNet>,
+    /// Longer prefixes of other routers inside `forwarded`. This machine does not forward their packets.
+    #[serde(default)]
+    pub excluded: Vec<IpNet>,
 }
 
 /// The machine that this one sends its internet traffic through, or nowhere.

@@ -259,7 +259,9 @@ mod tests {
         let behind = vec![Behind { network, router: Uuid::from_bytes([7; 16]) }];
         let internet = vec!["0.0.0.0/0".parse().unwrap()];
         let exit = Some(Exit { router: Uuid::from_bytes([7; 16]), internet });
-        let routes = Routes { behind, forwarded, exit };
+        let [rejected, standby, excluded] = ["10.1.0.0/16", "10.2.0.0/16", "192.168.1.0/25"]
+            .map(|text| vec![text.parse().unwrap()]);
+        let routes = Routes { behind, forwarded, exit, rejected, standby, excluded };
         // A field of a map.
         let access = vec![10, 1, b'a'];
         let kept = SavedState { config: Some(config), controllers, routes, access };
@@ -268,6 +270,13 @@ mod tests {
         let text = fs::read_to_string(&file.path).unwrap();
         fs::write(&file.path, text.replacen('{', r#"{"later": 1,"#, 1)).unwrap();
         assert!(file.load().unwrap().is_some());
+        // An older version wrote none of the three lists.
+        let older = ["rejected", "standby", "excluded"]
+            .iter()
+            .fold(text.clone(), |text, name| text.replace(name, "other"));
+        fs::write(&file.path, older).unwrap();
+        let routes = file.load().unwrap().unwrap().routes;
+        assert_eq!((routes.behind.len(), routes.rejected.len()), (1, 0));
         let no_key = text.replace("CQkJ", "====");
         let no_rules = text.replace("CgFh", "CgFhCg==");
         for damaged in ["", "{", &text[..text.len() / 2], &no_key, &no_rules] {

@@ -49,7 +49,7 @@ use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
 use networks::Networks;
 use relay::Relays;
-use routes::{ByRouter, by_router};
+use routes::{ByRouter, by_router, prefix_table};
 
 /// How soon a tunnel that did not come up is tried again.
 const RETRY: Duration = Duration::from_secs(5);
@@ -139,6 +139,7 @@ impl<T: Tunnel> Daemon<T> {
             offloads: tunnel::Offloads::default(),
         };
         let mut tunnel = tunnel(device);
+        tunnel.prefixes_set(prefix_table(&routes));
         // It was read before, or the file would be damaged.
         let mut access = AccessTable::from_bytes(&access).unwrap_or_default();
         let connections = ConnectionFile::load(state_dir, access.memory());
@@ -474,6 +475,7 @@ impl<T: Tunnel> Daemon<T> {
         }
         self.relays.send_replace(None);
         self.routes = Routes::default();
+        self.tunnel.prefixes_set(prefix_table(&self.routes));
         self.update_host_network();
         let removed = self.config_file.remove();
         (self.config, self.unsaved, self.behind) = (None, None, false);

@@ -1,16 +1,18 @@
 //! Which networks are behind which machine.
 
 use super::config::{Behind, Exit, Forwarded, Routes};
-use cvlan_link::networks::{behind, internet_behind, is_internet, parse};
+use cvlan_link::networks::{behind, internet_behind, is_internet, parse, rejected};
 use cvlan_proto::v1;
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 /// Networks behind this machine and behind others.
 #[derive(Default)]
 pub(super) struct Networks {
     own: Vec<Forwarded>,
+    /// The controller's description of this machine, without its access rules.
+    description: v1::Self_,
     others: BTreeMap<Uuid, Vec<IpNet>>,
     /// Machines that are exits, with the parts of the internet that they forward into.
     exits: BTreeMap<Uuid, Vec<IpNet>>,
@@ -36,6 +38,7 @@ impl Networks {
                 })
             });
             self.own = forwarded.collect();
+            self.description = v1::Self_ { access: None, ..own.clone() };
         }
         for id in removed {
             self.others.remove(id);
@@ -59,11 +62,27 @@ impl Networks {
                 routers.entry(*network).or_insert(*id);
             }
         }
+        let routed: BTreeSet<IpNet> = self.others.values().flatten().copied().collect();
         let behind = routers.into_iter().map(|(network, router)| Behind { network, router });
         // A machine that is no longer an exit stays chosen: the user decides where packets go then.
         let internet = |router| self.exits.get(&router).cloned().unwrap_or_default();
         let exit = chosen.map(|router| Exit { router, internet: internet(router) });
-        Routes { behind: behind.collect(), forwarded: self.own.clone(), exit }
+        Routes {
+            behind: behind.collect(),
+            forwarded: self.own.clone(),
+            exit,
+            rejected: rejected(&self.description, &routed),
+            standby: parse(self.description.networks_standby.as_ref()),
+            excluded: self.excluded(routed),
+        }
+    }
+
+    /// An older controller sends no prefixes. The routes of visible peers, `routed`, count then.
+    fn excluded(&self, mut routed: BTreeSet<IpNet>) -> Vec<IpNet> {
+        routed.extend(parse(self.description.prefixes.as_ref()));
+        self.own.iter().for_each(|own| _ = routed.remove(&own.network));
+        let is_inside = |prefix: &IpNet| self.own.iter().any(|own| own.network.contains(prefix));
+        routed.into_iter().filter(is_inside).collect()
     }
 }
 
@@ -119,6 +138,26 @@ mod tests {
         assert_eq!(shown(&networks), "10.1.0.0/24, 10.3.0.0/24 plain inbound");
         networks.patch(Some(&v1::Self_::default()), &[], &[]);
         assert_eq!(shown(&networks), "10.1.0.0/24=2");
+    }
+
+    #[test]
+    fn a_prefix_of_a_hidden_router_is_rejected_and_not_forwarded() {
+        let own = v1::Self_ {
+            networks: list("10.1.0.0/16"),
+            networks_standby: list("10.3.0.0/24"),
+            prefixes: list("10.1.0.0/16 10.1.5.0/24 10.2.0.0/16 10.2.5.0/24 10.3.0.0/24"),
+            ..v1::Self_::default()
+        };
+        let mut networks = Networks::default();
+        let check = |networks: &Networks, rejected: &str| {
+            let routes = networks.routes(None);
+            let expected = [rejected, "10.1.5.0/24"].map(|text| parse(list(text).as_ref()));
+            assert_eq!([routes.rejected, routes.excluded], expected);
+        };
+        networks.whole(Some(&own), &[peer(1, "10.2.0.0/16")]);
+        check(&networks, "10.2.5.0/24");
+        networks.patch(None, &[peer(2, "10.2.5.0/24")], &[Uuid::from_bytes([1; 16])]);
+        check(&networks, "10.2.0.0/16");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::config::Routes;
 use super::forward::Forwarding;
 use super::{Daemon, Refusal, Running, tunnel_peer};
 use cvlan_link::networks::is_internet;
-use cvlan_tunnel::{self as tunnel, Tunnel};
+use cvlan_tunnel::{self as tunnel, PrefixAction, PrefixTable, Tunnel};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,6 +26,15 @@ pub(super) fn by_router(routes: &Routes) -> ByRouter {
     all
 }
 
+/// A standby router sends through the active one, if it sees that.
+pub(super) fn prefix_table(routes: &Routes) -> PrefixTable {
+    let active = routes.forwarded.iter().map(|own| own.network).filter(|own| !is_internet(own));
+    let local = active.chain(routes.standby.iter().copied()).map(|it| (it, PrefixAction::Local));
+    let rejected = routes.rejected.iter().map(|prefix| (*prefix, PrefixAction::Reject));
+    let routed = by_router(routes).into_values().flatten().map(|it| (it, PrefixAction::Route));
+    local.chain(rejected).chain(routed).collect()
+}
+
 impl<T: Tunnel> Daemon<T> {
     pub(super) async fn routes_set(&mut self, routes: Routes, now: Instant) -> Result<(), Refusal> {
         if routes == self.routes {
@@ -34,10 +43,12 @@ impl<T: Tunnel> Daemon<T> {
         tracing::info!(
             behind = routes.behind.len(),
             forwarded = routes.forwarded.len(),
+            rejected = routes.rejected.len(),
             exit = ?routes.exit,
             "networks behind machines"
         );
         let (before, after) = (by_router(&self.routes), by_router(&routes));
+        self.tunnel.prefixes_set(prefix_table(&routes));
         self.routes = routes;
         self.update_host_network();
         let saved = self.save();
@@ -75,6 +86,7 @@ impl<T: Tunnel> Daemon<T> {
         let wanted = self.config.as_ref().map(|config| Forwarding {
             addresses: config.addresses.clone(),
             networks: self.routes.forwarded.clone(),
+            excluded: self.routes.excluded.clone(),
             tunnels: self.host_network.tunnels.iter().map(IpNet::trunc).collect(),
             members: self.members(config),
         });

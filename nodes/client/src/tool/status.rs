@@ -42,6 +42,9 @@ fn text(status: &Status) -> String {
     if let Some(exit) = &status.exit {
         line("internet", &format!("through {exit}"));
     }
+    if let Some(blocked) = status.blocked_summary() {
+        line("blocked", &blocked);
+    }
     line("relay", if status.relay.is_empty() { "not connected" } else { &status.relay });
     if !status.proxy.is_empty() {
         line(

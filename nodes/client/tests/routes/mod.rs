@@ -51,7 +51,7 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     let folder = tempfile::tempdir().unwrap();
     let (controller, token) = Controller::new(&net, folder.path(), 8444);
     let machine = |netns, name| Machine::start(netns, name, &token);
-    let _laptop = machine(&laptop, "laptop");
+    let client = machine(&laptop, "laptop");
     let router = machine(&nas, "nas");
     let _spare = machine(&spare, "spare");
     controller.wait_for_nodes(3);
@@ -74,6 +74,12 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     echoes(&mut stream).unwrap();
     controller.ctl("-t acme policy deny node:laptop node:nas,node:spare all --name shut");
     wait_for_reset(stream);
+    // A second deny hides both routers. The prefix is then a reject route.
+    controller.ctl("-t acme policy deny node:nas,node:spare node:laptop all --name hide");
+    let blocked = format!("blocked      {LAN}: access rules");
+    wait_for("status names the prefix", || client.cli(&["status"]).contains(&blocked));
+    assert!(connected(&laptop, PRINTER).unwrap_err().contains("refused"));
+    controller.ctl("-t acme policy delete hide --yes");
     controller.ctl("-t acme policy delete shut --yes");
     let mut stream = until_blocking("the network is reached again", || connected(&laptop, PRINTER));
     echoes(&mut stream).unwrap();

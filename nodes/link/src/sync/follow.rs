@@ -22,7 +22,7 @@ use cvlan_core::ca::{self, pins_checksum};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::member::urls_checksum;
-use cvlan_core::sync::{DEAD_MS, HEARTBEAT_MS, LEARNS};
+use cvlan_core::sync::{DEAD_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;
 use std::cell::{Cell, RefCell};
@@ -60,6 +60,8 @@ pub trait Sink {
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError>;
     /// True as long as it has that from an earlier version of this agent.
     fn learns(&self) -> bool;
+    /// The stored description of this machine; `None` before the first map.
+    fn own(&self) -> Result<Option<v1::Self_>, StoreError>;
     /// A peer, as the agent was told of it.
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError>;
     /// Takes a map, a delta or a step forward.
@@ -264,6 +266,7 @@ impl Follow {
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
             (hello.hostname, hello.os) = (self.about.name.clone(), self.about.os.clone());
             hello.features.extend(sink.learns().then(|| LEARNS.to_owned()));
+            hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
             // Polls do not report it.
             hello.features.extend([HEALTH, ca::FEATURE, DUPLICATES].map(str::to_owned));
         }
@@ -559,6 +562,10 @@ mod tests {
     impl Sink for Fake {
         fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
             Ok(*self.have.borrow())
+        }
+
+        fn own(&self) -> Result<Option<v1::Self_>, StoreError> {
+            Ok(None)
         }
 
         fn learns(&self) -> bool {

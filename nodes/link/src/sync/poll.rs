@@ -12,6 +12,7 @@ use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::store::StoreError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_core::sync::{FEATURES, HEALTH_HEADER, prefixes_feature};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;
@@ -98,13 +99,15 @@ impl Follow {
             let have = sink.checkpoint()?.filter(|_| !sink.learns());
             let mut session = Session::new(have);
             let endpoints = self.endpoints.borrow_and_update().clone();
-            let Some(Frame::Hello(hello)) = session.hello(endpoints).frame else {
+            let Some(Frame::Hello(mut hello)) = session.hello(endpoints).frame else {
                 return Ok(broken("no hello".to_owned(), heard));
             };
+            hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
+            let features = hello.features.join(",");
             let (controller, request) = (self.controller.clone(), question(hello));
             let health = self.health.borrow_and_update().clone();
             let answer = tokio::select! {
-                answer = ask(&controller, url, request, &health) => answer,
+                answer = ask(&controller, url, request, &health, features) => answer,
                 // The value would stay locked while this waits.
                 true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off) != (&health.faults, health.ipv6_off)).await.is_ok() } => {
                     sleep_until(began + APART).await;
@@ -176,17 +179,16 @@ async fn ask(
     url: &ControllerUrl,
     request: v1::PollRequest,
     health: &v1::Health,
+    features: String,
 ) -> Result<Answer, ControllerError> {
     let body =
         serde_json::to_vec(&request).map_err(|error| ControllerError::Answer(error.to_string()))?;
     let within = Duration::from_secs(WAIT_S.into()) + MARGIN;
     let path = asked(PATH, request.checkpoint.parse().ok());
-    timeout(
-        within,
-        controller.post_slow(url, &path, (body, Some(reported(health))), within, BODY_MAX),
-    )
-    .await
-    .map_err(|_| ControllerError::Timeout)?
+    let headers = vec![(HEALTH_HEADER, reported(health)), (FEATURES, features)];
+    timeout(within, controller.post_slow(url, &path, (body, headers), within, BODY_MAX))
+        .await
+        .map_err(|_| ControllerError::Timeout)?
 }
 
 #[cfg(test)]

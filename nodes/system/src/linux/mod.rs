@@ -13,6 +13,7 @@ mod needs;
 mod netlink;
 mod nft;
 mod routing;
+mod source_rules;
 mod switches;
 mod tcp_sockets;
 mod tun;
@@ -27,7 +28,7 @@ pub use interfaces::{
 pub use needs::{has_default_route, name_servers};
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
-pub use routing::{DeviceRouting, MARK, internet_release};
+pub use routing::{DeviceRouting, MARK, release_rules};
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
 pub use watch::Watch;

@@ -57,8 +57,8 @@ pub(crate) struct Rule {
     pub table: u32,
     pub priority: u32,
     pub selector: RuleSelector,
-    /// They do not see the table's default route.
-    pub no_default: bool,
+    /// They do not see the table's routes with a prefix of this length or less.
+    pub suppress_length: Option<u8>,
 }
 
 /// The packets that a rule is for.
@@ -70,9 +70,13 @@ pub(crate) enum RuleSelector {
     Unmarked(u32),
     /// Those with this source.
     Source(IpAddr),
+    /// Those with this source, and without any bit of this mark.
+    UnmarkedSource(IpAddr, u32),
     /// UDP packets from this port without a mark. Where the kernel checks the source of packets that
     /// come in, it looks so for the way back.
     Back(u16),
+    /// The same, but no forwarded packets.
+    LocalBack(u16),
 }
 
 /// The interface through which packets with this source and mark leave.
@@ -219,14 +223,41 @@ impl Netlink {
 
     /// Adds a rule for one family; it may be there already.
     pub fn rule_add(&self, rule: &Rule, ipv6: bool) -> io::Result<()> {
+        self.rule_create(rule, ipv6).map(drop)
+    }
+
+    /// Adds a rule, and returns true if it was missing.
+    pub fn rule_create(&self, rule: &Rule, ipv6: bool) -> io::Result<bool> {
         let message = Message::NewRule(rule_message(rule, ipv6));
-        allow(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
+        has_changed(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
     }
 
     /// Removes a rule; it may be gone already.
     pub fn rule_remove(&self, rule: &Rule, ipv6: bool) -> io::Result<()> {
+        self.rule_delete(rule, ipv6).map(drop)
+    }
+
+    /// Removes a rule, and returns true if it existed.
+    pub fn rule_delete(&self, rule: &Rule, ipv6: bool) -> io::Result<bool> {
         let removed = self.change(Message::DelRule(rule_message(rule, ipv6)), 0);
-        allow(removed, io::ErrorKind::NotFound)
+        has_changed(removed, io::ErrorKind::NotFound)
+    }
+
+    /// The source address of each rule that leads to this table.
+    pub fn rule_sources(&self, table: u32, ipv6: bool) -> io::Result<Vec<IpAddr>> {
+        let mut message = RuleMessage::default();
+        message.header.family = family(ipv6);
+        let answers = self.dump(Message::GetRule(message))?;
+        let rules = answers.iter().filter_map(|answer| match answer {
+            Message::NewRule(rule) if rule.header.family == family(ipv6) => Some(&rule.attributes),
+            _ => None,
+        });
+        let source = |attribute: &RuleAttribute| match attribute {
+            RuleAttribute::Source(address) => Some(*address),
+            _ => None,
+        };
+        let rules = rules.filter(|attributes| attributes.contains(&RuleAttribute::Table(table)));
+        Ok(rules.flatten().filter_map(source).collect())
     }
 
     fn send(&self, message: Message, flags: u16) -> io::Result<()> {
@@ -286,7 +317,12 @@ fn is_last(message: &[u8]) -> bool {
 
 /// An error of this kind says that all is as it shall be.
 fn allow(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
+    has_changed(result, kind).map(drop)
+}
+
+/// Returns false for an error of this kind, which means that no change was needed.
+fn has_changed(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<bool> {
+    result.map(|()| true).or_else(|error| if error.kind() == kind { Ok(false) } else { Err(error) })
 }
 
 fn family(ipv6: bool) -> AddressFamily {
@@ -381,12 +417,21 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
         }
+        RuleSelector::UnmarkedSource(address, mark) => {
+            message.header.src_len = IpNet::from(*address).prefix_len();
+            message.attributes.push(RuleAttribute::Source(*address));
+            message.attributes.push(RuleAttribute::FwMark(0));
+            message.attributes.push(RuleAttribute::FwMask(*mark));
+        }
         RuleSelector::Unmarked(mark) => {
             message.header.flags = RuleFlags::Invert;
             message.attributes.push(RuleAttribute::FwMark(*mark));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
         }
-        RuleSelector::Back(port) => {
+        RuleSelector::Back(port) | RuleSelector::LocalBack(port) => {
+            if matches!(rule.selector, RuleSelector::LocalBack(_)) {
+                message.attributes.push(RuleAttribute::Iifname("lo".to_owned()));
+            }
             message.attributes.push(RuleAttribute::FwMark(0));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
             message.attributes.push(RuleAttribute::IpProtocol(UDP.into()));
@@ -394,8 +439,8 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.attributes.push(RuleAttribute::SourcePortRange(range));
         }
     }
-    if rule.no_default {
-        message.attributes.push(RuleAttribute::SuppressPrefixLen(0));
+    if let Some(length) = rule.suppress_length {
+        message.attributes.push(RuleAttribute::SuppressPrefixLen(length.into()));
     }
     message
 }

@@ -3,29 +3,27 @@
 //!
 //! ```text
 //!  rule 5179  packets out of the device ─► table INSIDE: own addresses that something else has, too
+//!             answers to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
 //!  rule 5180  all packets               ─► table TUNNEL: what the plan says
-//!  rule 5181  from the device's address ─► table LEFT: ranges that led into the tunnel before
+//!  rule 5181  from the device's address ─► host routes of main, then table SOURCE: all but the machine's own networks
 //!  rule 5181  answers to the tunnel     ─► main ┐
-//!             packets out of the device ─► main │ an exit serves others by its own network
-//!  rule 5182  all packets               ─► main without its default route ├ only with an exit
-//!  rule 5183  all packets               ─► table INTERNET ┘
+//!             packets out of the device ─► main ├ only with an exit, which serves others by its own network
+//!  rule 5182  all packets               ─► main ┘ without its default route
+//!  rule 5183  all packets               ─► table INTERNET: the exit, or else the plan's fallback
 //!  rule 32766 all packets               ─► main: the range, where the tunnel has it alone
 //! ```
 //! The table before the main one keeps packets for peers out of a network that comes later and has
 //! their addresses. The tunnel's own UDP packets carry a mark and do not look there: they never go
 //! into a tunnel.
 //!
-//! A connection outlives the route that it began with, for example when an access rule ends. Its packets still go into the
-//! tunnel, which refuses them. Otherwise they would leave by another network, in the clear.
-//!
-//! The rules for the exit outlive the device: packets for the internet are refused until the device is
-//! back, or until [`internet_release`].
+//! Rules 5181 to 5183 outlive the device. Their packets are rejected until the device is back, or until
+//! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
 
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
+use super::source_rules;
 use super::switches::{Switches, switch};
-use crate::interfaces::Interfaces;
 use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan};
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,16 +35,13 @@ pub const MARK: u32 = 0x1076;
 /// Before the rules of other tunnels.
 const PRIORITY_INSIDE: u32 = 5179;
 const PRIORITY: u32 = 5180;
-const PRIORITY_LEFT: u32 = 5181;
 /// Answers to the tunnel and packets out of it, networks of the machine, the internet.
 const PRIORITIES_INTERNET: [u32; 3] = [5181, 5182, 5183];
 /// Numbers of the tables, less the UDP port: two tunnels of one machine have tables of their own.
 const TABLE_INTERNET: u32 = 3_000_000;
 const TABLE_INSIDE: u32 = 2_000_000;
-const TABLE_LEFT: u32 = 4_000_000;
+const TABLE_SOURCE: u32 = 4_000_000;
 const TABLE: u32 = 1_000_000;
-/// Ranges that led into the tunnel before and are remembered.
-const LEFT_MAX: usize = 256;
 
 /// What one device has in the kernel.
 pub struct DeviceRouting {
@@ -55,8 +50,6 @@ pub struct DeviceRouting {
     device: u32,
     port: u16,
     plan: RoutingPlan,
-    /// Ranges that led into the tunnel before.
-    left: BTreeMap<IpNet, RouteTarget>,
     /// False where the system has it switched off.
     ipv6: bool,
     switches: Switches,
@@ -67,8 +60,8 @@ pub struct DeviceRouting {
 impl Routing for DeviceRouting {
     fn open(ifname: &str, device: u32, port: u16) -> io::Result<Self> {
         let (netlink, ifname) = (Netlink::open()?, ifname.to_owned());
-        let (plan, left, switches, said) = Default::default();
-        Ok(Self { netlink, ifname, device, port, plan, left, ipv6: true, switches, said })
+        let (plan, switches, said) = Default::default();
+        Ok(Self { netlink, ifname, device, port, plan, ipv6: true, switches, said })
     }
 
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused> {
@@ -76,11 +69,13 @@ impl Routing for DeviceRouting {
         let result = self.netlink.up(self.device);
         self.note("it is down", result);
         self.addresses_set(&before)?;
-        let result = self.left_set(&before);
+        let result = self.sources_set();
         self.note("packets of ended connections may go elsewhere", result);
         // First the table that comes first: packets for peers never go elsewhere in between.
         let result = self.routes_set(false).and_then(|()| self.routes_set(true));
         self.note("packets for the CVLAN may go elsewhere", result);
+        let result = self.endpoint_rule_set();
+        self.note("peers inside a routed subnet may fail the reverse-path check", result);
         let result = self.internet_set();
         self.note("packets for the internet may not go through the exit", result);
         let result = self.ranges_set(&before);
@@ -141,53 +136,54 @@ impl DeviceRouting {
         if is_used { self.netlink.rule_add(&self.rule(), ipv6) } else { Ok(()) }
     }
 
-    /// Keeps the packets of earlier connections in the tunnel. This comes before their routes are removed.
-    fn left_set(&mut self, before: &RoutingPlan) -> io::Result<()> {
-        let leads_here = |plan: &RoutingPlan, range: &IpNet| {
-            plan.routes.get(range).is_some_and(|target| *target == RouteTarget::Tunnel)
-        };
-        self.left.retain(|range, _| !leads_here(&self.plan, range));
-        let ended = before.routes.keys().filter(|range| leads_here(before, range));
-        let ended = ended.filter(|range| !leads_here(&self.plan, range));
-        self.left.extend(ended.map(|range| (*range, RouteTarget::Tunnel)));
-        // A router answers hosts of its own network there.
-        if !self.left.is_empty() {
-            let interfaces = Interfaces::read()?;
-            self.left.retain(|range, _| !interfaces.is_on(range, &self.ifname));
-        }
-        while self.left.len() > LEFT_MAX {
-            self.left.pop_first();
-        }
-        let own = |plan: &RoutingPlan| -> BTreeSet<IpAddr> {
-            let all = plan.addresses.iter().map(IpNet::addr);
-            all.filter(|address| !plan.yielded.contains(address)).collect()
-        };
-        let (known, now) = (own(before), own(&self.plan));
-        for address in known.difference(&now) {
-            self.netlink.rule_remove(&self.rule_left(*address), address.is_ipv6())?;
-        }
-        for ipv6 in [false, true].into_iter().filter(|ipv6| !ipv6 || self.ipv6) {
-            if self.table_set(TABLE_LEFT + u32::from(self.port), &self.left, ipv6)? {
-                let family = now.iter().filter(|address| address.is_ipv6() == ipv6);
-                for address in family {
-                    self.netlink.rule_add(&self.rule_left(*address), ipv6)?;
-                }
+    /// Keeps the packets of existing connections in the tunnel. This comes before their routes are removed.
+    fn sources_set(&self) -> io::Result<()> {
+        let table = TABLE_SOURCE + u32::from(self.port);
+        for_families(|ipv6| {
+            let mut sources = self.plan.sources.clone();
+            sources.retain(|source| source.is_ipv6() == ipv6 && (self.ipv6 || !ipv6));
+            let mut routes = BTreeMap::new();
+            if !sources.is_empty() {
+                routes.extend(self.plan.local.iter().map(|own| (*own, RouteTarget::Outside)));
+                // The kernel removes the halves with the device, and keeps the default route.
+                let all =
+                    if ipv6 { Ipv6Net::default().into() } else { IpNet::V4(Ipv4Net::default()) };
+                routes.insert(all, RouteTarget::Nowhere);
+                routes.extend(
+                    all.subnets(1).into_iter().flatten().map(|half| (half, RouteTarget::Tunnel)),
+                );
             }
+            self.table_set(table, &routes, ipv6)?;
+            source_rules::set(&self.netlink, table, &sources, ipv6)
+        })
+    }
+
+    /// The kernel checks the source of an incoming packet without the tunnel's mark, and only for IPv4.
+    fn endpoint_rule_set(&self) -> io::Result<()> {
+        match !self.plan.fallback.is_empty() && has_port_rules() {
+            true => self.netlink.rule_add(&endpoint_rule(self.port), false),
+            false => self.netlink.rule_remove(&endpoint_rule(self.port), false),
         }
-        Ok(())
     }
 
     /// The rules come after the routes: packets go by the old way or through the exit.
     fn internet_set(&self) -> io::Result<()> {
-        if self.plan.internet.is_empty() {
-            return internet_clear(&self.netlink, self.device, &self.ifname, self.port);
-        }
+        let (table, has_exit) =
+            (TABLE_INTERNET + u32::from(self.port), !self.plan.internet.is_empty());
+        let wanted = if has_exit { &self.plan.internet } else { &self.plan.fallback };
         for_families(|ipv6| {
-            let table = TABLE_INTERNET + u32::from(self.port);
-            let routes = self.table_set(table, &self.plan.internet, ipv6);
+            let routes = self.table_set(table, wanted, ipv6);
+            if has_exit {
+                for rule in exit_rules(&self.ifname, self.port) {
+                    self.netlink.rule_add(&rule, ipv6)?;
+                }
+            } else {
+                exit_rules_remove(&self.netlink, &self.ifname, self.port, ipv6)?;
+            }
             // Also where the device takes no route: packets are refused then.
-            for rule in internet_rules(&self.ifname, self.port) {
-                self.netlink.rule_add(&rule, ipv6)?;
+            match wanted.is_empty() {
+                true => self.netlink.rule_remove(&internet_rule(self.port), ipv6)?,
+                false => self.netlink.rule_add(&internet_rule(self.port), ipv6)?,
             }
             routes.map(drop)
         })
@@ -258,19 +254,13 @@ impl DeviceRouting {
     fn rule(&self) -> Rule {
         let table = TABLE + u32::from(self.port);
         let selector = RuleSelector::Unmarked(MARK);
-        Rule { table, priority: PRIORITY, selector, no_default: false }
-    }
-
-    fn rule_left(&self, address: IpAddr) -> Rule {
-        let table = TABLE_LEFT + u32::from(self.port);
-        let selector = RuleSelector::Source(address);
-        Rule { table, priority: PRIORITY_LEFT, selector, no_default: false }
+        Rule { table, priority: PRIORITY, selector, suppress_length: None }
     }
 
     fn rule_inside(&self) -> Rule {
         let table = TABLE_INSIDE + u32::from(self.port);
         let selector = RuleSelector::From(self.ifname.clone());
-        Rule { table, priority: PRIORITY_INSIDE, selector, no_default: false }
+        Rule { table, priority: PRIORITY_INSIDE, selector, suppress_length: None }
     }
 
     /// Where the CVLAN's range overlaps a network, a machine there may have this one's address.
@@ -301,36 +291,60 @@ impl DeviceRouting {
     }
 }
 
-/// In the order in which the kernel asks them. The machine's own networks come before the exit, also
-/// those that are known only to the main table.
-fn internet_rules(ifname: &str, port: u16) -> [Rule; 4] {
-    let [back, near, internet] = PRIORITIES_INTERNET;
-    let rule = |table, priority, selector| Rule { table, priority, selector, no_default: false };
+/// The machine's own networks come before the exit, also those that are known only to the main table.
+fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
+    let [back, near, _] = PRIORITIES_INTERNET;
+    let rule = |priority, selector| Rule { table: MAIN, priority, selector, suppress_length: None };
     [
-        rule(MAIN, back, RuleSelector::Back(port)),
-        rule(MAIN, back, RuleSelector::From(ifname.to_owned())),
-        Rule { no_default: true, ..rule(MAIN, near, RuleSelector::Unmarked(MARK)) },
-        rule(TABLE_INTERNET + u32::from(port), internet, RuleSelector::Unmarked(MARK)),
+        rule(back, RuleSelector::Back(port)),
+        rule(back, RuleSelector::From(ifname.to_owned())),
+        Rule { suppress_length: Some(0), ..rule(near, RuleSelector::Unmarked(MARK)) },
     ]
 }
 
-/// Lets packets for the internet leave by the machine's own network again, once the device is gone. A
-/// process that was killed leaves such rules, too.
-pub fn internet_release(ifname: &str, port: u16) -> io::Result<()> {
-    internet_clear(&Netlink::open()?, 0, ifname, port)
+fn exit_rules_remove(netlink: &Netlink, ifname: &str, port: u16, ipv6: bool) -> io::Result<()> {
+    let [back, from_device, near] = exit_rules(ifname, port);
+    // All tunnels of a host share the last rule. A tunnel that used no exit leaves it alone.
+    if netlink.rule_delete(&back, ipv6)? {
+        netlink.rule_remove(&near, ipv6)?;
+    }
+    netlink.rule_remove(&from_device, ipv6)
 }
 
-/// `device`: 0 = it is gone, and its routes are.
-fn internet_clear(netlink: &Netlink, device: u32, ifname: &str, port: u16) -> io::Result<()> {
-    let table = TABLE_INTERNET + u32::from(port);
+fn endpoint_rule(port: u16) -> Rule {
+    let selector = RuleSelector::LocalBack(port);
+    Rule { table: MAIN, priority: PRIORITY_INSIDE, selector, suppress_length: None }
+}
+
+/// Kernels before 4.17 ignore the port of a rule, which then matches all packets.
+fn has_port_rules() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let mut numbers = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+    numbers.next().zip(numbers.next()).is_some_and(|version| version >= (4, 17))
+}
+
+fn internet_rule(port: u16) -> Rule {
+    let [.., priority] = PRIORITIES_INTERNET;
+    let (table, selector) = (TABLE_INTERNET + u32::from(port), RuleSelector::Unmarked(MARK));
+    Rule { table, priority, selector, suppress_length: None }
+}
+
+/// Lets all packets leave by the machine's own network again, once the device is gone. This also removes the rules of a
+/// process that was killed.
+pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
+    let netlink = Netlink::open()?;
+    netlink.rule_remove(&endpoint_rule(port), false)?;
+    let [internet, source] = [TABLE_INTERNET, TABLE_SOURCE].map(|table| table + u32::from(port));
     for_families(|ipv6| {
-        for rule in internet_rules(ifname, port).iter().rev() {
-            netlink.rule_remove(rule, ipv6)?;
-        }
-        for (range, target) in netlink.routes(table, ipv6)? {
-            if device != 0 || target != RouteTarget::Tunnel {
-                let kind = RouteKind::To(target);
-                netlink.route_remove(device, &KernelRoute { table, range, kind })?;
+        netlink.rule_remove(&internet_rule(port), ipv6)?;
+        exit_rules_remove(&netlink, ifname, port, ipv6)?;
+        source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
+        for table in [internet, source] {
+            // Routes into the tunnel end with the device.
+            let routes = netlink.routes(table, ipv6)?.into_iter();
+            for (range, target) in routes.filter(|(_, target)| *target != RouteTarget::Tunnel) {
+                netlink
+                    .route_remove(0, &KernelRoute { table, range, kind: RouteKind::To(target) })?;
             }
         }
         Ok(())
@@ -350,9 +364,7 @@ impl Drop for DeviceRouting {
     /// Addresses and routes end with the device, rules do not.
     fn drop(&mut self) {
         for ipv6 in [false, true] {
-            let own = self.plan.addresses.iter().map(IpNet::addr);
-            let left = own.filter(|own| own.is_ipv6() == ipv6).map(|own| self.rule_left(own));
-            for rule in [self.rule(), self.rule_inside()].into_iter().chain(left) {
+            for rule in [self.rule(), self.rule_inside()] {
                 let _ = self.netlink.rule_remove(&rule, ipv6);
             }
             let routes = self.plan.routes.iter();

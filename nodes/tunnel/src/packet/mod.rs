@@ -15,7 +15,7 @@ mod run;
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
 pub(crate) use frame::{Frame, header_write};
 pub(crate) use mss::clamp_mss;
-pub(crate) use refusal::{refusal, too_long};
+pub(crate) use refusal::{refusal, rejection, too_long};
 pub(crate) use run::{Merges, PACKETS_MAX, Run};
 
 use ipnet::{Ipv4Net, Ipv6Net};

@@ -56,6 +56,18 @@ pub(crate) fn refusal(packet: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
+/// The answer of a reject route: a reset for TCP, and an ICMP error for all packets that may cause one (RFC 1122, 3.2.2).
+pub(crate) fn rejection(packet: &[u8]) -> Option<Vec<u8>> {
+    if matches!(content(packet)?, Content::Tcp { .. } | Content::Error | Content::Fragment { .. }) {
+        return refusal(packet);
+    }
+    let is_ipv4 = packet.first()? >> 4 == 4;
+    let (protocol, kind) =
+        if is_ipv4 { (PROTOCOL_ICMP, PROHIBITED) } else { (PROTOCOL_ICMPV6, PROHIBITED_IPV6) };
+    let quote = packet.get(..QUOTE_BYTES).unwrap_or(packet);
+    answer(packet, protocol, &[&kind[..], &[0; 6], quote].concat(), 2)
+}
+
 /// The answer to a packet that is too long: packets of `mtu` bytes pass.
 pub(crate) fn too_long(packet: &[u8], mtu: u16) -> Option<Vec<u8>> {
     let quote = packet.get(..QUOTE_BYTES).unwrap_or(packet);

@@ -33,7 +33,10 @@ use crate::drops::DropCounters;
 use crate::noise::{HANDSHAKE_QUEUE_MAX, Handshakes, PeerId};
 use crate::packet::Merges;
 use crate::peer_transport::PeerTransport;
-use crate::{DropReason, Filter, FilterReport, Offloads, PeerStats, PublicKey, Reach, TunnelError};
+use crate::{
+    DropReason, Filter, FilterReport, Offloads, PeerStats, PrefixTable, PublicKey, Reach,
+    TunnelError,
+};
 use bytes::Bytes;
 use control::Command;
 use ipnet::IpNet;
@@ -246,6 +249,10 @@ impl Plane {
     /// By what packets are judged, beginning with the next one.
     pub fn filter_set(&self, filter: Option<Arc<Filter>>) {
         self.peers_write().filter = filter;
+    }
+
+    pub fn prefixes_set(&self, prefixes: PrefixTable) {
+        self.peers_write().prefixes = prefixes;
     }
 
     pub fn filter_report(&self) -> FilterReport {

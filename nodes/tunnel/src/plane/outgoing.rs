@@ -6,7 +6,7 @@ use super::wait::{Waited, wait};
 use super::*;
 use crate::MTU_MIN;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
-use crate::packet::{Frame, VNET_BYTES, addresses, refusal, too_long};
+use crate::packet::{Frame, VNET_BYTES, addresses, refusal, rejection, too_long};
 use rustix::event::PollFlags;
 use std::io::{ErrorKind, IoSlice};
 
@@ -48,10 +48,15 @@ impl Plane {
         let table = self.peers();
         let Some(peer) = table.by_address(to).cloned() else {
             let (is_gone, filter) = (table.is_gone(to), table.filter.clone());
+            let is_rejected = table.is_rejected(to);
             drop(table);
             // The filter does not know the peer either, and remembers the drop.
             let lets = |filter: Arc<Filter>| filter.lets_out(packet, &[0; 32], self.now_ms());
-            if is_gone && !filter.filter(|filter| filter.has_rules()).is_some_and(lets) {
+            let filter = filter.filter(|filter| filter.has_rules());
+            if is_rejected {
+                let _ = filter.is_some_and(lets);
+                self.answer(rejection(packet));
+            } else if is_gone && !filter.is_some_and(lets) {
                 self.answer(refusal(packet));
             }
             // The kernel sends router solicitations and multicast reports to every device.

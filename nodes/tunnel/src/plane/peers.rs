@@ -4,7 +4,7 @@
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
 use crate::packet::network;
-use crate::{Filter, PublicKey};
+use crate::{Filter, PrefixAction, PrefixTable, PublicKey};
 use foldhash::fast::RandomState;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 const STAGED_MAX: usize = 128;
 const STAGED_BYTES_MAX: usize = 256 << 10;
 
-/// Addresses and networks of earlier peers that the table keeps.
+/// Addresses of earlier peers that the table keeps.
 const GONE_MAX: usize = 4_096;
-const GONE_NETWORKS_MAX: usize = 256;
 
 /// One peer.
 #[derive(Default)]
@@ -132,8 +131,8 @@ pub(crate) struct PeerTable {
     last_id: PeerId,
     /// Addresses that peers had before.
     gone: BTreeSet<IpAddr>,
-    /// Networks that peers led to before.
-    gone_networks: BTreeSet<IpNet>,
+    /// All prefixes of the CVLAN, including those without a peer.
+    pub prefixes: PrefixTable,
     /// Judges packets; `None`: all pass.
     pub filter: Option<Arc<Filter>>,
 }
@@ -159,9 +158,12 @@ impl PeerTable {
 
     /// The peer that packets for this address go to.
     pub fn by_address(&self, ip: IpAddr) -> Option<&Arc<PeerState>> {
-        let around =
-            || self.networks.iter().find_map(|(prefix, nets)| nets.get(&network(ip, *prefix)?));
-        self.hosts.get(&ip).or_else(around)
+        self.hosts.get(&ip).or_else(|| {
+            let mut networks = self.networks.iter();
+            let (length, peer) = networks
+                .find_map(|(length, nets)| Some((*length, nets.get(&network(ip, *length)?)?)))?;
+            (!self.prefixes.has_longer_match(ip, length)).then_some(peer)
+        })
     }
 
     /// True where packets from this address may come from the peer. Each exit may send what comes from the
@@ -170,7 +172,9 @@ impl PeerTable {
         match self.by_address(ip) {
             Some(owner) if owner.id == peer.id => true,
             owner => {
-                owner.is_none_or(|owner| self.is_exit(owner.id, ip)) && self.is_exit(peer.id, ip)
+                owner.is_none_or(|owner| self.is_exit(owner.id, ip))
+                    && self.is_exit(peer.id, ip)
+                    && !self.prefixes.has_longer_match(ip, 0)
             }
         }
     }
@@ -205,7 +209,6 @@ impl PeerTable {
         for net in &allowed {
             let (ip, prefix) = (net.network(), net.prefix_len());
             self.gone.remove(&ip);
-            self.gone_networks.remove(net);
             if prefix == net.max_prefix_len() {
                 self.hosts.insert(ip, peer.clone());
                 continue;
@@ -224,10 +227,18 @@ impl PeerTable {
         (peer, known.is_none())
     }
 
-    /// True for an address that a peer had, or reached, unless another peer does now. Packets for it need not wait.
+    /// Returns true for an address that a peer had, unless another peer has it now. Packets for it need not wait.
     pub fn is_gone(&self, ip: IpAddr) -> bool {
-        let is_gone = || self.gone_networks.iter().any(|net| net.contains(&ip));
-        (self.gone.contains(&ip) || is_gone()) && self.by_address(ip).is_none()
+        self.gone.contains(&ip) && self.by_address(ip).is_none()
+    }
+
+    /// Returns true if an address without a peer has no route either. A routed prefix lacks its peer only during a change.
+    pub fn is_rejected(&self, ip: IpAddr) -> bool {
+        !ip.is_multicast()
+            && self
+                .prefixes
+                .longest_match(ip)
+                .is_none_or(|(_, action)| action != PrefixAction::Route)
     }
 
     /// Removes a peer and its sessions.
@@ -242,11 +253,8 @@ impl PeerTable {
     /// An address that another peer has by now stays with that one.
     fn addresses_remove(&mut self, id: PeerId) {
         for net in self.allowed.remove(&id).unwrap_or_default() {
-            match net.prefix_len() {
-                // The internet goes on without the exit.
-                0 => {}
-                prefix if prefix == net.max_prefix_len() => _ = self.gone.insert(net.addr()),
-                _ => _ = self.gone_networks.insert(net),
+            if net.prefix_len() == net.max_prefix_len() {
+                self.gone.insert(net.addr());
             }
             let (ip, prefix) = (net.network(), net.prefix_len());
             let of_net = self.networks.iter_mut().find(|(known, _)| *known == prefix);
@@ -263,9 +271,6 @@ impl PeerTable {
         self.networks.retain(|(_, nets)| !nets.is_empty());
         while self.gone.len() > GONE_MAX {
             self.gone.pop_first();
-        }
-        while self.gone_networks.len() > GONE_NETWORKS_MAX {
-            self.gone_networks.pop_first();
         }
     }
 }
@@ -306,16 +311,52 @@ mod tests {
     #[test]
     fn addresses_of_removed_peers_are_gone_until_a_peer_has_them_again() {
         let mut table = PeerTable::default();
-        let [known, never, behind] =
-            ["10.0.0.1", "10.0.0.2", "192.168.7.1"].map(|ip| ip.parse().unwrap());
-        table.upsert([1; 32], nets(&["10.0.0.1/32", "192.168.7.0/24"]));
+        let [known, never] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+        table.upsert([1; 32], nets(&["10.0.0.1/32"]));
         assert!(!table.is_gone(known));
         table.remove(&[1; 32]);
-        assert!(table.is_gone(known) && !table.is_gone(never) && table.is_gone(behind));
-        table.upsert([2; 32], nets(&["10.0.0.1/32", "192.168.7.0/24"]));
-        assert!(!table.is_gone(known) && !table.is_gone(behind), "another machine has them now");
+        assert!(table.is_gone(known) && !table.is_gone(never));
         table.upsert([2; 32], nets(&["10.0.0.1/32"]));
-        assert!(!table.is_gone(known) && table.is_gone(behind), "it leads there no longer");
+        assert!(!table.is_gone(known), "another machine has it now");
+    }
+
+    #[test]
+    fn a_prefix_without_a_peer_hides_wider_routes_in_both_directions() {
+        use PrefixAction::{Local, Reject, Route};
+        let mut table = PeerTable::default();
+        let hub = table.upsert([1; 32], nets(&["192.168.0.0/16", "192.168.5.8/29", "0.0.0.0/0"])).0;
+        let prefixes = [
+            ("0.0.0.0/0", Route),
+            ("192.168.0.0/16", Route),
+            ("192.168.5.0/24", Reject),
+            ("192.168.5.8/29", Route),
+            ("192.168.6.0/24", Local),
+            ("192.168.7.0/24", Route),
+            ("203.0.113.9/32", Reject),
+        ];
+        table.prefixes =
+            prefixes.iter().map(|(text, action)| (text.parse().unwrap(), *action)).collect();
+        for (text, has_peer, is_rejected) in [
+            ("192.168.1.9", true, false),
+            ("192.168.5.9", true, false),
+            ("203.0.113.8", true, false),
+            ("192.168.5.1", false, true),
+            ("192.168.6.1", false, true),
+            ("203.0.113.9", false, true),
+            // A route that has ended.
+            ("fd05::9", false, true),
+            // Its router arrives with the next change, so its connections survive.
+            ("192.168.7.1", false, false),
+            ("ff02::2", false, false),
+        ] {
+            let ip = text.parse().unwrap();
+            let found = (
+                table.by_address(ip).is_some(),
+                table.is_source_of(ip, &hub),
+                table.is_rejected(ip),
+            );
+            assert_eq!(found, (has_peer, has_peer, is_rejected), "{text}");
+        }
     }
 
     #[test]

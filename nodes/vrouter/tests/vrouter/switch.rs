@@ -4,7 +4,7 @@ use crate::devices::{self, destination, public};
 use crate::process::{self, leads_to, uses_exit};
 use cvlan_client::cvland::AccessTable;
 use cvlan_proto::v1;
-use cvlan_tunnel::{Config, Patch, Peer, Switch, Verdict};
+use cvlan_tunnel::{Config, Patch, Peer, PrefixAction, Switch, Verdict};
 use cvlan_vrouter::switch::CvlanSwitch;
 use etherparse::icmpv4::DestUnreachableHeader;
 use etherparse::icmpv6::DestUnreachableCode;
@@ -233,6 +233,25 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
     assert!(switch.exits().are_used());
     switch.exits().change(&[process::peer(2)], &[]);
     assert!(!switch.exits().are_used());
+}
+
+#[test]
+fn a_prefix_without_a_router_goes_neither_to_a_wider_route_nor_to_an_exit() {
+    let switch = switch();
+    let networks = vec!["192.168.0.0/16".parse().unwrap()];
+    let upserts = vec![Peer { networks, ..peer(3, &["10.9.0.3"]) }];
+    switch.patch(&Patch { upserts, ..Patch::default() });
+    switch.exits().replace(&[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
+    let prefixes = ["192.168.0.0/16", "192.168.5.0/24", "203.0.113.0/24"];
+    switch.prefixes_set(
+        prefixes.iter().map(|it| (it.parse().unwrap(), PrefixAction::Route)).collect(),
+    );
+    let pass = |to: &str| switch.pass(&udp("10.9.0.2", to));
+    assert_eq!(pass("192.168.1.9"), Verdict::Forward);
+    assert_eq!(pass("198.51.100.9"), Verdict::ForwardTo(public([3; 32])));
+    for to in ["192.168.5.9", "203.0.113.9"] {
+        assert!(matches!(pass(to), Verdict::Answer(_)), "{to}");
+    }
 }
 
 #[test]

@@ -59,6 +59,8 @@ pub(super) struct Forwarding {
     pub addresses: Vec<IpNet>,
     /// Into these networks.
     pub networks: Vec<Forwarded>,
+    /// Except for these longer prefixes, which belong to other routers.
+    pub excluded: Vec<IpNet>,
     /// Networks of the machine's other tunnels: the internet is all but these.
     pub tunnels: Vec<IpNet>,
     /// Hosts of these networks that are in the CVLAN themselves. They answer a machine's own address through

@@ -5,6 +5,7 @@
 //!  hosts of a network ─► the CVLAN: answers, and connections of their own if the route lets them in
 //!  this machine       ─► the CVLAN, with its containers, which have its address there
 //! ```
+//! - A route carries an address only if it is the longest match in the CVLAN, in both directions.
 //! - This holds whether the operator or `cvland` has switched forwarding on.
 //! - Where `cvland` did so for an interface, the machine forwards nothing else that comes in there.
 //! - TCP between the two sides agrees on segments that fit into the tunnel, also where ICMP is lost.
@@ -57,11 +58,14 @@ impl Lines {
         let Forwarded { network, masquerade, inbound } = forwarded;
         let ipv6 = network.addr().is_ipv6();
         let family = if ipv6 { "ip6" } else { "ip" };
-        let network_or_internet = match is_internet(network) {
-            true => format!("!= {}", set(&apart(ipv6, &wanted.tunnels))),
-            false => network.to_string(),
+        let exceptions = exceptions(network, wanted);
+        let carried = |field: &str| {
+            let inside = (!is_internet(network)).then(|| format!("{family} {field} {network}"));
+            let except = (!exceptions.is_empty())
+                .then(|| format!("{family} {field} != {}", set(&exceptions)));
+            Vec::from_iter(inside.into_iter().chain(except)).join(" ")
         };
-        let into = format!("{family} daddr {network_or_internet}");
+        let (into, out_of) = (carried("daddr"), carried("saddr"));
         let own: Vec<&IpNet> =
             wanted.addresses.iter().filter(|own| own.addr().is_ipv6() == ipv6).collect();
         let members = wanted.members.iter().filter(|member| network.contains(*member));
@@ -83,9 +87,8 @@ impl Lines {
                 "    {packets} update @connections_{family} {{ {ends} . tcp dport }}"
             );
             let _ = writeln!(self.pinging, "    {packets} update @pings_{family} {{ {ends} }}");
-            let answers = format!(
-                "oifname \"{ifname}\" ct direction reply {family} saddr {network_or_internet} {family} daddr {range}"
-            );
+            let answers =
+                format!("oifname \"{ifname}\" ct direction reply {out_of} {family} daddr {range}");
             for (packets, from, is_answer) in [(packets, "", false), (answers, "!= ", true)] {
                 let [before, after] = counters(number, is_answer);
                 let from = format!("iifname {from}\"{ifname}\"");
@@ -93,7 +96,7 @@ impl Lines {
                 let _ = writeln!(self.after, "    {packets} counter name {after}");
             }
             if *inbound {
-                let packets = format!("{family} saddr {network} {family} daddr {range}");
+                let packets = format!("{out_of} {family} daddr {range}");
                 let _ = writeln!(self.inbound, "    oifname \"{ifname}\" {packets} accept");
                 let _ = writeln!(self.entering, "    {packets} accept");
             }
@@ -110,11 +113,14 @@ impl Lines {
     }
 }
 
-/// What an exit does not lead to, unless a route does.
-fn apart(ipv6: bool, tunnels: &[IpNet]) -> Vec<String> {
-    let all = beyond_internet().into_iter().chain(tunnels.iter().copied());
-    let all = all.filter(|range| range.addr().is_ipv6() == ipv6);
-    IpNet::aggregate(&all.collect()).iter().map(IpNet::to_string).collect()
+/// The ranges inside a route that it does not carry. An exit node forwards to public addresses only.
+fn exceptions(network: &IpNet, wanted: &Forwarding) -> Vec<String> {
+    let mut all = wanted.excluded.clone();
+    if is_internet(network) {
+        all.extend(beyond_internet().iter().chain(&wanted.tunnels));
+    }
+    all.retain(|range| network.contains(range));
+    IpNet::aggregate(&all).iter().map(IpNet::to_string).collect()
 }
 
 /// The sets of [`Lines::connecting`] and [`Lines::pinging`]: who has tried to reach whom of late.
@@ -228,6 +234,7 @@ mod tests {
         Forwarding {
             addresses: ["10.20.0.2/24", "fd20::2/64"].map(|text| text.parse().unwrap()).into(),
             networks,
+            excluded: Vec::new(),
             tunnels: vec!["198.18.5.0/24".parse().unwrap(), "10.21.0.0/24".parse().unwrap()],
             members: ["192.168.1.9", "192.168.2.9"].map(|text| text.parse().unwrap()).into(),
         }
@@ -262,6 +269,25 @@ mod tests {
         assert_eq!(about(&text, "forward", "accept").len(), 3, "{text}");
         assert!(text.contains("elements = { \"eth0\" };"), "{text}");
         assert!(!rules("a", "b", &wanted, &BTreeSet::new()).contains("elements"));
+    }
+
+    #[test]
+    fn a_longer_prefix_of_another_router_is_forwarded_in_neither_direction() {
+        let networks = vec![
+            forwarded("192.168.0.0/16", true, true),
+            forwarded("192.168.5.8/29", true, false),
+            forwarded("0.0.0.0/0", true, false),
+        ];
+        let excluded = ["192.168.5.0/24", "192.168.5.0/25", "203.0.113.0/24"];
+        let excluded = excluded.map(|text| text.parse().unwrap()).into();
+        let wanted = Forwarding { excluded, ..wanted(networks) };
+        let text = rules("cvlan-1", "cvlan0", &wanted, &BTreeSet::new());
+        let lines = about(&text, "forward", "accept");
+        let [narrow, wide, exit, inbound] = lines[..] else { panic!("{text}") };
+        assert!(narrow.ends_with("ip daddr 192.168.5.8/29 accept"), "{narrow}");
+        assert!(wide.ends_with("192.168.0.0/16 ip daddr != { 192.168.5.0/24 } accept"), "{wide}");
+        assert!(exit.contains("203.0.113.0/24"), "{exit}");
+        assert!(inbound.contains("192.168.0.0/16 ip saddr != { 192.168.5.0/24 }"), "{inbound}");
     }
 
     #[test]

@@ -106,7 +106,11 @@ export interface Self {
    * Strings: the prefixes of all approved routes of the CVLAN, without default routes, in CIDR notation. Absent if there are
    * none, and for agents that do not know the feature "prefixes".
    */
-  prefixes?: Array<any> | undefined;
+  prefixes?:
+    | Array<any>
+    | undefined;
+  /** Strings: those of the prefixes for which this machine is a standby router. Absent as the prefixes are. */
+  networksStandby?: Array<any> | undefined;
 }
 
 /** AccessRules are the rules for one machine. Only they open ports: without a rule all packets are dropped. */
@@ -317,8 +321,9 @@ export interface Hello {
   endpoints: string[];
   /**
    * What the agent knows beyond the first version: relay, gateways, inbound, health, exits, policy, upgrade, ca, labels,
-   * subnets. Polls say it in the header Cvlan-Features, with commas between. An agent is sent nothing that it has
+   * subnets, prefixes. Polls say it in the header Cvlan-Features, with commas between. An agent is sent nothing that it has
    * not named.
+   * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again if they differ.
    */
   features: string[];
   /** As the machine is called and what it runs now; registration said it first. Polls do not say it. */

@@ -1,0 +1,226 @@
+//! Keeps an agent's routing table independent of access rules.
+//!
+//! An agent with the feature [`PREFIXES`] gets all prefixes of its CVLAN, and rejects those without a visible router.
+//! A checkpoint does not identify that list: older controllers never send it, and the change index misses the routes of
+//! disabled nodes. So the agent's hello has a checksum of its list, and the session compares it.
+//!
+//! An older agent would send the packets of a hidden prefix by a wider route. It gets the *sink*: a peer that is the
+//! router of such prefixes, and that has no endpoint and no private key.
+
+use super::{Sending, Session, View};
+use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
+use crate::internet::beyond_internet;
+use crate::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
+use crate::policy::sight::{Sight, Sights};
+use crate::policy::topology::Topology;
+use cvlan_proto::{StringList, v1};
+use imbl::OrdMap;
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// The highest id: of two routers of one prefix, agents use the one with the lower id.
+const SINK_ID: NodeId = NodeId(Uuid::max());
+const SINK_NAME: &str = "blocked-routes";
+/// Plain text, so no private key is known for it.
+const SINK_KEY: &[u8; 32] = b"cvlan: sink for a blocked route.";
+
+/// What the agent of one session has received about routes.
+#[derive(Default)]
+pub(super) struct RouteSync {
+    /// The checksum of the agent's prefixes; `None` if it lacks the feature.
+    checksum: Option<u32>,
+    /// The agent uses routes, but has no reject routes.
+    needs_sink: bool,
+    /// The prefixes of the agent's sink; `None` until this session has sent them.
+    sink: Option<Vec<IpNet>>,
+    /// Each poll is a new session. A delta for an unknown sink alone would end every poll at once.
+    is_poll: bool,
+    /// The inputs of the last comparison. Most changes touch none of them.
+    compared: Option<Inputs>,
+}
+
+/// O(1) copies of what prefixes and the sink are computed from.
+struct Inputs {
+    prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
+    routers: OrdMap<(NodeId, RouteId), bool>,
+    sight: Option<Arc<Sight>>,
+}
+
+impl Inputs {
+    fn is_same(&self, other: &Self) -> bool {
+        self.prefixes.ptr_eq(&other.prefixes)
+            && self.routers.ptr_eq(&other.routers)
+            && self.sight.as_ref().map(Arc::as_ptr) == other.sight.as_ref().map(Arc::as_ptr)
+    }
+}
+
+/// The entry of `Hello.features` that identifies an agent's stored prefixes; `None` if it has none.
+pub fn prefixes_feature(own: Option<&v1::Self_>) -> Option<String> {
+    let sum = own.map(checksum).filter(|sum| *sum != 0)?;
+    Some(format!("{PREFIXES}={sum:08x}"))
+}
+
+/// Zero if both lists are empty.
+fn checksum(own: &v1::Self_) -> u32 {
+    let lists = [("+", &own.prefixes), ("-", &own.networks_standby)];
+    lists.into_iter().fold(0, |sum, (separator, list)| {
+        let prefixes = list.clone().map(Vec::<String>::from).unwrap_or_default();
+        let parts = prefixes.iter().flat_map(|prefix| [separator, prefix.as_str()]);
+        parts.fold(sum, |sum, part| crc32c::crc32c_append(sum, part.as_bytes()))
+    })
+}
+
+fn to_list(prefixes: &[IpNet]) -> Option<StringList> {
+    let texts: Vec<String> = prefixes.iter().map(IpNet::to_string).collect();
+    (!texts.is_empty()).then(|| texts.into())
+}
+
+fn with_prefixes(here: &NodeView, own: v1::Self_) -> v1::Self_ {
+    let routes = here.tenant.routes_via(here.node.id);
+    let standby = routes.filter(|(route, is_active)| !is_active && route.is_network());
+    let standby: Vec<IpNet> = standby.map(|(route, _)| route.prefix).collect();
+    let prefixes = to_list(&here.tenant.networks_of(here.node.cvlan));
+    v1::Self_ { prefixes, networks_standby: to_list(&standby), ..own }
+}
+
+/// The prefixes without a visible router whose packets a visible wider route or exit node would take.
+fn sink_prefixes(here: &NodeView) -> Vec<IpNet> {
+    let topology = Topology::of(&here.tenant, here.node.cvlan);
+    let is_visible = |router: NodeId| here.peer_node(router).is_some();
+    let subnets = topology.prefixes.iter().filter(|(_, it)| it.active.is_some_and(is_visible));
+    let exits = topology.exits.iter().filter(|(_, exit)| is_visible(*exit));
+    let visible: BTreeSet<IpNet> =
+        subnets.map(|(prefix, _)| *prefix).chain(exits.map(|(default, _)| *default)).collect();
+    let private = beyond_internet();
+    let is_caught = |prefix: &IpNet| {
+        let is_public = || !private.iter().any(|range| range.contains(prefix));
+        let mut wider = std::iter::successors(prefix.supernet(), IpNet::supernet);
+        wider.any(|wider| visible.contains(&wider) && (wider.prefix_len() > 0 || is_public()))
+    };
+    let remote = topology.prefixes.iter().filter(|(_, it)| !it.all.contains(&here.node.id));
+    let hidden = remote.map(|(prefix, _)| *prefix).filter(|prefix| !visible.contains(prefix));
+    hidden.filter(is_caught).collect()
+}
+
+fn sink_peer(prefixes: &[IpNet]) -> Option<v1::Peer> {
+    Some(v1::Peer {
+        node_id: SINK_ID.to_string(),
+        name: SINK_NAME.to_owned(),
+        wg_public_key: SINK_KEY.to_vec(),
+        routes: Some(to_list(prefixes)?),
+        ..v1::Peer::default()
+    })
+}
+
+impl RouteSync {
+    pub(super) fn new(hello: &v1::Hello) -> Self {
+        let knows = |feature| hello.features.iter().any(|known| known == feature);
+        let reported = hello.features.iter().find_map(|feature| {
+            u32::from_str_radix(feature.strip_prefix(PREFIXES)?.strip_prefix('=')?, 16).ok()
+        });
+        Self {
+            checksum: knows(PREFIXES).then(|| reported.unwrap_or_default()),
+            needs_sink: knows(GATEWAYS) && !knows(PREFIXES),
+            // Only streams name the agent's version.
+            is_poll: hello.agent_version.is_empty(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if the inputs differ from those of the last call.
+    fn update_inputs(&mut self, here: &NodeView, sight: Option<Arc<Sight>>) -> bool {
+        let prefixes = here.tenant.route_prefixes.clone();
+        let inputs = Inputs { prefixes, routers: here.tenant.route_machines.clone(), sight };
+        let is_new = self.compared.as_ref().is_none_or(|before| !before.is_same(&inputs));
+        self.compared = Some(inputs);
+        is_new
+    }
+}
+
+impl Session {
+    /// Starts the next map or delta, with the prefixes or the sink if they have changed.
+    pub(super) fn begin_with_routes(
+        &mut self,
+        here: NodeView,
+        sent: Checkpoint,
+        view: View<'_>,
+        sights: &Sights,
+    ) -> Option<Sending> {
+        let begun = self.begin(here.clone(), sent, view, sights);
+        if sent.epoch == view.epoch && sent.seq > view.seq {
+            begun
+        } else if self.routes.checksum.is_some() {
+            self.add_prefixes(here, begun, view, sights)
+        } else if self.routes.needs_sink && here.rules().is_some() {
+            self.add_sink(here, begun, view, sights)
+        } else {
+            begun
+        }
+    }
+
+    fn add_prefixes(
+        &mut self,
+        here: NodeView,
+        mut begun: Option<Sending>,
+        view: View<'_>,
+        sights: &Sights,
+    ) -> Option<Sending> {
+        let is_outdated = self.routes.update_inputs(&here, None)
+            && self.routes.checksum != Some(checksum(&with_prefixes(&here, v1::Self_::default())));
+        if is_outdated && begun.as_ref().is_none_or(|sending| sending.own.head.is_none()) {
+            here.sight_share(view.epoch, sights, self.viewer());
+            let changes = Changes { own: Some(here.own(self.gateways)), ..Changes::default() };
+            let to = Checkpoint { epoch: view.epoch, seq: view.seq };
+            let with_own = self.sending_to(here, to, changes);
+            begun = Some(match begun {
+                Some(sending) => Sending { own: with_own.own, ..sending },
+                None => with_own,
+            });
+        }
+        let mut sending = begun?;
+        sending.own.head = sending.own.head.take().map(|own| with_prefixes(&sending.node, own));
+        self.routes.checksum = sending.own.head.as_ref().map(checksum).or(self.routes.checksum);
+        Some(sending)
+    }
+
+    fn add_sink(
+        &mut self,
+        here: NodeView,
+        begun: Option<Sending>,
+        view: View<'_>,
+        sights: &Sights,
+    ) -> Option<Sending> {
+        let is_unknown = self.routes.sink.is_none();
+        let is_idle = begun.is_none() && (self.routes.is_poll || here.tenant.routes.is_empty());
+        if is_unknown && is_idle || here.is_gateway() {
+            return begun;
+        }
+        here.sight_share(view.epoch, sights, self.viewer());
+        let is_full = begun.as_ref().is_some_and(|sending| sending.full);
+        if !self.routes.update_inputs(&here, here.sight_kept()) && !is_full && !is_unknown {
+            return begun;
+        }
+        let prefixes = sink_prefixes(&here);
+        let is_current = match &self.routes.sink {
+            Some(sent) => !is_full && *sent == prefixes,
+            // The agent may have a sink from an earlier session. The next delta removes it.
+            None => begun.is_none() && prefixes.is_empty(),
+        };
+        if is_current {
+            return begun;
+        }
+        let to = Checkpoint { epoch: view.epoch, seq: view.seq };
+        let mut sending = begun.unwrap_or_else(|| self.sending_to(here, to, Changes::default()));
+        sending.sink = sink_peer(&prefixes);
+        if sending.sink.is_none() && !is_full {
+            sending.removed.push_back(SINK_ID);
+        }
+        self.routes.sink = Some(prefixes);
+        Some(sending)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,201 @@
+//! An agent that follows routes and rules, by one stream or by a new session for each change.
+
+use super::*;
+use crate::Command;
+use crate::id::Epoch;
+use crate::network_map::POLICY;
+use crate::node::NodeCommand;
+use crate::nouns::policy::PolicyCommand;
+use crate::policy::draft::Draft;
+use crate::policy::testing::{names, request};
+use crate::route::RouteCommand;
+use crate::sync::{KNOWN, Output};
+use crate::testing::{World, given, machine, node, node_create, tenant};
+use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
+use std::collections::BTreeMap;
+
+const GUEST: u128 = 3;
+const NAS: u128 = 1;
+const HUB: u128 = 2;
+
+#[derive(Default)]
+struct Agent {
+    node: u128,
+    features: Vec<&'static str>,
+    reconnects: bool,
+    session: Option<Session>,
+    now_ms: u64,
+    checkpoint: String,
+    own: Option<v1::Self_>,
+    peers: BTreeMap<String, v1::Peer>,
+}
+
+fn joined(list: Option<&StringList>) -> String {
+    list.cloned().map(Vec::<String>::from).unwrap_or_default().join(" ")
+}
+
+impl Agent {
+    fn new(node: u128, features: &[&'static str], reconnects: bool) -> Self {
+        Self { node, features: features.to_vec(), reconnects, ..Self::default() }
+    }
+
+    /// Returns the number of maps and deltas.
+    fn sync(&mut self, w: &World) -> usize {
+        self.now_ms += 100;
+        let mut session = self.session.take().filter(|_| !self.reconnects).unwrap_or_else(|| {
+            let features = self.features.iter().map(|feature| (*feature).to_owned());
+            let hello = v1::Hello {
+                checkpoint: self.checkpoint.clone(),
+                agent_version: "1".into(),
+                features: features.chain(prefixes_feature(self.own.as_ref())).collect(),
+                ..v1::Hello::default()
+            };
+            let mut session = Session::new(node(self.node), self.now_ms);
+            session.handle(self.now_ms, SyncFrame { frame: Some(Frame::Hello(hello)) }).unwrap();
+            session
+        });
+        session.wake(self.now_ms, 1);
+        let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
+        let mut count = 0;
+        while let Some(Output::Send(frame)) = session.poll(self.now_ms + 50, view) {
+            let (checkpoint, own, upserts) = match frame.frame {
+                Some(Frame::Map(map)) => {
+                    self.peers.clear();
+                    (map.checkpoint, map.self_, map.peers)
+                }
+                Some(Frame::Delta(delta)) => {
+                    self.peers.retain(|id, _| !delta.removed.contains(id));
+                    (delta.checkpoint, delta.self_, delta.upserts)
+                }
+                _ => continue,
+            };
+            (self.checkpoint, self.own) = (checkpoint, own.or(self.own.take()));
+            self.peers.extend(upserts.into_iter().map(|peer| (peer.node_id.clone(), peer)));
+            count += 1;
+        }
+        self.session = Some(session);
+        count
+    }
+
+    fn prefixes(&self) -> String {
+        joined(self.own.as_ref().unwrap().prefixes.as_ref())
+    }
+
+    fn sink(&self) -> String {
+        joined(self.peers.get(&SINK_ID.to_string()).and_then(|sink| sink.routes.as_ref()))
+    }
+}
+
+fn world() -> World {
+    let mut w = given();
+    for (n, name) in [(NAS, "nas"), (HUB, "hub")] {
+        let mut register = machine(n);
+        register.machine.hostname = name.into();
+        w.register(register).unwrap();
+    }
+    w.ok(node_create(1, 1, GUEST, "guest"));
+    w
+}
+
+fn route_id(n: u128) -> RouteId {
+    RouteId(Uuid::from_u128(n))
+}
+
+fn add(n: u128, prefix: &str, via: u128) -> Command {
+    let (prefix, via) = (prefix.to_owned(), node(via).text());
+    let request = v1::RouteCreateRequest { prefix, via, ..Default::default() };
+    Command::Route(RouteCommand::Create { tenant: tenant(1), id: route_id(n), request })
+}
+
+fn delete(n: u128) -> Command {
+    Command::Route(RouteCommand::Delete { tenant: tenant(1), id: route_id(n) })
+}
+
+fn disable(n: u128) -> Command {
+    let request = v1::NodeUpdateRequest { status: Some("disabled".into()), ..Default::default() };
+    Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request })
+}
+
+/// The guest reaches these nodes only.
+fn allow(w: &World, to: &str) -> Command {
+    let guest = format!("b allow all from node:guest to {to}");
+    let request = request(&["a allow tcp/1 from node:nas to node:hub", &guest]);
+    let policy = w.state.tenants[&tenant(1)].policy();
+    let change = Draft::of(&names(w, &policy), &request, 0).unwrap().change(&policy).unwrap();
+    Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(w.seq), change })
+}
+
+#[test]
+fn prefixes_follow_every_change_of_routes_whatever_the_rules_hide() {
+    let (wide, both) = ("192.168.0.0/16", "192.168.0.0/16 192.168.5.0/24");
+    let offers = vec![(route_id(4), "192.168.5.0/24".to_owned())];
+    let offer = RouteCommand::Offer { tenant: tenant(1), node: node(NAS), offers };
+    let request = v1::RouteUpdateRequest { approved: Some(true), ..Default::default() };
+    let approve = RouteCommand::Update { tenant: tenant(1), id: route_id(4), request };
+    let mut w = world();
+    let mut agents = [false, true].map(|reconnects| Agent::new(GUEST, &KNOWN, reconnects));
+    for (command, expected) in [
+        (allow(&w, "node:hub"), ""),
+        (add(1, wide, HUB), wide),
+        (add(2, "0.0.0.0/0", HUB), wide),
+        (Command::Route(offer), wide),
+        (Command::Route(approve), both),
+        (add(3, "fd05::/64", NAS), "192.168.0.0/16 192.168.5.0/24 fd05::/64"),
+        (disable(NAS), "192.168.0.0/16 192.168.5.0/24 fd05::/64"),
+        // The change index has no row for this.
+        (delete(3), both),
+        (Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(NAS) }), wide),
+        (delete(1), ""),
+    ] {
+        w.ok(command);
+        for agent in &mut agents {
+            agent.sync(&w);
+            assert_eq!((agent.prefixes(), agent.sink()), (expected.to_owned(), String::new()));
+            assert!(agent.own.as_ref().unwrap().access.is_some());
+            assert_eq!(agent.sync(&w), 0, "{expected}");
+        }
+    }
+}
+
+#[test]
+fn a_current_checkpoint_without_prefixes_gets_them() {
+    let mut w = world();
+    w.ok(add(1, "192.168.5.0/24", NAS));
+    w.ok(add(2, "192.168.5.0/24", HUB));
+    // An older agent, or an older controller.
+    let mut agent = Agent::new(HUB, &[GATEWAYS], true);
+    agent.sync(&w);
+    assert_eq!(agent.prefixes(), "");
+    agent.features = KNOWN.to_vec();
+    assert_eq!((agent.sync(&w), agent.prefixes().as_str()), (1, "192.168.5.0/24"));
+    let standby = |agent: &Agent| joined(agent.own.as_ref().unwrap().networks_standby.as_ref());
+    assert_eq!(standby(&agent), "192.168.5.0/24");
+    w.ok(delete(2));
+    assert_eq!((agent.sync(&w), standby(&agent).as_str()), (1, ""));
+}
+
+#[test]
+fn an_older_agent_gets_a_sink_for_hidden_prefixes_that_another_route_would_take() {
+    let (lan, both) = ("192.168.5.0/24", "192.168.5.0/24 203.0.113.0/24");
+    let mut w = world();
+    let mut agents = [false, true].map(|again| Agent::new(GUEST, &[GATEWAYS, POLICY], again));
+    let mut check = |w: &mut World, command, expected: &str| {
+        w.ok(command);
+        for agent in &mut agents {
+            agent.sync(w);
+            assert_eq!((agent.sink(), agent.prefixes()), (expected.to_owned(), String::new()));
+            assert_eq!(agent.peers.contains_key(&SINK_ID.to_string()), !expected.is_empty());
+        }
+    };
+    check(&mut w, add(1, lan, NAS), "");
+    check(&mut w, add(2, "203.0.113.0/24", NAS), "");
+    check(&mut w, add(3, "192.168.0.0/16", HUB), "");
+    for (to, expected) in [("node:hub", lan), ("node:hub,node:nas", ""), ("node:hub", lan)] {
+        let command = allow(&w, to);
+        check(&mut w, command, expected);
+    }
+    check(&mut w, add(4, "0.0.0.0/0", HUB), both);
+    // No exit node forwards to a private address.
+    check(&mut w, delete(3), "203.0.113.0/24");
+    check(&mut w, delete(2), "");
+}

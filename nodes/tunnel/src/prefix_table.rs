@@ -1,0 +1,67 @@
+//! The prefixes of a CVLAN's routes, and their longest match. No I/O.
+
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// What a machine does with the packets of a prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PrefixAction {
+    /// Sends them to the peer that is its router.
+    Route,
+    /// Returns an error to the sender. No wider route takes them.
+    Reject,
+    /// Sends them by its own network, because it is a router of the prefix.
+    Local,
+}
+
+/// The routing table of a CVLAN, as one machine or gateway uses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrefixTable {
+    actions: BTreeMap<IpNet, PrefixAction>,
+    /// The prefix lengths in use, each with `is_ipv6`.
+    lengths: BTreeSet<(bool, u8)>,
+}
+
+impl PrefixTable {
+    /// The length and action of the longest prefix that contains the address.
+    pub fn longest_match(&self, address: IpAddr) -> Option<(u8, PrefixAction)> {
+        self.match_from(address, 0)
+    }
+
+    /// Returns true if a prefix longer than `length` contains the address.
+    pub fn has_longer_match(&self, address: IpAddr, length: u8) -> bool {
+        self.match_from(address, length.saturating_add(1)).is_some()
+    }
+
+    fn match_from(&self, address: IpAddr, shortest: u8) -> Option<(u8, PrefixAction)> {
+        let is_ipv6 = address.is_ipv6();
+        let lengths = self.lengths.range((is_ipv6, shortest)..=(is_ipv6, u8::MAX));
+        lengths.rev().find_map(|(_, length)| {
+            Some((*length, *self.actions.get(&IpNet::new(address, *length).ok()?.trunc())?))
+        })
+    }
+
+    /// The prefixes with this action.
+    pub(crate) fn with_action(&self, action: PrefixAction) -> impl Iterator<Item = IpNet> {
+        self.actions.iter().filter(move |(_, has)| **has == action).map(|(prefix, _)| *prefix)
+    }
+}
+
+impl Extend<(IpNet, PrefixAction)> for PrefixTable {
+    fn extend<I: IntoIterator<Item = (IpNet, PrefixAction)>>(&mut self, entries: I) {
+        for (prefix, action) in entries {
+            self.lengths.insert((prefix.addr().is_ipv6(), prefix.prefix_len()));
+            self.actions.insert(prefix.trunc(), action);
+        }
+    }
+}
+
+/// Of two entries for one prefix, the later one counts.
+impl FromIterator<(IpNet, PrefixAction)> for PrefixTable {
+    fn from_iter<I: IntoIterator<Item = (IpNet, PrefixAction)>>(entries: I) -> Self {
+        let mut table = Self::default();
+        table.extend(entries);
+        table
+    }
+}
