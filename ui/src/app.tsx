@@ -15,6 +15,7 @@ import { problemOf } from "./api/problem";
 import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
 import { Trial } from "./features/access/trial";
+import { FailingTests } from "./features/access/warnings";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
 import { News } from "./features/log/news";
@@ -108,6 +109,7 @@ function Page({ user }: { user: User }) {
       <Header {...{ user, tenant }} onGoTo={goTo} />
       <Elsewhere user={user} />
       {pageOf(route) !== "controllers" && <ClusterTrouble user={user} home={pageOf(route) === "machines"} />}
+      {tenant && isOpen && ["machines", "access"].includes(pageOf(route)) && <FailingTests tenant={tenant} />}
       {tenant && <Trial tenant={tenant} mayWrite={mayManageNetworks(user)} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />

@@ -17,6 +17,7 @@ import {
   routeHref,
 } from "../lib/route";
 import { usePolicy } from "./access/api";
+import { failingText } from "./access/words";
 import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
 import { useWays } from "./network/api";
@@ -69,7 +70,8 @@ const called = (tone: Tone | undefined, label: string): Mark | undefined =>
 /** The pages of a tenant. What a role may not see is absent. */
 function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const { machines = [] } = useMachines(tenant);
-  const onTrial = usePolicy(mayManageNetworks(user) ? (tenant?.id ?? "") : "").data?.items[0]?.confirmBy !== undefined;
+  const { confirmBy, failingTests } = usePolicy(tenant?.id ?? "").data?.items[0] ?? {};
+  const unconfirmed = confirmBy && mayManageNetworks(user) ? called("warn", "a change awaits confirmation") : undefined;
   const worst = waysWorst(useWays(tenant?.id ?? ""));
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
@@ -91,7 +93,7 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
     },
     {
       ...{ name: "access", title: "Access", icon: "shield", href: routeHref(slug, ROUTE_ACCESS) },
-      mark: onTrial ? { tone: "warn", label: "a change awaits confirmation" } : undefined,
+      mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
     },
   ];
   const place = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));

@@ -16,6 +16,8 @@ import { count } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemRemove } from "../live/fold";
 import { listRead, segment } from "../live/list";
+import { prefixSelector, whoHref } from "./access/external";
+import { WhoLink } from "./access/rule-links";
 import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import { faultWords } from "./node/state";
@@ -288,6 +290,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
         {words !== "" && words !== "offline" && <span className="block text-xs text-muted">{fault?.detail}</span>}
         {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
       </span>
+      {state !== "offered" && <WhoLink href={whoHref(tenant, prefixSelector(prefix), cvlan)} name={prefix} />}
       {mayWrite && state === "offered" && (
         <Button look="quiet" className="text-xs" onClick={approve}>
           Approve

@@ -174,6 +174,16 @@ describe("eventSentence", () => {
       "change",
       event(1, { policy: { changed: { tests: { items: [] } } } }),
     ],
+    [
+      "ada changed the subnets of the access rules",
+      "change",
+      event(1, { policy: { changed: { subnets: { items: [] } } } }),
+    ],
+    [
+      "ada changed the access rules (routers: separate)",
+      "change",
+      event(1, { policy: { changed: { routers: "separate" } } }),
+    ],
     ["ada admitted member m2", "add", event(1, { member: { admitted: { memberId: "7", name: "m2" } } })],
     [
       "Member m2 joined at 192.0.2.7:8445",

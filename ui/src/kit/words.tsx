@@ -23,25 +23,14 @@ interface WordsFieldProps {
   known: readonly string[];
   /** What is wrong with a word, and what to write. */
   fault?: string | undefined;
-  /** Turns a text into the word that it stands for. */
-  read?: (text: string) => string;
 }
 
 /** A field for any number of words. Enter or a comma adds the word, and Backspace takes the last one away. */
-export function WordsField({
-  label,
-  value,
-  onChange,
-  placeholder,
-  known,
-  fault,
-  read = (text) => text,
-}: WordsFieldProps) {
+export function WordsField({ label, value, onChange, placeholder, known, fault }: WordsFieldProps) {
   const id = useId();
   const input = useRef<HTMLInputElement>(null);
   const { chosen, typed } = value;
-  const add = (text: string) =>
-    onChange({ chosen: wordsAll({ chosen, typed: words(text).map(read).join(" ") }), typed: "" });
+  const add = (text: string) => onChange({ chosen: wordsAll({ chosen, typed: text }), typed: "" });
   const remove = (word: string) => {
     onChange({ ...value, chosen: chosen.filter((each) => each !== word) });
     input.current?.focus();

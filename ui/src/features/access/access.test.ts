@@ -4,18 +4,30 @@ import { event, nodeCreated, TENANT_ID } from "../fixtures";
 import { POLICY_NOUN } from "../policy";
 import { type Machines, machinesNamed } from "./count";
 import { type Edit, editApply, editIsStale, faultOf, nameFree } from "./edit";
-import { selectorRead, selectorsKnown } from "./known";
+import { endHref, endOf, externalSelectors, prefixSelector } from "./external";
+import { selectorsKnown } from "./known";
 import { answerText, questionIsWhy, questionRead } from "./question";
-import { differenceText, previewText, ruleText, termHref, testText } from "./words";
+import { differenceText, itemText, previewText, ruleText, termHref, testText } from "./words";
 
 const rule = (more: Partial<PolicyRule>): PolicyRule => ({
   ...{ name: "dba", allow: ["all"], deny: [], from: ["any"], except: [], to: ["any"], toExcept: [] },
   ...more,
 });
 
+const PRINTER = { name: "printer", prefixes: ["192.168.1.77/32"] };
+const POLICY: Policy = {
+  ...{ tenantId: "", rules: [], services: [], tests: [], revision: "4", enforced: true, warnings: [] },
+  ...{ subnets: { items: [PRINTER] }, routers: "separate" },
+};
+
 describe("a rule is a sentence", () => {
   it.each([
     [{ to: ["same-cvlan"] }, "all machines may reach machines of the same network"],
+    [{ from: ["tag:ci"] }, "tag ci may reach any destination"],
+    [
+      { from: ["subnet:fd00:1::/64"], to: ["subnet:printer+cvlan:prod", "internet"], toExcept: ["subnet:8.8.8.0/24"] },
+      "subnet fd00:1::/64 may reach subnet printer + network prod or the internet (except subnet 8.8.8.0/24)",
+    ],
     [{ from: ["group:ops"], to: ["tag:db"], allow: ["tcp/5432"] }, "group ops may reach tag db on tcp/5432"],
     [
       { from: ["group:ops", "tag:app+cvlan:prod"], to: ["node:db"], allow: ["web", "udp/53", "ssh"] },
@@ -43,10 +55,27 @@ it.each([
   ["node:web.lab", "#/acme/lab/web"],
   ["node:web", "#/acme/~/web"],
   ["group:ops", "#/acme/~access?show=groups"],
+  ["subnet:printer", "#/acme/~access?show=subnets&to=subnet%3Aprinter"],
+  ["internet", "#/acme/~access?show=subnets&to=internet"],
   ["same-cvlan", undefined],
   ["10.0.0.0/8", undefined],
 ])("%s leads to %s", (condition, href) => {
   expect(termHref("acme", condition)).toBe(href);
+});
+
+it("external addresses are identified by name, and lead to who can reach them", () => {
+  const machine = { id: "7", name: "web", cvlan: "prod" };
+  const host = { id: "", name: "192.168.1.77", cvlan: "prod", external: "subnet:192.168.1.77/32" };
+  expect([machine, host].map(endOf)).toEqual(["7", "192.168.1.77"]);
+  expect([machine, host].map((end) => endHref("acme", end))).toEqual([
+    "#/acme/prod/web",
+    "#/acme/~access?show=subnets&to=192.168.1.77&cvlan=prod",
+  ]);
+  expect(["10.0.0.0/8", "0.0.0.0/0", "::/0"].map(prefixSelector)).toEqual([
+    "subnet:10.0.0.0/8",
+    "internet",
+    "internet",
+  ]);
 });
 
 describe("a preview names who loses", () => {
@@ -55,6 +84,18 @@ describe("a preview names who loses", () => {
   });
   it.each([
     [set(1, ["ci"]), set(2, ["db-1", "db-2"]), "all", "ci loses access to db-1 and db-2 on all ports"],
+    [
+      set(1, ["ci"]),
+      { ...set(1, ["internet"]), external: true },
+      "all",
+      "ci loses access to the internet on all ports",
+    ],
+    [
+      set(1, ["ci"]),
+      { ...set(9, ["10.1.0.0/24", "10.2.0.0/24"]), external: true },
+      "tcp/22",
+      "ci loses access to 10.1.0.0/24, 10.2.0.0/24 and 7 more on tcp/22",
+    ],
     [set(2, ["a", "b"]), set(1, ["db"]), "all but tcp/22", "a and b lose access to db on all ports but tcp/22"],
     [
       set(12, ["a", "b", "c", "d", "e"], ["cvlan:prod", "tag:ci"]),
@@ -106,6 +147,9 @@ describe("the number of machines behind a selector", () => {
     // A single machine, what depends on the other end, and what the page does not know.
     ["node:db", undefined],
     ["same-cvlan", undefined],
+    ["subnet:10.0.0.0/28", undefined],
+    ["subnet:fd00::/64", undefined],
+    ["internet+cvlan:prod", undefined],
     ["group:ops+tag:app", undefined],
   ])("%s: %s", (selector, total) => {
     expect(machinesNamed(selector, machines)).toBe(total);
@@ -116,22 +160,22 @@ describe("the number of machines behind a selector", () => {
     expect(["any", "cvlan:lab", "tag:app"].map((each) => machinesNamed(each, part))).toEqual([9_000, 1, undefined]);
   });
 
-  it("a name alone stands for the only thing that has it", () => {
-    const known = selectorsKnown(machines);
-    expect(known).toContain("node:web.lab");
-    expect(["ops", "app", "any", "tag:x", "unknown"].map((text) => selectorRead(text, known))).toEqual([
-      ...["group:ops", "tag:app", "any", "tag:x", "unknown"],
+  it("suggests subnets, routed prefixes and the internet before single machines", () => {
+    const routes = ["192.168.10.0/24", "0.0.0.0/0", "192.168.9.0/24", "::/0", "192.168.9.0/24"];
+    const external = externalSelectors(
+      POLICY,
+      routes.map((prefix) => ({ prefix })),
+    );
+    expect(selectorsKnown(machines, external).slice(-7)).toEqual([
+      ...["internet", "subnet:printer", "subnet:192.168.9.0/24", "subnet:192.168.10.0/24"],
+      ...["node:web.prod", "node:db", "node:web.lab"],
     ]);
-    // db is a tag and a machine: the controller asks which.
-    expect(selectorRead("db", known)).toBe("db");
   });
 });
 
 describe("an edit", () => {
   const [first, second] = [rule({ name: "first" }), rule({ name: "second" })];
-  const policy: Policy = {
-    ...{ tenantId: "", rules: [first, second], services: [], tests: [], revision: "4", enforced: true, warnings: [] },
-  };
+  const policy: Policy = { ...POLICY, rules: [first, second] };
   const names = (edit: Edit) => editApply(policy, edit).rules.map(({ name }) => name);
   const third = rule({ name: "third" });
 
@@ -149,13 +193,40 @@ describe("an edit", () => {
     expect(names(edit(rule({ name: "gone" })))).toEqual(["first", "second", "third"]);
   });
 
+  it("leaves the mode to the controller, and the subnets unless it edits them", () => {
+    const office = { name: "office", prefixes: ["192.168.1.0/24"] };
+    const subnets = (edit: Edit) => editApply(policy, edit).subnets?.items;
+    expect(subnets({ list: "rules", before: first, after: third })).toBeUndefined();
+    expect(subnets({ list: "subnets", before: undefined, after: office })).toEqual([PRINTER, office]);
+    expect(subnets({ list: "subnets", before: PRINTER, after: office })).toEqual([office]);
+    // An absent list would keep the last subnet.
+    const request = editApply(policy, { list: "subnets", before: PRINTER, after: undefined });
+    expect(request).toEqual({
+      ...{ rules: [first, second], services: [], tests: [] },
+      confirmWithinSeconds: "0",
+      subnets: { items: [] },
+    });
+  });
+
+  it("knows that somebody else has changed its subnet, and can show their version", () => {
+    const older = { ...PRINTER, prefixes: ["192.168.1.7/32"] };
+    const isStale = (before: typeof PRINTER) => editIsStale(policy, { list: "subnets", before, after: undefined });
+    expect([PRINTER, older].map(isStale)).toEqual([false, true]);
+    expect(itemText(PRINTER)).toBe("printer is 192.168.1.77/32");
+  });
+
   it("finds a name that no rule has", () => {
     expect(nameFree([first, rule({ name: "rule-3" })])).toBe("rule-4");
   });
 
   const edited: Edit = { list: "rules", before: second, after: second };
   const service: Edit = { list: "services", before: undefined, after: { name: "web", ports: ["80"] } };
+  const subnet: Edit = { list: "subnets", before: undefined, after: { name: "lan", prefixes: ["x"] } };
+  const deleted: Edit = { list: "subnets", before: PRINTER, after: undefined };
   it.each([
+    [subnet, 'subnet "lan": "x" is not a prefix', "prefixes", '"x" is not a prefix'],
+    [subnet, 'subnet "lan": another subnet has this name', "name", "another subnet has this name"],
+    [deleted, 'rule 1 of 2, "first": to: there is no subnet', "", 'rule 1 of 2, "first": to: there is no subnet'],
     [edited, 'rule 2 of 2, "second": from: "x" is no selector; say: tag:x', "from", '"x" is no selector; say: tag:x'],
     [edited, 'rule 2 of 2, "second": deny: "80" is no port; say', "ports", '"80" is no port; say'],
     [edited, 'rule 2 of 2, "second": until is in the past; choose', "until", "until is in the past; choose"],
@@ -175,6 +246,7 @@ describe("a question", () => {
     ["may web-1 reach db", { from: "web-1", to: "db", port: "" }],
     ["why can web not reach db on tcp/22?", { from: "web", to: "db", port: "tcp/22" }],
     ["Why doesn't web reach db", { from: "web", to: "db", port: "" }],
+    ["can web reach subnet:fd00::/64 on 631?", { from: "web", to: "subnet:fd00::/64", port: "631" }],
     ["why not", undefined],
     ["can web reach", undefined],
     ["canary", undefined],
@@ -210,13 +282,18 @@ describe("a question", () => {
 describe("what the page knows of the rules is read again", () => {
   const changed = event(1, { policy: { changed: {} } });
   const renamed = event(1, { group: { updated: { groupId: "1", name: "dba" } } });
-  const tagged = event(1, { node: { tagged: { nodeId: "1", tags: ["db"] } } });
+  const tagged = event(1, { node: { tagsChanged: { nodeId: "1", tags: ["db"] } } });
   const elsewhere = event(1, { policy: { changed: {} } }, { tenantId: "other" });
+  const routed = event(1, { route: { created: { routeId: "1" } } });
+  const joined = nodeCreated(1, "web");
   it.each([
-    ["policies", [changed, renamed], [tagged, nodeCreated(1, "web"), elsewhere]],
-    ["policy-answers", [changed, renamed, tagged, nodeCreated(1, "web")], [elsewhere]],
-  ])("%s", (list, news, others) => {
-    const items = [{}];
+    ["policies", { routers: "separate" }, [changed, renamed, routed], [tagged, joined, elsewhere]],
+    // A new tag can make a rule name a router, and a new machine can break a test.
+    ["policies", {}, [changed, renamed, routed, tagged], [joined, elsewhere]],
+    ["policies", { routers: "separate", tests: [{}] }, [tagged, joined], [elsewhere]],
+    ["policy-answers", {}, [changed, renamed, routed, tagged, joined], [elsewhere]],
+  ])("%s of %j", (list, policy, news, others) => {
+    const items = [policy];
     const isRead = (each: typeof changed) =>
       POLICY_NOUN.folds?.[list]?.(items, each, { args: [TENANT_ID], complete: true }) === undefined;
     expect(news.map(isRead)).toEqual(news.map(() => true));

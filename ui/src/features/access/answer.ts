@@ -3,11 +3,11 @@ import { problemOf } from "../../api/problem";
 import type { Tenant } from "../../api/types";
 import type { PolicyExplanation } from "../../gen/cvlan/v1/policy";
 import { useSettled } from "../../lib/hooks";
-import { routeHref } from "../../lib/route";
 import { useChain } from "../chain/api";
 import { chainTarget } from "../chain/target";
 import type { Target } from "../find";
 import { explain, type Question } from "./api";
+import { endHref } from "./external";
 import { answerText, questionIsWhy, questionRead } from "./question";
 import { ruleHref } from "./rule-links";
 
@@ -31,7 +31,7 @@ function ruleTarget(tenant: Tenant, found: PolicyExplanation): Target {
     kind: "answer",
     name: answerText(found),
     more: [`${from?.name} → ${to?.name}, ${tenant.slug} / ${to?.cvlan}`, ...warnings].join(" · "),
-    href: rule ? ruleHref(tenant.slug, rule.name) : routeHref(tenant.slug, to?.cvlan, to?.name),
+    href: rule ? ruleHref(tenant.slug, rule.name) : endHref(tenant.slug, to ?? { id: "", name: "", cvlan: "" }),
   };
 }
 
@@ -54,6 +54,6 @@ export function useAnswer(tenant: Tenant | undefined, text: string): Answer | un
   // Enter takes the first one, so both are shown at once.
   if (asked !== JSON.stringify(question) || !found || !chain) return { targets: [], status: "Asking…" };
   const targets = [ruleTarget(tenant, found), chainTarget(tenant.slug, chain, question.port)];
-  const status = "What the rules say, and all that is between the two machines.";
+  const status = "What the rules say, and all that is between the two ends.";
   return { targets: questionIsWhy(text) ? targets.reverse() : targets, status };
 }

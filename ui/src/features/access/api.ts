@@ -8,6 +8,7 @@ import type {
   PolicyExplanation,
   PolicyPreview,
   PolicyReachList,
+  PolicySeparation,
   PolicySetRequest,
 } from "../../gen/cvlan/v1/policy";
 import type { Snapshot } from "../../live/fold";
@@ -61,12 +62,12 @@ export const useCheck = (tenantId: string) =>
 /** `from`: the machines that this one may reach. `to`: those that may reach it. */
 export type Direction = "from" | "to";
 
-/** The first machines at the other end, by name. */
-export const useReach = (tenantId: string, direction: Direction, nodeId: string, most: number) =>
+/** The first machines at the other end, by name. `end` is a machine or external addresses; `cvlan` may be empty. */
+export const useReach = (tenantId: string, direction: Direction, end: string, most: number, cvlan = "") =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "who", direction, nodeId, String(most)],
+    queryKey: ["policy-answers", tenantId, "who", direction, end, String(most), cvlan],
     queryFn: ({ signal }) => {
-      const query = new URLSearchParams({ [direction]: nodeId, limit: String(most) });
+      const query = new URLSearchParams({ [direction]: end, limit: String(most), ...(cvlan && { cvlan }) });
       return answerRead(`${path(tenantId)}/who?${query}`, REACH, signal);
     },
     placeholderData: keepPreviousData,
@@ -106,6 +107,20 @@ export const usePreview = (tenantId: string, policy: Policy, edit: string) =>
     gcTime: 0,
   });
 
+/** The dry run of the switch to `routers: separate`, for one revision of the policy. */
+export const useSeparation = (tenantId: string, revision: string) =>
+  useQuery({
+    queryKey: ["policy-preview", tenantId, revision, "separate-routers"],
+    queryFn: async ({ signal }): Promise<PolicySeparation> => {
+      const options = { body: { dryRun: true }, signal };
+      const { body } = await requestJson<PolicySeparation>("POST", `${path(tenantId)}/separate-routers`, options);
+      const { changedRules = [], policy = {}, preview = {} } = body;
+      return { changedRules, policy: filled(POLICY, policy), preview: filled(PREVIEW, preview) };
+    },
+    enabled: revision !== "",
+    gcTime: 0,
+  });
+
 function usePolicyRefresh(tenantId: string): () => Promise<unknown> {
   const client = useQueryClient();
   return () =>
@@ -118,6 +133,19 @@ export function usePolicyConfirm(tenantId: string) {
   return async (takeBack: boolean, revision: string) => {
     try {
       await request("POST", `${path(tenantId)}/confirm`, { body: { takeBack }, ifMatch: revision });
+    } finally {
+      await refresh();
+    }
+  };
+}
+
+/** `revision` is that of the policy that the dry run was made from. */
+export function useSeparateRouters(tenantId: string) {
+  const refresh = usePolicyRefresh(tenantId);
+  return async (confirmWithinS: number, revision: string) => {
+    try {
+      const body = { confirmWithinSeconds: String(confirmWithinS) };
+      await request("POST", `${path(tenantId)}/separate-routers`, { body, ifMatch: revision });
     } finally {
       await refresh();
     }

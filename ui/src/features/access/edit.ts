@@ -1,9 +1,18 @@
-/** A change of one rule, service or test, as a request for the whole policy. */
-import type { Policy, PolicyRule, PolicyService, PolicySetRequest, PolicyTest } from "../../gen/cvlan/v1/policy";
+/** A change of one rule, service, subnet or test, as a request for the whole policy. */
+import type {
+  Policy,
+  PolicyRule,
+  PolicyService,
+  PolicySetRequest,
+  PolicySubnet,
+  PolicyTest,
+} from "../../gen/cvlan/v1/policy";
+import { subnetsOf } from "./external";
 
 export interface Lists {
   rules: PolicyRule;
   services: PolicyService;
+  subnets: PolicySubnet;
   tests: PolicyTest;
 }
 
@@ -14,27 +23,40 @@ export interface Edit<List extends keyof Lists = keyof Lists> {
   after: Lists[List] | undefined;
 }
 
-const keyOf = (item: Lists[keyof Lists]): string => ("name" in item ? item.name : JSON.stringify(item));
+export type Item = Lists[keyof Lists];
+
+const itemsOf = (policy: Policy, list: keyof Lists): readonly Item[] =>
+  list === "subnets" ? subnetsOf(policy) : policy[list];
+
+const keyOf = (item: Item): string => ("name" in item ? item.name : JSON.stringify(item));
 
 /** The place of a thing in a policy that may have changed since; -1 if it is gone. */
 export const editIndex = (policy: Policy, { list, before }: Edit): number =>
-  before ? policy[list].findIndex((item) => keyOf(item) === keyOf(before)) : -1;
+  before ? itemsOf(policy, list).findIndex((item) => keyOf(item) === keyOf(before)) : -1;
 
-/** A thing that was deleted meanwhile is added again. */
+/**
+ * The request omits the `routers` mode, and the subnets unless they are edited, so the controller keeps them. An item that
+ * was deleted meanwhile is added again.
+ */
 export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): PolicySetRequest {
   const { rules, services, tests } = policy;
-  const items: Lists[keyof Lists][] = [...policy[edit.list]];
+  const items = [...itemsOf(policy, edit.list)];
   const at = editIndex(policy, edit);
   const after = edit.after ? [edit.after] : [];
   if (at < 0) items.push(...after);
   else items.splice(at, 1, ...after);
-  return { rules, services, tests, confirmWithinSeconds: String(confirmWithinS), [edit.list]: items };
+  const edited = { [edit.list]: edit.list === "subnets" ? { items } : items };
+  return { rules, services, tests, confirmWithinSeconds: String(confirmWithinS), ...edited };
 }
 
-/** Somebody else has changed the thing since the user began to edit it. */
+/** The stored version of the edited item; undefined if it is new or was deleted. */
+export const editStored = (policy: Policy, edit: Edit): Item | undefined =>
+  itemsOf(policy, edit.list)[editIndex(policy, edit)];
+
+/** Returns true if another user has changed the item since the edit began. */
 export function editIsStale(policy: Policy, edit: Edit): boolean {
   if (!edit.before) return false;
-  return JSON.stringify(policy[edit.list][editIndex(policy, edit)]) !== JSON.stringify(edit.before);
+  return JSON.stringify(editStored(policy, edit)) !== JSON.stringify(edit.before);
 }
 
 /** `rule-3`: a name that no rule has. */
@@ -53,7 +75,7 @@ export interface Fault {
 }
 
 /** Names are quoted, with escapes. */
-const PLACE = /^(rule \d+ of \d+, "(\\.|[^"\\])*": |test \d+ of \d+: |service "(\\.|[^"\\])*": )/;
+const PLACE = /^(rule \d+ of \d+, "(\\.|[^"\\])*": |test \d+ of \d+: |(service|subnet) "(\\.|[^"\\])*": )/;
 const FIELDS = /^(from|except|to|toExcept|allow|deny|ports|until|expect)\b:? /;
 
 /**
@@ -63,13 +85,13 @@ const FIELDS = /^(from|except|to|toExcept|allow|deny|ports|until|expect)\b:? /;
 export function faultOf(detail: string, policy: Policy, edit: Edit): Fault {
   const [place = ""] = PLACE.exec(detail) ?? [];
   const at = editIndex(policy, edit);
-  const number = (at < 0 ? policy[edit.list].length : at) + 1;
+  const number = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
   const name = edit.after && "name" in edit.after ? edit.after.name : "";
-  const isOwn = place.startsWith(
-    `${edit.list.slice(0, -1)} ${edit.list === "services" ? JSON.stringify(name) : `${number} of`}`,
-  );
-  if (!isOwn) return { field: "", text: detail };
+  const isNamed = edit.list === "services" || edit.list === "subnets";
+  const isOwn = place.startsWith(`${edit.list.slice(0, -1)} ${isNamed ? JSON.stringify(name) : `${number} of`}`);
+  if (!isOwn || !edit.after) return { field: "", text: detail };
   const text = detail.slice(place.length);
+  if (edit.list === "subnets") return { field: /^(another subnet|subnet) /.test(text) ? "name" : "prefixes", text };
   const [whole = "", field = ""] = FIELDS.exec(text) ?? [];
   // A service has its faults without the name of a field.
   if (!field) return { field: text.includes("is no port; ") ? "ports" : "name", text };

@@ -23,8 +23,8 @@ export function useMachinesNamed(tenant: Tenant): Machines {
   });
 }
 
-/** Words that a field for selectors offers. */
-export function selectorsKnown({ nodes, cvlans, groups }: Machines): string[] {
+/** Words that a field for selectors offers. Machines come last, because a field shows only the first matches. */
+export function selectorsKnown({ nodes, cvlans, groups }: Machines, external: readonly string[] = []): string[] {
   const tags = new Set(nodes.flatMap((node) => node.tags));
   // A name that several networks have needs its network.
   const names = new Map<string, number>();
@@ -38,12 +38,7 @@ export function selectorsKnown({ nodes, cvlans, groups }: Machines): string[] {
     ...groups.map(({ name }) => `group:${name}`),
     ...[...tags].sort().map((tag) => `tag:${tag}`),
     ...cvlans.map(({ name }) => `cvlan:${name}`),
+    ...external,
     ...nodeNames.map((name) => `node:${name}`),
   ];
-}
-
-/** db stands for tag:db, if nothing else has this name. */
-export function selectorRead(text: string, known: readonly string[]): string {
-  const found = known.filter((word) => word.slice(word.indexOf(":") + 1) === text);
-  return found.length === 1 ? (found[0] ?? text) : text;
 }

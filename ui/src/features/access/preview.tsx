@@ -9,9 +9,10 @@ import { useFocusBack } from "../../lib/focus";
 import { count, plural } from "../../lib/format";
 import { useSettled, useShortcut } from "../../lib/hooks";
 import { usePolicySave, usePreview } from "./api";
-import { type Edit, editApply, editIsStale, type Fault, faultOf } from "./edit";
+import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
 import { TRIAL_S } from "./trial";
-import { differenceText, previewText, testText } from "./words";
+import { Warnings } from "./warnings";
+import { differenceText, itemText, previewText, testText } from "./words";
 
 /** A pause in typing: only then is the controller asked. */
 const PAUSE_MS = 250;
@@ -48,7 +49,13 @@ export function EditBox(props: EditBoxProps) {
   const preview = usePreview(tenantId, policy, settled);
   const problem = preview.error ? problemOf(preview.error) : undefined;
   const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem.detail, policy, edit) : undefined;
-  const isReady = !busy && !missing && settled === draft && preview.data !== undefined;
+  const isStale = editIsStale(policy, edit);
+  const stored = editStored(policy, edit);
+  // Consent to overwrite holds for one version: a still newer one asks again.
+  const version = JSON.stringify(stored ?? null);
+  const [overwritten, setOverwritten] = useState<string>();
+  const isConflict = isStale && overwritten !== version;
+  const isReady = !busy && !isConflict && !missing && settled === draft && preview.data !== undefined;
   const submit = async () => {
     if (!isReady) return;
     setBusy(true);
@@ -57,7 +64,7 @@ export function EditBox(props: EditBoxProps) {
       await save(editApply(policy, edit, isTried ? TRIAL_S : 0), policy.revision);
       onClose();
     } catch (failed) {
-      setError(problemOf(failed).status === 412 ? CHANGED : failed);
+      setError(changedOr(failed));
       setBusy(false);
     }
   };
@@ -66,7 +73,7 @@ export function EditBox(props: EditBoxProps) {
   // The first field, or the button that changes nothing.
   useEffect(() => {
     const find = (selector: string) => form.current?.querySelector<HTMLElement>(selector);
-    (find("input[list]") ?? find("input:not([type=radio], [type=checkbox])") ?? find("button"))?.focus();
+    (find("input:not([type=radio], [type=checkbox])") ?? find("button"))?.focus();
   }, []);
   // A button that is switched off while it saves loses the focus to the page.
   useShortcut("Escape", () => !busy && onClose());
@@ -91,10 +98,16 @@ export function EditBox(props: EditBoxProps) {
       className="grid gap-3 border-y border-l-3 border-y-edge/60 border-l-solid bg-panel px-4 py-3"
     >
       {children((field) => (fault?.field === field ? fault.text : undefined))}
-      {editIsStale(policy, edit) && (
-        <p role="status" className="text-warn">
-          Somebody else has changed this meanwhile. Saving replaces that.
-        </p>
+      {isStale && (
+        <div className="grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5">
+          <p role="status" className="wrap-anywhere">
+            <strong className="font-semibold">Somebody else has changed this meanwhile.</strong>{" "}
+            {stored ? `Their version: ${itemText(stored)}.` : "It is deleted."} Cancel to keep their change.
+          </p>
+          <Checkbox value={!isConflict} onChange={(value) => setOverwritten(value ? version : undefined)}>
+            Discard their change
+          </Checkbox>
+        </div>
       )}
       <div className="overflow-hidden rounded-lg border">
         {missing || fault ? (
@@ -110,17 +123,7 @@ export function EditBox(props: EditBoxProps) {
           </div>
         )}
         <div className="flex flex-wrap items-center justify-end gap-2 border-t bg-ground px-4 py-2.5">
-          {mayTry && (
-            <label className="mr-auto flex items-center gap-2 touch:min-h-11">
-              <input
-                type="checkbox"
-                className="size-4 shrink-0 accent-solid"
-                checked={isTried}
-                onChange={(event) => setTried(event.target.checked)}
-              />
-              Roll it back after {TRIAL_S / 60} minutes, unless I confirm
-            </label>
-          )}
+          {mayTry && <RollbackChoice value={isTried} onChange={setTried} />}
           <Button look="quiet" aria-keyshortcuts="Escape" onClick={onClose} disabled={busy}>
             Cancel
           </Button>
@@ -143,7 +146,33 @@ const CHANGED = new Problem(
   "Your input is still here. Look at what it does now, then save again.",
 );
 
-function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: string }) {
+/** Replaces the error for a stale revision with one that says how to go on. */
+export const changedOr = (error: unknown): unknown => (problemOf(error).status === 412 ? CHANGED : error);
+
+interface CheckboxProps {
+  value: boolean;
+  onChange: (value: boolean) => void;
+}
+
+function Checkbox({ value, onChange, children }: CheckboxProps & { children: ReactNode }) {
+  return (
+    <label className="mr-auto flex items-center gap-2 touch:min-h-11">
+      <input
+        type="checkbox"
+        className="size-4 shrink-0 accent-solid"
+        checked={value}
+        onChange={(event) => onChange(event.target.checked)}
+      />
+      {children}
+    </label>
+  );
+}
+
+export function RollbackChoice(props: CheckboxProps) {
+  return <Checkbox {...props}>Roll it back after {TRIAL_S / 60} minutes, unless I confirm</Checkbox>;
+}
+
+export function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: string }) {
   if (!found) {
     return (
       <p role="status" className="bg-ground px-4 py-2.5 text-muted">
@@ -151,12 +180,14 @@ function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: stri
       </p>
     );
   }
-  const { losses, gains, tests } = found;
+  const { losses, gains, tests, warnings } = found;
+  const hasExternal = [...losses, ...gains].some(({ from, to }) => from?.external || to?.external);
   const failing = tests.filter(({ holds }) => !holds);
   return (
     <section aria-label="What it does">
       <p role="status" className="bg-ground px-4 py-2.5 text-base">
-        <strong>If you {verb} this,</strong> {previewText(Number(found.pairsLosing), Number(found.pairsGaining))}
+        <strong>If you {verb} this,</strong>{" "}
+        {previewText(Number(found.pairsLosing), Number(found.pairsGaining), hasExternal)}
       </p>
       {losses.length + gains.length > 0 && (
         <div className="grid border-t not-phone:auto-cols-fr not-phone:grid-flow-col not-phone:divide-x">
@@ -164,6 +195,7 @@ function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: stri
           <Differences title="They gain" icon="plus" tone="text-ok" all={gains} />
         </div>
       )}
+      <Warnings all={warnings} className="border-t" />
       {tests.length > 0 && <Tests {...{ failing }} total={tests.length} />}
     </section>
   );

@@ -1,14 +1,15 @@
-/** On the page of a machine: who may reach it, and what it may reach, each with its rule. */
+/** Who may reach a machine or external addresses, and what a machine may reach, each with its rule. */
 import { useState } from "react";
 import type { Node, Tenant } from "../../api/types";
 import type { PolicyExplanation, PolicyReach } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { Waiting } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { routeHref } from "../../lib/route";
 import { type Direction, useExplanation, useReach } from "./api";
+import { endHref, endOf } from "./external";
 import { RuleLinks } from "./rule-links";
-import { openText } from "./words";
+import { Warnings } from "./warnings";
+import { either, openText, wordsOf } from "./words";
 
 /** Machines to begin with: each asks for its rule. */
 const FIRST = 6;
@@ -19,7 +20,8 @@ interface AccessProps {
   node: Node;
 }
 
-export function NodeAccess(props: AccessProps) {
+export function NodeAccess({ tenant, node }: AccessProps) {
+  const props = { tenant, end: node.id };
   return (
     <div className="border-t">
       <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
@@ -30,27 +32,42 @@ export function NodeAccess(props: AccessProps) {
   );
 }
 
-interface ReachProps extends AccessProps {
+interface EndProps {
+  tenant: Tenant;
+  /** The id of a machine, or external addresses. */
+  end: string;
   direction: Direction;
+}
+
+interface ReachProps extends EndProps {
+  /** The CVLAN in which external addresses are meant. */
+  cvlan?: string;
   title: string;
   none: string;
 }
 
-function Reach({ tenant, node, direction, title, none }: ReachProps) {
+export function Reach({ tenant, end, cvlan, direction, title, none }: ReachProps) {
   const [most, setMost] = useState(FIRST);
-  const { data, error, refetch } = useReach(tenant.id, direction, node.id, most);
+  const { data, error, refetch } = useReach(tenant.id, direction, end, most, cvlan);
   const list = data?.items[0];
+  const external = list?.external?.items ?? [];
+  const lines = [...external.slice(0, most), ...(list?.items ?? [])];
   return (
     <section aria-label={title} className="min-w-0">
-      <h2 className="label border-b pb-1.5">{title}</h2>
+      <h2 className="label border-b pb-1.5 wrap-anywhere">{title}</h2>
+      <Warnings all={list?.warnings} />
       {!list && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
-      {list?.items.length === 0 && <p className="py-2 text-muted">{none}</p>}
+      {list && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">
-        {list?.items.map((reach) => (
-          <Line key={reach.node?.id} {...{ tenant, node, direction, reach }} />
+        {lines.map((reach) => (
+          <Line
+            key={`${endOf(reach.node)} ${reach.open}`}
+            {...{ tenant, end, direction, reach }}
+            shown={list?.warnings ?? []}
+          />
         ))}
       </ul>
-      {list?.nextCursor && (
+      {(list?.nextCursor || external.length > most) && (
         <Button look="quiet" className="-ml-2.5" onClick={() => setMost(most + MORE)}>
           Show more
         </Button>
@@ -59,40 +76,52 @@ function Reach({ tenant, node, direction, title, none }: ReachProps) {
   );
 }
 
-interface LineProps extends AccessProps {
-  direction: Direction;
+interface LineProps extends EndProps {
   reach: PolicyReach;
+  /** Warnings that the list shows already. */
+  shown: readonly string[];
 }
 
-function Line({ tenant, node, direction, reach: { node: other, open } }: LineProps) {
-  const { id = "", name = "", cvlan = "" } = other ?? {};
-  const [from, to] = direction === "to" ? [id, node.id] : [node.id, id];
+function Line({ tenant, end, direction, shown, reach: { node: other, open } }: LineProps) {
+  const { name = "", external, via = [] } = other ?? {};
+  const [from, to] = direction === "to" ? [endOf(other), end] : [end, endOf(other)];
   const found = useExplanation(tenant.id, from, to).data?.items[0];
   return (
     <li className="flex items-baseline gap-x-3 py-1 touch:py-0 phone:flex-wrap">
       <span className="min-w-0 flex-1 wrap-anywhere">
         <a
-          href={routeHref(tenant.slug, cvlan, name)}
+          href={other && endHref(tenant.slug, other)}
           className="font-medium text-accent hover:underline touch:inline-block touch:py-2.5"
         >
-          {name}
+          {external ? wordsOf(name) : name}
         </a>{" "}
         {openText(open)}
+        {via.length > 0 && <span className="text-muted"> via {either(via)}</span>}
       </span>
-      <span className="max-w-1/2 text-xs text-muted">{found && <Why tenant={tenant.slug} found={found} />}</span>
+      <span className="max-w-1/2 text-xs text-muted">
+        {found && <Why tenant={tenant.slug} {...{ found, shown }} />}
+      </span>
     </li>
   );
 }
 
-function Why({ tenant, found: { rules, warnings } }: { tenant: string; found: PolicyExplanation }) {
+interface WhyProps {
+  tenant: string;
+  found: PolicyExplanation;
+  shown: readonly string[];
+}
+
+function Why({ tenant, shown, found: { rules, warnings } }: WhyProps) {
   return (
     <>
       <RuleLinks tenant={tenant} rules={rules} />
-      {warnings.map((warning) => (
-        <span key={warning} className="block text-warn">
-          {warning}
-        </span>
-      ))}
+      {warnings
+        .filter((warning) => !shown.includes(warning))
+        .map((warning) => (
+          <span key={warning} className="block text-warn">
+            {warning}
+          </span>
+        ))}
     </>
   );
 }

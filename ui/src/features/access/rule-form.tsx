@@ -3,7 +3,6 @@ import type { Policy, PolicyRule } from "../../gen/cvlan/v1/policy";
 import { Choice } from "../../kit/field";
 import { type Words, WordsField, wordsAll } from "../../kit/words";
 import { nameFree } from "./edit";
-import { selectorRead } from "./known";
 import { EditBox } from "./preview";
 import { isDeny, portsOf } from "./words";
 
@@ -13,6 +12,8 @@ export const wordsStart = (chosen: readonly string[]): Words => ({ chosen, typed
 export interface KnownWords {
   selectors: readonly string[];
   ports: readonly string[];
+  /** Of routes. */
+  prefixes: readonly string[];
 }
 
 const PORT_WORDS = ["all", "tcp", "udp"];
@@ -23,8 +24,12 @@ type Field = "from" | "except" | "to" | "toExcept" | "ports";
 
 const FIELDS: readonly { field: Field; label: (isDeny: boolean) => string; placeholder?: string }[] = [
   { field: "from", label: () => "Machines", placeholder: "group:ops, tag:app, any" },
-  { field: "to", label: (isDeny) => (isDeny ? "never reach" : "may reach"), placeholder: "tag:db" },
-  { field: "ports", label: () => "on", placeholder: "tcp/443, or all" },
+  {
+    field: "to",
+    label: (isDeny) => (isDeny ? "never reach" : "may reach"),
+    placeholder: "tag:db, subnet:office, internet",
+  },
+  { field: "ports", label: () => "on", placeholder: "443, udp/53, or all" },
   { field: "except", label: () => "except these machines" },
   { field: "toExcept", label: () => "except to these" },
 ];
@@ -57,8 +62,7 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
     toExcept: wordsStart(rule?.toExcept ?? []),
     ports: wordsStart(rule ? portsOf(rule) : []),
   }));
-  const read = (field: Field) => (text: string) => (field === "ports" ? text : selectorRead(text, known.selectors));
-  const all = (field: Field) => wordsAll(words[field]).map(read(field));
+  const all = (field: Field) => wordsAll(words[field]);
   const isMissing = (["from", "to", "ports"] as const).some((field) => all(field).length === 0);
   // The controller refuses an empty list. A default in its place lets it check the fields that the user has filled in.
   const [from, to, ports] = [all("from"), all("to"), all("ports")].map((list) => (list.length > 0 ? list : undefined));
@@ -107,7 +111,6 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
               value={words[field]}
               onChange={(value) => setWords((others) => ({ ...others, [field]: value }))}
               known={field === "ports" ? known.ports : known.selectors}
-              read={read(field)}
               fault={fault(field)}
             />
           ))}

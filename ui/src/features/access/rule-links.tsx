@@ -20,3 +20,16 @@ export function RuleLinks({ tenant, rules }: { tenant: string; rules: readonly P
     </>
   );
 }
+
+/** Leads from a subnet or a route to the machines that can reach it. */
+export function WhoLink({ href, name }: { href: string; name: string }) {
+  return (
+    <a
+      href={href}
+      aria-label={`Who can reach ${name}`}
+      className="shrink-0 text-xs font-medium text-accent hover:underline touch:py-2.5"
+    >
+      Who can reach
+    </a>
+  );
+}

@@ -6,9 +6,10 @@ import { Icon } from "../../kit/icon";
 import { count, moment, plural, remaining, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { type Machines, machinesNamed } from "./count";
+import type { Item, Lists } from "./edit";
 import { EditBox } from "./preview";
 import { type KnownWords, RuleForm } from "./rule-form";
-import { conditions, isDeny, onPorts, portsOf, ruleText, termHref, termOf, verbOf } from "./words";
+import { ANY_DESTINATION, conditions, isDeny, onPorts, portsOf, ruleText, termHref, termOf, verbOf } from "./words";
 
 /** The form that is open: for a new item, or for an existing item by its key. */
 export type Open = { what: "new" } | { what: "edit" | "delete"; key: string } | undefined;
@@ -50,7 +51,7 @@ export function RuleList(props: ListProps) {
           <input
             type="search"
             aria-label="Find a rule"
-            placeholder="Find by name, group, tag or port…"
+            placeholder="Find by name, group, tag, subnet or port…"
             className="input"
             value={text}
             onChange={(event) => setText(event.target.value)}
@@ -130,14 +131,16 @@ function Rule({ rule, ...props }: ListProps & { rule: PolicyRule }) {
 interface DeleteProps {
   tenant: Tenant;
   policy: Policy;
-  list: "rules" | "services" | "tests";
-  before: Policy["rules" | "services" | "tests"][number];
+  list: keyof Lists;
+  before: Item;
   name: string;
   onClose: () => void;
 }
 
 /** Says what the loss of a thing does, before it is deleted. */
-export function DeleteBox({ tenant, policy, list, before, name, onClose }: DeleteProps) {
+export function DeleteBox({ tenant, policy, list, name, onClose, ...props }: DeleteProps) {
+  // The version that the user chose to delete, so that a newer one counts as a conflict.
+  const [before] = useState(props.before);
   return (
     <EditBox
       {...{ policy, onClose }}
@@ -168,7 +171,7 @@ function RuleLine({ tenant, machines, rule, marked, children }: ListProps & { ru
       <Icon name={deny ? "lock" : "right"} className={`phone:mt-1 ${deny ? "text-bad" : "text-ok"}`} />
       <div className="min-w-0 flex-1 wrap-anywhere">
         <Selectors {...ends} all={rule.from} except={rule.except} /> <span className="text-muted">{verbOf(rule)}</span>{" "}
-        <Selectors {...ends} all={rule.to} except={rule.toExcept} />
+        <Selectors {...ends} all={rule.to} except={rule.toExcept} isDestination />
         {onPorts(portsOf(rule))}
         <span className="hidden text-xs text-muted touch:block">{rule.name}</span>
         {rule.until && <Ends until={rule.until} />}
@@ -195,16 +198,21 @@ interface SelectorsProps {
   machines: Machines;
   all: readonly string[];
   except?: readonly string[];
+  isDestination?: boolean;
 }
 
 /** a, b or c, each with a link to its machines and their number. */
-export function Selectors({ tenant, machines, all, except = [] }: SelectorsProps) {
+export function Selectors({ tenant, machines, all, except = [], isDestination = false }: SelectorsProps) {
   return (
     <>
       {all.map((selector, at) => (
         <Fragment key={selector}>
           {at > 0 && <span className="text-muted">{at === all.length - 1 ? " or " : ", "}</span>}
-          <Selector {...{ tenant, machines, selector }} />
+          {isDestination && selector === "any" ? (
+            <span className="font-semibold">{ANY_DESTINATION}</span>
+          ) : (
+            <Selector {...{ tenant, machines, selector }} />
+          )}
         </Fragment>
       ))}
       {except.length > 0 && (

@@ -4,7 +4,6 @@ import { IconButton } from "../../kit/button";
 import { Choice } from "../../kit/field";
 import { StateMark } from "../../kit/state";
 import { type Words, WordsField, wordsAll } from "../../kit/words";
-import { selectorRead } from "./known";
 import { EditBox } from "./preview";
 import { wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps, Selectors } from "./rules";
@@ -43,7 +42,7 @@ export function TestList({ results, ...props }: TestsProps) {
                 <span className="min-w-0 flex-1 wrap-anywhere">
                   <Selectors {...ends} all={test.from} />{" "}
                   <span className="text-muted">{test.expect === "deny" ? "must not reach" : "must reach"}</span>{" "}
-                  <Selectors {...ends} all={test.to} />
+                  <Selectors {...ends} all={test.to} isDestination />
                   {onPorts(test.ports)}
                   {result?.detail && <span className="block text-xs text-bad">{result.detail}</span>}
                 </span>
@@ -72,7 +71,7 @@ interface FormProps extends ListProps {
 }
 
 const LABELS = { from: "Machines", to: "reach", ports: "on" } as const;
-const PLACEHOLDERS = { from: "tag:ci", to: "tag:db", ports: "tcp/443, or all" } as const;
+const PLACEHOLDERS = { from: "tag:ci", to: "tag:db, subnet:office, internet", ports: "443, udp/53, or all" } as const;
 const FIELDS = ["from", "to", "ports"] as const;
 
 function TestForm({ tenant, policy, known, test, onClose }: FormProps) {
@@ -83,8 +82,7 @@ function TestForm({ tenant, policy, known, test, onClose }: FormProps) {
     to: wordsStart(test?.to ?? []),
     ports: wordsStart(test?.ports ?? []),
   }));
-  const read = (text: string) => selectorRead(text, known.selectors);
-  const [from, to] = [wordsAll(words.from).map(read), wordsAll(words.to).map(read)];
+  const [from, to] = [wordsAll(words.from), wordsAll(words.to)];
   const ports = wordsAll(words.ports);
   const isMissing = from.length === 0 || to.length === 0 || ports.length === 0;
   const or = (list: string[], instead: string) => (list.length > 0 ? list : [instead]);
@@ -121,7 +119,6 @@ function TestForm({ tenant, policy, known, test, onClose }: FormProps) {
               value={words[field]}
               onChange={(value) => setWords((others) => ({ ...others, [field]: value }))}
               known={field === "ports" ? known.ports : known.selectors}
-              {...(field !== "ports" && { read })}
               fault={fault(field)}
             />
           ))}

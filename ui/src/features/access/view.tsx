@@ -9,19 +9,34 @@ import { count } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
 import { ROUTE_ACCESS, type Route, routeHref } from "../../lib/route";
 import { GroupSection, groupAdd } from "../group";
+import { useRoutes } from "../route";
 import { mayManageNetworks } from "../user/model";
 import { useCheck, usePolicy } from "./api";
+import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
 import { selectorsKnown, useMachinesNamed } from "./known";
+import { RoutersMode } from "./routers";
 import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
 import { ServiceList } from "./services";
+import { SubnetList } from "./subnets";
 import { TestList } from "./tests";
+import { Warnings } from "./warnings";
+import { WhoReaches } from "./who";
 
-const TABS = { rules: "Rules", groups: "Groups", services: "Services", tests: "Tests" } as const;
+const TABS = { rules: "Rules", groups: "Groups", services: "Services", subnets: "Subnets", tests: "Tests" } as const;
 type Tab = keyof typeof TABS;
 
 /** What the button of a tab makes. */
-const NEW: Readonly<Record<Tab, string>> = { rules: "Rule", groups: "Group", services: "Service", tests: "Test" };
+const NEW: Readonly<Record<Tab, string>> = {
+  rules: "Rule",
+  groups: "Group",
+  services: "Service",
+  subnets: "Subnet",
+  tests: "Test",
+};
+
+/** The page needs only the prefixes of routes, and events update those. */
+const ROUTES_POLL_MS = 60_000;
 
 const tabOf = ({ query }: Route): Tab => {
   const name = new URLSearchParams(query).get("show") ?? "";
@@ -45,18 +60,24 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const open = opened?.tab === tab ? opened.open : undefined;
   const onOpen = (next: Open) => setOpened({ tab, open: next });
   const rules = policy.data?.items[0];
-  const selectors = useMemo(() => selectorsKnown(machines), [machines]);
+  const routes = useRoutes(tenant.id, ROUTES_POLL_MS).data?.items;
+  const external = useMemo(() => externalSelectors(rules, routes ?? []), [rules, routes]);
+  const prefixes = useMemo(() => routedPrefixes(routes ?? []), [routes]);
+  const selectors = useMemo(() => selectorsKnown(machines, external), [machines, external]);
+  // Without routes the mode has no effect.
+  const showsMode = tab === "subnets" || (tab === "rules" && Boolean(routes?.length || rules?.routersNamed?.length));
   const added = mayWrite && rules ? NEW[tab] : undefined;
   const add = () => (tab === "groups" ? groupAdd({ user, tenant }) : onOpen({ what: "new" }));
   useShortcut("n", () => added && add());
   const tests = check?.tests ?? [];
   const lists = rules && {
     ...{ tenant, machines, mayWrite, open, onOpen, policy: rules },
-    known: { selectors, ports: portsKnown(rules) },
+    known: { selectors, prefixes, ports: portsKnown(rules) },
     marked: new URLSearchParams(route.query).get("rule") ?? "",
   };
   const totals = {
     ...{ rules: rules?.rules.length, services: rules?.services.length, tests: rules?.tests.length },
+    subnets: rules && subnetsOf(rules).length,
     groups: rules && machines.groups.length,
   };
   return (
@@ -72,7 +93,10 @@ export function AccessView({ user, tenant, route }: ViewProps) {
           )
         }
       />
-      <nav aria-label="Parts of this page" className="flex shrink-0 gap-5 overflow-x-auto border-b px-4 phone:gap-3">
+      <nav
+        aria-label="Parts of this page"
+        className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:gap-x-1.5 phone:px-3"
+      >
         {(Object.keys(TABS) as Tab[]).map((name) => (
           <a
             key={name}
@@ -81,17 +105,22 @@ export function AccessView({ user, tenant, route }: ViewProps) {
             className={`flex h-9 shrink-0 items-center gap-1.5 border-b-2 px-1 focus-visible:-outline-offset-2 touch:h-11 ${name === tab ? "border-solid font-medium" : "border-transparent text-muted hover:text-text"}`}
           >
             {TABS[name]}{" "}
-            <span className="num text-xs text-muted">{totals[name] !== undefined && count(totals[name])}</span>
+            <span className="num text-xs text-muted phone:sr-only">
+              {totals[name] !== undefined && count(totals[name])}
+            </span>
             {name === "tests" && tests.length > 0 && <Verdict failing={tests.filter(({ holds }) => !holds).length} />}
           </a>
         ))}
       </nav>
       <div className="min-h-0 flex-1 overflow-auto">
-        {tab !== "groups" && tenant.nodeCount > 0 && <Warnings all={check?.warnings ?? []} />}
+        {tab !== "groups" && tenant.nodeCount > 0 && <Warnings all={check?.warnings} className="border-b" />}
+        {showsMode && rules && <RoutersMode {...{ tenant, mayWrite }} policy={rules} />}
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
         {tab !== "groups" && !lists && (policy.error ? <Failed {...policy} /> : <Waiting rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
         {tab === "services" && lists && <ServiceList {...lists} />}
+        {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
+        {tab === "subnets" && lists && <SubnetList {...lists} />}
         {tab === "tests" && lists && <TestList {...lists} results={tests} />}
       </div>
     </>
@@ -120,20 +149,5 @@ function Verdict({ failing }: { failing: number }) {
       <Icon name="check" className="size-3.5" />
       <span className="phone:sr-only">all pass</span>
     </span>
-  );
-}
-
-/** What keeps rules from having an effect, and rules that are about no machine. */
-function Warnings({ all }: { all: readonly string[] }) {
-  if (all.length === 0) return null;
-  return (
-    <ul aria-label="Warnings" className="border-b bg-warn-wash px-4 py-2">
-      {all.map((warning) => (
-        <li key={warning} className="flex items-start gap-2 py-0.5">
-          <StateMark tone="warn" className="mt-0.75" />
-          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{warning}</span>
-        </li>
-      ))}
-    </ul>
   );
 }

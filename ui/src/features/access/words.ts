@@ -1,7 +1,9 @@
 /** Access rules in words. */
 import type { PolicyDifference, PolicyMachines, PolicyRule, PolicyTest } from "../../gen/cvlan/v1/policy";
-import { count, plural } from "../../lib/format";
+import { count, plural, timeFull } from "../../lib/format";
 import { ROUTE_ACCESS, ROUTE_ANY, routeHref } from "../../lib/route";
+import type { Item } from "./edit";
+import { isExternal, whoHref } from "./external";
 
 /** One condition of a selector: `tag:db` is the kind "tag" and the name "db". */
 export interface Term {
@@ -13,13 +15,14 @@ const PLAIN: Readonly<Record<string, string>> = {
   any: "all machines",
   "same-cvlan": "machines of the same network",
   "same-user": "machines of the same user",
+  internet: "the internet",
 };
 
 /** The page says network for a CVLAN. A machine and a range of addresses need no word before them. */
 const KINDS: Readonly<Record<string, string>> = { cvlan: "network", node: "" };
 
 const split = (text: string): [string, string] => {
-  const [, kind = "", name = text] = /^(group|tag|cvlan|node|user):(.*)$/.exec(text) ?? [];
+  const [, kind = "", name = text] = /^(group|tag|cvlan|node|user|subnet):(.*)$/.exec(text) ?? [];
   return [kind, name];
 };
 
@@ -31,7 +34,10 @@ export const termOf = (text: string): Term => {
 /** The conditions of a selector, of which a machine has to meet all. */
 export const conditions = (selector: string): string[] => selector.split("+").map((text) => text.trim());
 
-const wordsOf = (selector: string): string =>
+/** As a destination, `any` also matches every subnet and the internet, which "all machines" would hide. */
+export const ANY_DESTINATION = "any destination";
+
+export const wordsOf = (selector: string): string =>
   conditions(selector)
     .map(termOf)
     .map(({ kind, name }) => (kind ? `${kind} ${name}` : name))
@@ -43,6 +49,7 @@ export const either = (items: readonly string[], word = "or"): string =>
 
 /** Where the page shows the machines that meet a condition; undefined if it has no such place. */
 export function termHref(tenant: string, text: string): string | undefined {
+  if (isExternal(text)) return whoHref(tenant, text);
   const [kind, name] = split(text);
   if (kind === "tag") return routeHref(tenant, "", "", { q: `tag ${name}` });
   if (kind === "cvlan") return routeHref(tenant, name);
@@ -62,15 +69,43 @@ export const verbOf = (rule: PolicyRule): string => (isDeny(rule) ? "never reach
 /** " on tcp/80 or tcp/443"; nothing for all ports. */
 export const onPorts = (ports: readonly string[]): string => (ports.includes("all") ? "" : ` on ${either(ports)}`);
 
-const end = (selectors: readonly string[], except: readonly string[]): string =>
-  either(selectors.map(wordsOf)) + (except.length > 0 ? ` (except ${either(except.map(wordsOf))})` : "");
+const destinationOf = (selector: string): string => (selector === "any" ? ANY_DESTINATION : wordsOf(selector));
+
+const end = (selectors: readonly string[], except: readonly string[], words = wordsOf): string =>
+  either(selectors.map(words)) + (except.length > 0 ? ` (except ${either(except.map(wordsOf))})` : "");
 
 /** Tag app may reach tag db on tcp/5432. */
 export const ruleText = (rule: PolicyRule): string =>
-  `${end(rule.from, rule.except)} ${verbOf(rule)} ${end(rule.to, rule.toExcept)}${onPorts(portsOf(rule))}`;
+  `${end(rule.from, rule.except)} ${verbOf(rule)} ${end(rule.to, rule.toExcept, destinationOf)}${onPorts(portsOf(rule))}`;
 
 export const testText = ({ from, to, ports, expect }: PolicyTest): string =>
-  `${end(from, [])} ${expect === "deny" ? "must not reach" : "must reach"} ${end(to, [])}${onPorts(ports)}`;
+  `${end(from, [])} ${expect === "deny" ? "must not reach" : "must reach"} ${end(to, [], destinationOf)}${onPorts(ports)}`;
+
+/** Maximum number of names or prefixes in a sentence. */
+const LISTED_MAX = 8;
+
+/** a, b and c; of a longer list the first items, and the number of the others. */
+function listed(items: readonly string[], total = items.length): string {
+  const first = items.slice(0, LISTED_MAX);
+  return either(total > first.length ? [...first, `${count(total - first.length)} more`] : first, "and");
+}
+
+export const prefixesText = (prefixes: readonly string[]): string => listed(prefixes);
+
+/** A rule, service, subnet or test as a sentence. */
+export function itemText(item: Item): string {
+  if ("expect" in item) return testText(item);
+  if ("from" in item) return `${ruleText(item)}${item.until ? `, until ${timeFull(item.until)}` : ""}`;
+  return `${item.name} is ${either("ports" in item ? item.ports : item.prefixes, "and")}`;
+}
+
+export const failingText = (failing: number): string =>
+  `${plural(failing, "access test")} ${failing === 1 ? "fails" : "fail"}`;
+
+export const routersNamedText = (rules: readonly string[]): string =>
+  rules.length === 1
+    ? `Rule ${rules[0]} names a router, and so opens its subnets too.`
+    : `Rules ${listed(rules)} name routers, and so open their subnets too.`;
 
 /** What is open, as the controller says it, in a sentence: on all ports but tcp/22. */
 export function openText(open: string): string {
@@ -79,7 +114,8 @@ export function openText(open: string): string {
 }
 
 /** The names of a few machines; of many, their number and what they have in common. */
-export function machinesText({ count: total, names, selectors }: PolicyMachines): string {
+export function machinesText({ count: total, names, selectors, external }: PolicyMachines): string {
+  if (external) return listed(names.map(wordsOf), total);
   if (total <= names.length) return either(names, "and");
   const common = selectors.map(wordsOf).join(", ");
   return `${plural(total, "machine")}${common && ` of ${common}`}`;
@@ -92,10 +128,10 @@ export function differenceText({ from, to, ports }: PolicyDifference, loses: boo
   return `${machinesText(from)} ${verb}${from.count === 1 ? "s" : ""} access to ${machinesText(to)} ${openText(ports)}`;
 }
 
-/** What a change does, in a sentence. The numbers are those of pairs of machines. */
-export function previewText(losing: number, gaining: number): string {
+/** What a change does, in a sentence. The numbers count pairs; with `hasExternal` an end may be an address range. */
+export function previewText(losing: number, gaining: number, hasExternal = false): string {
   const pairs = (value: number, verb: string) =>
-    `${plural(value, "pair")} of machines ${value === 1 ? `${verb}s` : verb}`;
+    `${plural(value, "pair")} of ${hasExternal ? "endpoints" : "machines"} ${value === 1 ? `${verb}s` : verb}`;
   if (losing === 0 && gaining === 0) return "no machine gains or loses access.";
   if (losing === 0) return `${pairs(gaining, "gain")} access.`;
   if (gaining === 0) return `${pairs(losing, "lose")} access.`;

@@ -7,7 +7,7 @@ export type End = "from" | "to";
 
 export interface Asked {
   end: End;
-  /** The other machine: web, web.lab in another network, or an id. Empty: none yet. */
+  /** The other machine: web, web.lab in another network, or an id. Or a subnet, an address or internet. Empty: none yet. */
   other: string;
   /** As tcp/5432, or the name of a service. Empty: all ports. */
   port: string;
@@ -19,11 +19,12 @@ export function chainAsked({ query }: Pick<Route, "query">): Asked {
   return { end: to && !from ? "to" : "from", other: from || to, port: asked.get("port") ?? "" };
 }
 
-type Machine = Pick<PolicyNode, "name" | "cvlan">;
+type Machine = Pick<PolicyNode, "name" | "cvlan" | "external">;
 
 /** `machine` is the one whose page it is. */
 export const chainHref = (tenant: string, machine: Machine, { end, other, port }: Asked) =>
   routeHref(tenant, machine.cvlan, machine.name, { [end]: other, port });
 
 /** What a machine is called on the page of a machine in `network`. */
-export const nameIn = (network: string, { name, cvlan }: Machine) => (cvlan === network ? name : `${name}.${cvlan}`);
+export const nameIn = (network: string, { name, cvlan, external }: Machine) =>
+  external || cvlan === network ? name : `${name}.${cvlan}`;

@@ -28,6 +28,14 @@ export const useChain = (tenantId: string, question: Question) =>
     refetchInterval: CHAIN_MS,
   });
 
+/** The selectors in `known` that contain `text`. With `offersTyped` also the text itself, if it looks like an address. */
+export function externalFind(known: readonly string[], text: string, offersTyped: boolean) {
+  const found = known.filter((selector) => selector.includes(text)).slice(0, FOUND_MAX);
+  const isAddress = /^(subnet:)?(\d+(\.\d+){3}|[\da-f]*:[\da-f]*:[\da-f:.]*)(\/\d+)?$/.test(text);
+  const typed = offersTyped && isAddress && !found.includes(text) ? [text] : [];
+  return [...typed, ...found].map((name) => ({ id: name, name, cvlan: "", more: "" }));
+}
+
 /** The machines that may be at the other end of a chain from or to `node`: those with just this name first. */
 export async function othersFind(
   node: Node,

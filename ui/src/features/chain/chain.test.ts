@@ -2,6 +2,7 @@ import { describe, expect, it } from "vitest";
 import type { Chain, ChainLink } from "../../gen/cvlan/v1/policy";
 import { routeParse } from "../../lib/route";
 import { type Asked, chainAsked, chainHref, nameIn } from "./address";
+import { externalFind } from "./api";
 import { chainText, commandsSplit, lookOf, nameOfLink, wiresOf } from "./model";
 import { chainTarget } from "./target";
 
@@ -78,6 +79,11 @@ describe("the chain in the field at the top", () => {
     });
   });
 
+  it("is on the page of the source if the destination is a subnet", () => {
+    const to = { id: "", name: "subnet:printer", cvlan: "prod", external: "subnet:printer" };
+    expect(chainTarget("acme", chain([], { to }), "").href).toBe("#/acme/prod/web?to=subnet%3Aprinter");
+  });
+
   it("says that nothing is known to stop them", () => {
     const passes = chain([link("sender", "ok")], { passes: true, summary: "nothing keeps web from db" });
     expect(chainText(passes)).toBe("nothing keeps web from db.");
@@ -93,4 +99,15 @@ it.each([
   const parts = commandsSplit(text);
   expect(parts.filter(({ isCommand }) => isCommand).map((part) => part.text)).toEqual(commands);
   expect(parts.map((part) => part.text).join("")).toBe(commands.length > 0 ? text.replaceAll("`", "") : text);
+});
+
+it.each([
+  ["print", true, ["subnet:printer"]],
+  ["192.168.1.7", true, ["192.168.1.7"]],
+  ["subnet:fd00::/64", true, ["subnet:fd00::/64"]],
+  // A machine has this address.
+  ["10.64.0.7", false, []],
+  ["db", true, []],
+])("the field offers external addresses for %s", (text, offersTyped, names) => {
+  expect(externalFind(["internet", "subnet:printer"], text, offersTyped).map(({ name }) => name)).toEqual(names);
 });

@@ -10,7 +10,9 @@ import { CopyIcon } from "../../kit/copy";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { useExplanation } from "../access/api";
+import { endHref, endOf } from "../access/external";
 import { ruleHref } from "../access/rule-links";
+import { Warnings } from "../access/warnings";
 import { commandsSplit, lookOf, nameOfLink, type Wire, wiresOf } from "./model";
 
 interface PictureProps {
@@ -25,21 +27,24 @@ interface PictureProps {
 export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
   const { from, to, links } = chain;
   const wires = wiresOf(links);
-  const { data } = useExplanation(tenant.id, from?.id ?? "", to?.id ?? "", port);
+  const { data } = useExplanation(tenant.id, endOf(from), endOf(to), port);
   const rule = data?.items[0]?.rules[0]?.name;
   const machineHref = (node: PolicyNode | undefined) =>
-    node && node.id !== here ? routeHref(tenant.slug, node.cvlan, node.name) : undefined;
+    node && node.id !== here ? endHref(tenant.slug, node) : undefined;
   const hrefs: Readonly<Record<string, string | undefined>> = {
     sender: machineHref(from),
     rules: rule ? ruleHref(tenant.slug, rule) : routeHref(tenant.slug, ROUTE_ACCESS),
     receiver: machineHref(to),
   };
   return (
-    <ol aria-label={`From ${from?.name} to ${to?.name}`} className="mt-3 flex flex-col @3xl:flex-row">
-      {links.map((link, at) => (
-        <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefs[link.kind]} />
-      ))}
-    </ol>
+    <>
+      <ol aria-label={`From ${from?.name} to ${to?.name}`} className="mt-3 flex flex-col @3xl:flex-row">
+        {links.map((link, at) => (
+          <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefs[link.kind]} />
+        ))}
+      </ol>
+      <Warnings all={data?.items[0]?.warnings} className="mt-3 rounded-md" />
+    </>
   );
 }
 

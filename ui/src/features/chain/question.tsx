@@ -7,10 +7,12 @@ import { PickOne } from "../../kit/pick-one";
 import { routeGo, useRoute } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
 import { usePolicy } from "../access/api";
+import { externalSelectors } from "../access/external";
 import { useCvlans } from "../cvlan/api";
 import { useNodes } from "../node/api";
+import { useRoutes } from "../route";
 import { type Asked, chainAsked, chainHref, nameIn } from "./address";
-import { othersFind } from "./api";
+import { externalFind, othersFind } from "./api";
 
 interface QuestionProps {
   tenant: Tenant;
@@ -30,16 +32,24 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
   const [port, setPort] = useTyped(route, asked.port, (text) => write({ ...asked, port: text.trim() }));
   const go = (next: Partial<Asked>) => write({ ...asked, port: port.trim(), ...next });
   const isSender = asked.end === "from";
+  const policy = usePolicy(tenant.id).data?.items[0];
+  const routes = useRoutes(tenant.id).data?.items.filter(({ cvlanId }) => cvlanId === cvlan.id) ?? [];
+  const find = async (text: string, signal: AbortSignal) => {
+    const machines = await othersFind(node, cvlans, text, signal);
+    return [...machines, ...externalFind(externalSelectors(policy, routes), text, machines.length === 0)];
+  };
   const field = (
     <PickOne
       label="Other machine"
-      placeholder="another machine"
+      placeholder="a machine or subnet"
       value={other ? nameIn(cvlan.name, other) : asked.other}
-      find={(text, signal) => othersFind(node, cvlans, text, signal)}
+      find={find}
       onPick={(thing) => {
         // Several networks may have this name, and the page tells them apart only if it holds the machine.
         const isHeld = held.some(({ id }) => id === thing.id);
-        go({ other: isHeld ? nameIn(cvlan.name, thing) : thing.id });
+        const other = isHeld ? nameIn(cvlan.name, thing) : thing.id;
+        // External addresses are nearly always the destination. "Turn round" asks about an inbound route.
+        go(thing.cvlan === "" && !asked.other ? { other, end: "to" } : { other });
       }}
       className="w-52 phone:flex-1 phone:basis-3/4"
     />

@@ -1,12 +1,20 @@
-import type { Chain } from "../../gen/cvlan/v1/policy";
+import type { Chain, PolicyNode } from "../../gen/cvlan/v1/policy";
+import { endHref } from "../access/external";
 import type { Target } from "../find";
 import { chainHref, nameIn } from "./address";
 import { chainText, commandsSplit, stopOf } from "./model";
 
-/** A line of the field at the top that leads to the chain, on the page of the machine that is to be reached. */
+const NO_END: PolicyNode = { id: "", name: "", cvlan: "" };
+
+/** The chain is on the page of the destination, or of the source if the destination is not a machine. */
+function hrefOf(tenant: string, { from = NO_END, to = NO_END }: Chain, port: string): string {
+  if (!to.external) return chainHref(tenant, to, { end: "from", other: nameIn(to.cvlan, from), port });
+  return from.external ? endHref(tenant, to) : chainHref(tenant, from, { end: "to", other: to.name, port });
+}
+
+/** A line of the field at the top that leads to the chain. */
 export function chainTarget(tenant: string, chain: Chain, port: string): Target {
-  const { from = { name: "", cvlan: "" }, to = { name: "", cvlan: "" } } = chain;
-  const href = chainHref(tenant, to, { end: "from", other: nameIn(to.cvlan, from), port });
+  const href = hrefOf(tenant, chain, port);
   const remedy = commandsSplit(stopOf(chain)?.remedy ?? "").map(({ text }) => text);
   return { kind: "why", name: chainText(chain), more: remedy.join(""), href };
 }

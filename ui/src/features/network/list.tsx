@@ -3,6 +3,8 @@ import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
+import { prefixSelector, whoHref } from "../access/external";
+import { WhoLink } from "../access/rule-links";
 import { RouteAddDialog, RouteApproveDialog } from "../route";
 import { mayManageNetworks } from "../user/model";
 import type { Carrier } from "./carriers";
@@ -66,7 +68,7 @@ interface LineProps {
 }
 
 function WayLine({ tenant, way, mayWrite }: LineProps) {
-  const { name, place, tone, text, remedy, carriers, offer } = way;
+  const { name, place, tone, text, remedy, carriers, offer, route } = way;
   return (
     <li className="grid items-start gap-x-4 gap-y-0.5 border-b border-line/60 px-4 py-2.5 @min-[50rem]:grid-cols-[minmax(0,15rem)_minmax(0,2fr)_minmax(0,1fr)_5.5rem]">
       <span className="flex min-w-0 items-start gap-2.5">
@@ -92,6 +94,10 @@ function WayLine({ tenant, way, mayWrite }: LineProps) {
         >
           Approve
         </Button>
+      ) : route && !offer ? (
+        <span className="flex justify-end @max-[50rem]:ml-6 @max-[50rem]:justify-start">
+          <WhoLink href={whoHref(tenant, prefixSelector(place), route.cvlan)} name={place} />
+        </span>
       ) : (
         <span className="@max-[50rem]:hidden" />
       )}

@@ -26,7 +26,7 @@ export function wayOut(routes: readonly [Route, ...Route[]], { gateway, site, ..
   const name = site?.name ?? named ?? (isExit ? "Internet" : "");
   const way = (tone: Tone, text: string, remedy = ""): Way => ({
     ...{ key: first.id, cvlanId: first.cvlanId, tone, text, remedy, place: first.prefix, carriers, isExit },
-    ...{ name, end: name || first.prefix },
+    ...{ name, end: name || first.prefix, route: first },
     loss: isExit ? "machines that chose it have no internet" : "no machine gets there",
     left: home && `the site's router waits for ${home}`,
   });

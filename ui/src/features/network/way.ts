@@ -26,4 +26,6 @@ export interface Way {
   isExit: boolean;
   /** A machine offers it, and somebody has to approve that. */
   offer?: Route;
+  /** The first route of a way out. */
+  route?: Route;
 }

@@ -1,0 +1,38 @@
+/** External addresses: subnets and the internet, as selectors and as the ends of a question. */
+import type { Policy, PolicyNode, PolicySubnet } from "../../gen/cvlan/v1/policy";
+import type { Route } from "../../gen/cvlan/v1/route";
+import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+
+export const INTERNET = "internet";
+
+export const subnetsOf = (policy: Policy | undefined): PolicySubnet[] => policy?.subnets?.items ?? [];
+
+/** Returns true for `subnet:NAME`, `subnet:CIDR` and `internet`. */
+export const isExternal = (term: string): boolean => term === INTERNET || term.startsWith("subnet:");
+
+/** The selector for the addresses behind a route. A default route leads to the internet. */
+export const prefixSelector = (prefix: string): string => (prefix.endsWith("/0") ? INTERNET : `subnet:${prefix}`);
+
+/** The prefixes of routes, sorted and unique, without default routes. */
+export const routedPrefixes = (routes: readonly Pick<Route, "prefix">[]): string[] =>
+  [...new Set(routes.map(({ prefix }) => prefix))]
+    .filter((prefix) => !prefix.endsWith("/0"))
+    .sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
+
+/** Suggestions for a field: the internet, named subnets, and the prefixes of routes. */
+export const externalSelectors = (policy: Policy | undefined, routes: readonly Pick<Route, "prefix">[]): string[] => [
+  INTERNET,
+  ...subnetsOf(policy).map(({ name }) => `subnet:${name}`),
+  ...routedPrefixes(routes).map(prefixSelector),
+];
+
+/** Identifies an end in a request. External addresses have no id. */
+export const endOf = (node: PolicyNode | undefined): string => node?.id || node?.name || "";
+
+/** The page that lists who can reach external addresses. An empty `cvlan` leaves the choice to the page. */
+export const whoHref = (tenant: string, to: string, cvlan = "") =>
+  routeHref(tenant, ROUTE_ACCESS, "", { show: "subnets", to, cvlan });
+
+/** The page of a machine, or of external addresses. */
+export const endHref = (tenant: string, { name, cvlan, external }: PolicyNode): string =>
+  external ? whoHref(tenant, name, cvlan) : routeHref(tenant, cvlan, name);

@@ -1,0 +1,112 @@
+/** The policy's `routers` mode, and the switch to `separate`. */
+
+import { useState } from "react";
+import type { Tenant } from "../../api/types";
+import type { Policy, PolicySeparation } from "../../gen/cvlan/v1/policy";
+import { Button } from "../../kit/button";
+import { FormDialog } from "../../kit/dialog";
+import { dialogOpen } from "../../kit/open";
+import { Waiting } from "../../kit/panel";
+import { ProblemBox } from "../../kit/problem";
+import { count } from "../../lib/format";
+import { usePolicy, useSeparateRouters, useSeparation } from "./api";
+import { changedOr, Preview, RollbackChoice } from "./preview";
+import { TRIAL_S } from "./trial";
+import { routersNamedText, ruleText } from "./words";
+
+/** Maximum number of changed rules that the dialog lists. */
+const CHANGED_SHOWN = 200;
+
+interface ModeProps {
+  tenant: Tenant;
+  policy: Policy;
+  mayWrite: boolean;
+}
+
+export function RoutersMode({ tenant, policy, mayWrite }: ModeProps) {
+  const isSeparate = policy.routers === "separate";
+  const named: string[] = policy.routersNamed ?? [];
+  const isSuggested = !isSeparate && named.length > 0;
+  const separate = () => dialogOpen((close) => <SeparateDialog tenantId={tenant.id} onClose={close} />);
+  return (
+    <section
+      aria-label="Routers"
+      className={`flex flex-wrap items-center gap-x-3 gap-y-2 border-b px-4 py-2 ${isSuggested ? "bg-wash" : ""}`}
+    >
+      <div className="min-w-0 flex-1 basis-64 wrap-anywhere">
+        <p>
+          <code className="mono font-semibold">routers: {policy.routers ?? "include-subnets"}</code>{" "}
+          <span className="text-muted">
+            {isSeparate
+              ? "A rule that names a router covers only the router. Addresses behind it need subnet:, internet or any."
+              : "A rule that names a router or an exit node also covers the addresses behind it."}
+          </span>
+        </p>
+        {isSuggested && <p>{routersNamedText(named)} Separate routers to control each subnet by itself.</p>}
+      </div>
+      {mayWrite && !isSeparate && (
+        <Button look={isSuggested ? "plain" : "quiet"} onClick={separate}>
+          Separate routers…
+        </Button>
+      )}
+    </section>
+  );
+}
+
+function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () => void }) {
+  const policy = usePolicy(tenantId).data?.items[0];
+  const revision = policy?.revision ?? "";
+  const { data, error, refetch } = useSeparation(tenantId, revision);
+  const separate = useSeparateRouters(tenantId);
+  const [rollsBack, setRollsBack] = useState(true);
+  return (
+    <FormDialog
+      wide
+      title="Separate routers from their subnets"
+      action="Separate routers"
+      ready={data !== undefined}
+      onClose={onClose}
+      onSubmit={async () => {
+        await separate(rollsBack ? TRIAL_S : 0, revision).catch((failed) => Promise.reject(changedOr(failed)));
+        onClose();
+      }}
+    >
+      <p>
+        Afterwards a rule that names a router covers only the router. The controller adds subnet: and internet selectors
+        that keep today's access. You can then narrow them.
+      </p>
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={3} />)}
+      {data && <ChangedRules separation={data} before={policy} />}
+      {data && (
+        <div className="overflow-hidden rounded-lg border">
+          <Preview found={data.preview} verb="apply" />
+        </div>
+      )}
+      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+    </FormDialog>
+  );
+}
+
+function ChangedRules({ separation, before }: { separation: PolicySeparation; before: Policy | undefined }) {
+  const names = new Set(separation.changedRules);
+  const rules = separation.policy?.rules.filter(({ name }) => names.has(name)) ?? [];
+  return (
+    <section aria-label="Changed rules">
+      <h3 className="label border-b pb-1.5">Changed rules</h3>
+      {rules.length === 0 && <p className="py-1.5 text-muted">No rule has to change.</p>}
+      <ul className="divide-y divide-line/60">
+        {rules.slice(0, CHANGED_SHOWN).map((rule) => {
+          const old = before?.rules.find(({ name }) => name === rule.name);
+          return (
+            <li key={rule.name} className="py-1.5 wrap-anywhere">
+              <strong className="font-semibold">{rule.name}</strong>
+              {!old && " (new)"}: {ruleText(rule)}
+              {old && <span className="block text-xs text-muted">Before: {ruleText(old)}</span>}
+            </li>
+          );
+        })}
+      </ul>
+      {rules.length > CHANGED_SHOWN && <p className="text-muted">And {count(rules.length - CHANGED_SHOWN)} more.</p>}
+    </section>
+  );
+}

@@ -1,0 +1,37 @@
+import type { Tenant } from "../../api/types";
+import { StateMark } from "../../kit/state";
+import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+import { usePolicy } from "./api";
+import { failingText } from "./words";
+
+/** The controller's warnings, such as a selector that matches nothing or a gateway that enforces nothing. */
+export function Warnings({ all = [], className = "" }: { all: readonly string[] | undefined; className?: string }) {
+  if (all.length === 0) return null;
+  return (
+    <ul aria-label="Warnings" className={`bg-warn-wash px-4 py-2 ${className}`}>
+      {[...new Set(all)].map((warning) => (
+        <li key={warning} className="flex items-start gap-2 py-0.5">
+          <StateMark tone="warn" className="mt-0.75" />
+          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{warning}</span>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+/** A banner while policy tests fail. A test can begin to fail without an edit, for example when a rule expires. */
+export function FailingTests({ tenant }: { tenant: Tenant }) {
+  const failing = usePolicy(tenant.id).data?.items[0]?.failingTests;
+  if (!failing) return null;
+  return (
+    <section aria-label="Failing tests" className="flex items-start gap-2.5 border-b bg-bad-wash px-4 py-2.5">
+      <StateMark tone="bad" className="mt-0.75" />
+      <p role="status" className="min-w-0">
+        <a href={routeHref(tenant.slug, ROUTE_ACCESS, "", { show: "tests" })} className="font-semibold underline">
+          {failingText(failing)}.
+        </a>{" "}
+        The rules allow or deny something other than you specified.
+      </p>
+    </section>
+  );
+}
