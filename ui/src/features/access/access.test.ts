@@ -63,13 +63,13 @@ it.each([
   expect(termHref("acme", condition)).toBe(href);
 });
 
-it("external addresses are identified by name, and lead to who can reach them", () => {
+it("external addresses are identified by their selector, and lead to who can reach them", () => {
   const machine = { id: "7", name: "web", cvlan: "prod" };
   const host = { id: "", name: "192.168.1.77", cvlan: "prod", external: "subnet:192.168.1.77/32" };
-  expect([machine, host].map(endOf)).toEqual(["7", "192.168.1.77"]);
+  expect([machine, host].map(endOf)).toEqual(["7", "subnet:192.168.1.77/32"]);
   expect([machine, host].map((end) => endHref("acme", end))).toEqual([
     "#/acme/prod/web",
-    "#/acme/~access?show=subnets&to=192.168.1.77&cvlan=prod",
+    "#/acme/~access?show=subnets&to=subnet%3A192.168.1.77%2F32%2Bcvlan%3Aprod",
   ]);
   expect(["10.0.0.0/8", "0.0.0.0/0", "::/0"].map(prefixSelector)).toEqual([
     "subnet:10.0.0.0/8",

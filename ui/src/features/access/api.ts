@@ -62,12 +62,12 @@ export const useCheck = (tenantId: string) =>
 /** `from`: the machines that this one may reach. `to`: those that may reach it. */
 export type Direction = "from" | "to";
 
-/** The first machines at the other end, by name. `end` is a machine or external addresses; `cvlan` may be empty. */
-export const useReach = (tenantId: string, direction: Direction, end: string, most: number, cvlan = "") =>
+/** The first machines at the other end, by name. `end` is a machine or external addresses. */
+export const useReach = (tenantId: string, direction: Direction, end: string, most: number) =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "who", direction, end, String(most), cvlan],
+    queryKey: ["policy-answers", tenantId, "who", direction, end, String(most)],
     queryFn: ({ signal }) => {
-      const query = new URLSearchParams({ [direction]: end, limit: String(most), ...(cvlan && { cvlan }) });
+      const query = new URLSearchParams({ [direction]: end, limit: String(most) });
       return answerRead(`${path(tenantId)}/who?${query}`, REACH, signal);
     },
     placeholderData: keepPreviousData,

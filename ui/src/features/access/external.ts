@@ -26,13 +26,15 @@ export const externalSelectors = (policy: Policy | undefined, routes: readonly P
   ...routedPrefixes(routes).map(prefixSelector),
 ];
 
-/** Identifies an end in a request. External addresses have no id. */
-export const endOf = (node: PolicyNode | undefined): string => node?.id || node?.name || "";
+/** Identifies an end in a request. External addresses have no id, and their name may list exclusions. */
+export const endOf = (node: PolicyNode | undefined): string => node?.id || node?.external || "";
 
-/** The page that lists who can reach external addresses. An empty `cvlan` leaves the choice to the page. */
-export const whoHref = (tenant: string, to: string, cvlan = "") =>
-  routeHref(tenant, ROUTE_ACCESS, "", { show: "subnets", to, cvlan });
+/** The page that lists who can reach external addresses. Several CVLANs may route a prefix, so `cvlan` narrows it. */
+export function whoHref(tenant: string, selector: string, cvlan = ""): string {
+  const to = cvlan && !selector.includes("cvlan:") ? `${selector}+cvlan:${cvlan}` : selector;
+  return routeHref(tenant, ROUTE_ACCESS, "", { show: "subnets", to });
+}
 
 /** The page of a machine, or of external addresses. */
 export const endHref = (tenant: string, { name, cvlan, external }: PolicyNode): string =>
-  external ? whoHref(tenant, name, cvlan) : routeHref(tenant, cvlan, name);
+  external ? whoHref(tenant, external, cvlan) : routeHref(tenant, cvlan, name);

@@ -40,15 +40,13 @@ interface EndProps {
 }
 
 interface ReachProps extends EndProps {
-  /** The CVLAN in which external addresses are meant. */
-  cvlan?: string;
   title: string;
   none: string;
 }
 
-export function Reach({ tenant, end, cvlan, direction, title, none }: ReachProps) {
+export function Reach({ tenant, end, direction, title, none }: ReachProps) {
   const [most, setMost] = useState(FIRST);
-  const { data, error, refetch } = useReach(tenant.id, direction, end, most, cvlan);
+  const { data, error, refetch } = useReach(tenant.id, direction, end, most);
   const list = data?.items[0];
   const external = list?.external?.items ?? [];
   const lines = [...external.slice(0, most), ...(list?.items ?? [])];
@@ -61,7 +59,7 @@ export function Reach({ tenant, end, cvlan, direction, title, none }: ReachProps
       <ul className="divide-y divide-line/60">
         {lines.map((reach) => (
           <Line
-            key={`${endOf(reach.node)} ${reach.open}`}
+            key={`${reach.node?.id} ${reach.node?.name} ${reach.node?.via}`}
             {...{ tenant, end, direction, reach }}
             shown={list?.warnings ?? []}
           />
@@ -82,7 +80,7 @@ interface LineProps extends EndProps {
   shown: readonly string[];
 }
 
-function Line({ tenant, end, direction, shown, reach: { node: other, open } }: LineProps) {
+function Line({ tenant, end, direction, shown, reach: { node: other, open, partly } }: LineProps) {
   const { name = "", external, via = [] } = other ?? {};
   const [from, to] = direction === "to" ? [endOf(other), end] : [end, endOf(other)];
   const found = useExplanation(tenant.id, from, to).data?.items[0];
@@ -96,6 +94,7 @@ function Line({ tenant, end, direction, shown, reach: { node: other, open } }: L
           {external ? wordsOf(name) : name}
         </a>{" "}
         {openText(open)}
+        {partly && ", for only some of the addresses"}
         {via.length > 0 && <span className="text-muted"> via {either(via)}</span>}
       </span>
       <span className="max-w-1/2 text-xs text-muted">

@@ -41,6 +41,9 @@ export function untilText(until: string | undefined): string {
   return new Date(time.getTime() - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
 }
 
+const MISSING = "Say which machines, what they reach, and on which ports. Then this shows who loses and who gains.";
+const EXPIRED = "The end is in the past. Choose a later time, or leave it empty.";
+
 interface RuleFormProps {
   tenantId: string;
   policy: Policy;
@@ -69,6 +72,8 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
   // A field shows no seconds. A time that the user left alone stays as it was.
   const isTimeKept = until === untilText(before?.until);
   const ends = isTimeKept ? before?.until : until && new Date(until).toISOString();
+  // The controller skips expired rules in a whole policy, so saving would silently delete the rule.
+  const isExpired = !isTimeKept && Date.parse(ends || "") <= Date.now();
   const after: PolicyRule = {
     name: name.trim(),
     allow: deny ? [] : (ports ?? ["all"]),
@@ -83,11 +88,7 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
     <EditBox
       {...{ tenantId, policy, onClose }}
       edit={{ list: "rules", before, after }}
-      missing={
-        isMissing
-          ? "Say which machines, what they reach, and on which ports. Then this shows who loses and who gains."
-          : ""
-      }
+      missing={isMissing ? MISSING : isExpired ? EXPIRED : ""}
       action={rule ? "Save" : "Add rule"}
     >
       {(fault) => (

@@ -3,9 +3,9 @@ import { useEffect, useId, useRef } from "react";
 import type { Tenant } from "../../api/types";
 import { type Route, routeGo } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
-import { useCvlans } from "../cvlan/api";
 import { whoHref } from "./external";
 import { Reach } from "./reach";
+import { wordsOf } from "./words";
 
 /** Maximum number of suggestions. */
 const OFFERED = 50;
@@ -19,11 +19,8 @@ interface WhoProps {
 
 export function WhoReaches({ tenant, route, known }: WhoProps) {
   const id = useId();
-  const query = new URLSearchParams(route.query);
-  const [to, cvlan] = [query.get("to") ?? "", query.get("cvlan") ?? ""];
-  const cvlans = useCvlans(tenant.id).data?.items ?? [];
-  const go = (end: string, network: string) => routeGo(whoHref(tenant.slug, end.trim(), network), true);
-  const [typed, setTyped] = useTyped(route, to, (text) => go(text, cvlan));
+  const to = new URLSearchParams(route.query).get("to") ?? "";
+  const [typed, setTyped] = useTyped(route, to, (text) => routeGo(whoHref(tenant.slug, text.trim()), true));
   const section = useRef<HTMLElement>(null);
   useEffect(() => {
     if (to) section.current?.scrollIntoView({ block: "nearest" });
@@ -36,7 +33,7 @@ export function WhoReaches({ tenant, route, known }: WhoProps) {
           id={id}
           list={`${id}-known`}
           placeholder="a subnet, an address or internet"
-          className="input w-64 font-normal phone:flex-1"
+          className="input w-80 font-normal phone:flex-1"
           autoComplete="off"
           autoCapitalize="off"
           spellCheck={false}
@@ -51,30 +48,15 @@ export function WhoReaches({ tenant, route, known }: WhoProps) {
               <option key={word} value={word} />
             ))}
         </datalist>
-        {cvlans.length > 1 && (
-          <select
-            aria-label="Network"
-            className="input w-auto max-w-full font-normal"
-            value={cvlan}
-            onChange={(event) => go(typed, event.target.value)}
-          >
-            <option value="">in the network that routes it</option>
-            {cvlans.map(({ name }) => (
-              <option key={name} value={name}>
-                in {name}
-              </option>
-            ))}
-          </select>
-        )}
       </div>
       {to && (
         <div className="max-w-3xl">
           <Reach
-            key={`${to} ${cvlan}`}
-            {...{ tenant, cvlan }}
+            key={to}
+            tenant={tenant}
             end={to}
             direction="to"
-            title={`May reach ${to}`}
+            title={`May reach ${wordsOf(to)}`}
             none="No machine may reach it."
           />
         </div>
