@@ -74,7 +74,7 @@ stages_report() {
 }
 
 stage_tools() {
-  deploy/tools.sh ip nft mkfs.ext4 ping chromium go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
+  deploy/tools.sh ip nft mkfs.ext4 ping chromium-headless-shell go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
     systemd-nspawn mmdebstrap
   make --no-print-directory ui/node_modules/.stamp
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca

@@ -1,6 +1,9 @@
 /** Looks for what people with a screen reader, a keyboard or weak eyes would stumble over. */
 import assert from "node:assert/strict";
-import axe from "axe-core";
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+
+const AXE_SOURCE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 const DESK = { width: 1440, height: 900 };
 const PHONE = { width: 390, height: 844 };
@@ -18,8 +21,10 @@ const VARIANTS = [
 ];
 
 async function axeRun(page, options = {}) {
-  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(axe.source);
-  return (await page.evaluate((each) => globalThis.axe.run(each), options)).violations;
+  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(`${AXE_SOURCE};0`);
+  // Describing and transferring the elements that pass would cost more than the checks themselves.
+  const run = async (each) => (await globalThis.axe.run({ ...each, resultTypes: ["violations"] })).violations;
+  return page.evaluate(run, options);
 }
 
 /** Checks the page in each variant. `shot` gets a name for each picture. */

@@ -3,7 +3,8 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
-const NAMES = ["chromium", "chromium-browser", "google-chrome"];
+/** The headless shell comes first: it has no browser interface to start and draw, which saves much CPU time. */
+const NAMES = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
 
 /** Returns the path of a program on PATH, or undefined. */
 export const which = (name) =>
@@ -16,5 +17,5 @@ export function browserStart() {
   const { CHROMIUM } = process.env;
   const executablePath = CHROMIUM ? (which(CHROMIUM) ?? CHROMIUM) : NAMES.map(which).find(Boolean);
   if (!executablePath) throw new Error("chromium is not on PATH: install it, or set CHROMIUM to its path");
-  return chromium.launch({ executablePath, args: ["--no-sandbox", "--disable-dev-shm-usage"] });
+  return chromium.launch({ executablePath, args: ["--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu"] });
 }

@@ -16,6 +16,7 @@ import {
   shot,
   step,
   title,
+  watchChanges,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -49,6 +50,8 @@ function publicHalf(privateKey) {
   const { x } = createPublicKey(createPrivateKey({ key: der, format: "der", type: "pkcs8" })).export({ format: "jwk" });
   return Buffer.from(x, "base64url").toString("base64");
 }
+
+watchChanges();
 
 step("a CVLAN with a device in it", async () => {
   await page.goto(controller.url);

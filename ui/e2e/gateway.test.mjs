@@ -14,6 +14,7 @@ import {
   said,
   shot,
   step,
+  watchChanges,
   wgKey,
 } from "./stage.mjs";
 import { vrouterStart } from "./vrouter.mjs";
@@ -28,6 +29,8 @@ let vrouter;
 let endpoint;
 
 after(() => vrouter?.stop());
+
+watchChanges();
 
 step("a vrouter is added, and the page shows its token with the commands for its host", async () => {
   await page.goto(`${controller.url}#/~vrouters`);

@@ -12,6 +12,7 @@ import {
   said,
   shot,
   step,
+  watchChanges,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -20,6 +21,8 @@ const slug = `groups-${run}`;
 const groups = () => page.getByRole("region", { name: "Groups" });
 const group = (name) => groups().getByRole("listitem").filter({ hasText: name }).first();
 const dialog = (name) => page.getByRole("dialog", { name });
+
+watchChanges();
 
 step("a tenant with machines and users", async () => {
   await page.goto(`${controller.url}#/${slug}/~access?show=groups`);

@@ -3,7 +3,17 @@ import { headingsCheck } from "./axe.mjs";
 import { controller, elsewhere, logIn, page, run, settled, step, title } from "./stage.mjs";
 
 const [full, empty, bare] = ["full", "empty", "bare"].map((name) => `${name}-${run}`);
-const PAGES = ["", "/~networks", "/~access", "/~access?show=groups", "/~people", "/~api-keys", "/~changes", "/nowhere"];
+const PAGES = [
+  "",
+  "/~networks",
+  "/~access",
+  "/~access?show=groups",
+  "/~access?show=subnets",
+  "/~people",
+  "/~api-keys",
+  "/~changes",
+  "/nowhere",
+];
 
 async function check(path) {
   await page.goto(`${controller.url}#/${path}`);

@@ -1,47 +1,18 @@
 /** The page of a machine whose cvland has stopped: its fault, routes, groups and history. */
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { after } from "node:test";
+import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
-import { freePort, programPath } from "./controller.mjs";
 import { contextNew, controller, elsewhere, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
 
 const slug = `machine-${run}`;
 const tenant = `/tenants/${slug}`;
-const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-machine-"));
-const programs = new Map();
+let agent;
 
 const section = (name, of = page) => of.getByRole("region", { name, exact: true });
 const lines = (name) => section(name).getByRole("listitem");
 
-async function agentStart(token) {
-  const env = {
-    ...process.env,
-    CVLAN_HOSTS_FILE: "none",
-    CVLAN_HOSTNAME: "nas",
-    CVLAN_TOKEN: token,
-    CVLAN_STATE_DIR: join(directory, "ctrl"),
-    CVLAN_CVLAND_SOCKET: join(directory, "cvland.sock"),
-    CVLAN_CVLAND_STATE_DIR: join(directory, "cvland"),
-    CVLAN_USERSPACE: "1",
-    CVLAN_LISTEN_PORT: String(await freePort()),
-    CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
-  };
-  for (const name of ["cvland", "cvlan-ctrl"]) programs.set(name, spawn(programPath(name), { stdio: "ignore", env }));
-}
-
-async function stop(name) {
-  if (programs.get(name).kill("SIGTERM")) await once(programs.get(name), "exit");
-}
-
-after(async () => {
-  for (const name of programs.keys()) await stop(name);
-  rmSync(directory, { recursive: true, force: true });
-});
+after(() => agent?.stop());
 
 step("the menu counts the machines, until it has to count faults", async () => {
   await elsewhere("POST", "/tenants", { slug });
@@ -55,9 +26,9 @@ step("the menu counts the machines, until it has to count faults", async () => {
   await elsewhere("DELETE", `${tenant}/nodes/d`);
   await live(menu("Machines").getByText("3", { exact: true }));
   const { secret } = await elsewhere("POST", `${tenant}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
-  await agentStart(secret);
+  agent = await agentStart("nas", secret);
   await page.getByRole("row").filter({ hasText: "nas" }).getByText("Works", { exact: true }).waitFor();
-  await stop("cvland");
+  await agent.stopProgram("cvland");
   await menu("Machines").getByRole("img", { name: "1 need you" }).waitFor();
   assert.equal(await menu("Machines").textContent(), "Machines1");
 });

@@ -1,6 +1,20 @@
 /** The machines of all networks: filtered by words, walked by keyboard, changed together. As page.test.mjs. */
 import assert from "node:assert/strict";
-import { complaints, controller, elsewhere, live, logIn, page, run, said, shot, step, title, wgKey } from "./stage.mjs";
+import {
+  complaints,
+  controller,
+  elsewhere,
+  live,
+  logIn,
+  page,
+  run,
+  said,
+  shot,
+  step,
+  title,
+  watchChanges,
+  wgKey,
+} from "./stage.mjs";
 import { until } from "./wait.mjs";
 
 const slug = `many-${run}`;
@@ -13,6 +27,8 @@ const listed = (...names) =>
     (wanted) => [...document.querySelectorAll("tr a")].map((link) => link.ariaLabel).join(" ") === wanted,
     names.join(" "),
   );
+
+watchChanges();
 
 step("machines of two networks are in a single list", async () => {
   await page.goto(`${controller.url}#/${slug}`);

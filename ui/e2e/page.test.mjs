@@ -18,6 +18,7 @@ import {
   step,
   tenantNew,
   title,
+  watchChanges,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
@@ -41,6 +42,8 @@ const network = async (name) => {
   await page.goto(`${controller.url}#/${slug}/${name}`);
   await title(name).waitFor();
 };
+
+watchChanges();
 
 step("the page comes with a policy that lets nothing else in", async () => {
   const response = await page.goto(controller.url);

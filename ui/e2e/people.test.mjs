@@ -16,6 +16,7 @@ import {
   step,
   tenantNew,
   title,
+  watchChanges,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
@@ -33,6 +34,8 @@ const person = (name, of = page) => people(of).getByRole("listitem").filter({ ha
 const dialog = (name) => page.getByRole("dialog", { name });
 
 const ended = () => theirs.getByText("Your session has ended").waitFor();
+
+watchChanges();
 
 step("a page for who administrates, and one for who is administrated", async () => {
   const context = await contextNew();

@@ -156,6 +156,8 @@ export async function contextNew(options = {}) {
   const context = await browser.newContext({
     ignoreHTTPSErrors: true,
     viewport: { width: 1440, height: 900 },
+    // Each frame of an animation is drawn in software.
+    reducedMotion: "reduce",
     ...options,
   });
   context.setDefaultTimeout(PATIENCE);
@@ -182,20 +184,33 @@ export async function elsewhere(method, path, body) {
   return response.status() === 204 ? undefined : response.json();
 }
 
-before(async () => {
+async function start() {
   controller = await controllerStart();
   origin = new URL(controller.url).origin;
   browser = await browserStart();
-  const context = await contextNew({ colorScheme: "dark" });
-  page = await context.newPage();
+  page = await (await contextNew({ colorScheme: "dark" })).newPage();
   watch(page);
-  // Tabs of one context share their session.
-  changes = await (await contextNew({ colorScheme: "dark" })).newPage();
-  changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));
-  await changes.goto(`${controller.url}#/~changes`);
-  await logIn(changes, controller.user, controller.password);
-  await changes.getByRole("region", { name: "Changes" }).waitFor();
-});
+}
+
+let started;
+const startOnce = () => {
+  started ??= start();
+  return started;
+};
+before(startOnce);
+
+/** Opens `changes` before the first step. Only files that use `said` pay for the second tab and its login. */
+export function watchChanges() {
+  before(async () => {
+    await startOnce();
+    // Tabs of one context share their session.
+    changes = await (await contextNew({ colorScheme: "dark" })).newPage();
+    changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));
+    await changes.goto(`${controller.url}#/~changes`);
+    await logIn(changes, controller.user, controller.password);
+    await changes.getByRole("region", { name: "Changes" }).waitFor();
+  });
+}
 
 after(async () => {
   await browser?.close();
