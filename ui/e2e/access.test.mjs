@@ -1,5 +1,7 @@
 /** Access rules: who may reach what, and what a change of that does before it is saved. As page.test.mjs. */
 import assert from "node:assert/strict";
+import { after } from "node:test";
+import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
 import {
   complaints,
@@ -8,12 +10,14 @@ import {
   fitsWidth,
   live,
   logIn,
+  menu,
   page,
   run,
   said,
   shot,
   step,
   title,
+  watchChanges,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -23,6 +27,16 @@ const rule = (text) => page.getByRole("listitem").filter({ hasText: text }).firs
 const form = (name) => page.getByRole("form", { name });
 const effect = (of) => of.getByRole("region", { name: "What it does" });
 const tab = (name) => page.getByRole("navigation", { name: "Parts of this page" }).getByRole("link", { name });
+const policy = () => elsewhere("GET", `/tenants/${slug}/policy`);
+const ruleNamed = async (name) => (await policy()).rules.find((each) => each.name === name);
+const keepChange = async () => {
+  const trial = page.getByRole("region", { name: "Unconfirmed change" });
+  await trial.getByRole("button", { name: "Keep it" }).click();
+  await trial.waitFor({ state: "detached" });
+};
+
+let router;
+after(() => router?.stop());
 
 /** Asks the field at the top. */
 async function ask(question, answer) {
@@ -32,6 +46,8 @@ async function ask(question, answer) {
   await goTo.getByRole("option", { name: answer }).waitFor();
   return goTo;
 }
+
+watchChanges();
 
 step("every tenant begins with a rule, which is a sentence", async () => {
   await page.goto(`${controller.url}#/${slug}/~access`);
@@ -62,7 +78,7 @@ step("a new rule is typed, and a fault stands beside its field", async () => {
 
 step("the controller says who loses before the rule is saved, and the answer changes", async () => {
   const add = form("Add rule");
-  // By keyboard alone. A name that a single tag has needs no word before it.
+  // By keyboard alone.
   await add.getByLabel("Machines", { exact: true }).fill("");
   await page.keyboard.type("tag:ci");
   await page.keyboard.press("Enter");
@@ -72,6 +88,9 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await page.keyboard.press("Tab");
   await page.keyboard.type("all");
   await add.getByLabel("Name").fill("db-closed");
+  await add.getByLabel("Ends").fill("2020-01-01T00:00");
+  await add.getByText("The end is in the past").waitFor();
+  await add.getByLabel("Ends").fill("");
   await effect(add).getByText("ci loses access to db on all ports").waitFor();
   await axeCheck(page, "access-preview", shot);
   await page.keyboard.press("Control+Enter");
@@ -141,7 +160,7 @@ step("a test keeps a rule from being deleted", async () => {
   complaints.length = 0;
 });
 
-step("a rule that somebody else changes meanwhile says so", async () => {
+step("a stale edit or deletion does not overwrite a newer rule", async () => {
   await page.getByRole("button", { name: "Edit db-closed" }).click();
   const edit = form("Save");
   await edit.getByLabel("on", { exact: true }).waitFor();
@@ -149,6 +168,26 @@ step("a rule that somebody else changes meanwhile says so", async () => {
   const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until: end };
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
   await live(edit.getByText("Somebody else has changed this meanwhile"));
+  await edit.getByText("Their version: tag ci never reach tag db on tcp/22, until").waitFor();
+  // The preview is there, so only the conflict holds the button.
+  await effect(edit).waitFor();
+  const save = edit.getByRole("button", { name: "Save" });
+  assert(await save.isDisabled());
+  await shot("access-stale");
+  await edit.getByLabel("Discard their change").check();
+  await until(async () => assert(await save.isEnabled()));
+  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [{ ...theirs, deny: ["tcp/23"] }] });
+  await live(edit.getByText("on tcp/23, until"));
+  await effect(edit).waitFor();
+  assert(await save.isDisabled(), "the consent was for the version before");
+  await page.keyboard.press("Escape");
+  await page.getByRole("button", { name: "Delete db-closed" }).click();
+  const remove = form("Delete db-closed");
+  await remove.waitFor();
+  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
+  await live(remove.getByText("on tcp/22, until"));
+  await effect(remove).waitFor();
+  assert(await remove.getByRole("button", { name: "Delete db-closed" }).isDisabled());
   await page.keyboard.press("Escape");
   await rule("tag ci 1 machine never reach tag db 1 machine on tcp/22")
     .getByText(/ends .*, in 7h/)
@@ -161,16 +200,132 @@ step("a service gives ports a name", async () => {
   await page.keyboard.press("n");
   const add = form("Add service");
   await add.getByLabel("Name").fill("postgres");
+  await add.getByLabel("Ports").fill("tcp/70000");
+  await until(async () => assert.equal(await add.getByLabel("Ports").getAttribute("aria-invalid"), "true"));
   await add.getByLabel("Ports").fill("5432");
-  await add.getByText("say its protocol: tcp/5432 or udp/5432").waitFor();
-  await add.getByLabel("Ports").fill("tcp/5432");
   await add.getByRole("button", { name: "Add service" }).click();
   await live(rule("postgres is tcp/5432"));
   complaints.length = 0;
 });
 
+step("a machine that joins breaks a test, and the overview says so", async () => {
+  await keepChange();
+  await tab("Tests").click();
+  await page.getByRole("button", { name: "Test", exact: true }).click();
+  const add = form("Add test");
+  await add.getByLabel("Machines", { exact: true }).fill("tag:router");
+  await add.getByLabel("reach", { exact: true }).fill("node:db");
+  await add.getByLabel("on", { exact: true }).fill("22");
+  await effect(add).getByRole("list", { name: "Warnings" }).getByText("tag:router").waitFor();
+  await add.getByRole("button", { name: "Add test" }).click();
+  await add.waitFor({ state: "detached" });
+  await menu("Machines").click();
+  const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, tags: ["router"] };
+  router = await agentStart("nas", (await elsewhere("POST", `/tenants/${slug}/tokens`, token)).secret);
+  const failing = page.getByRole("region", { name: "Failing tests" });
+  await live(failing);
+  await menu("Access").getByRole("img", { name: "1 access test fails" }).waitFor();
+  await shot("access-failing-overview");
+  await failing.getByRole("link", { name: "1 access test fails" }).click();
+  await page.getByRole("button", { name: /^Delete the test: tag router/ }).click();
+  await axeCheck(page, "access-failing", shot);
+  await form("Delete test").getByRole("button", { name: "Delete test" }).click();
+  await live(failing, { state: "detached" });
+});
+
+step("a subnet gets a name, and a rule takes a bare name and port", async () => {
+  await elsewhere("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
+  await tab("Subnets").click();
+  await page.getByRole("button", { name: "Subnet", exact: true }).click();
+  const add = form("Add subnet");
+  await add.getByLabel("Name").fill("printer");
+  await add.getByLabel("Prefixes").fill("192.168.7.77/24");
+  await add.getByText("write 192.168.7.0/24").waitFor();
+  assert.equal(await add.getByLabel("Prefixes").getAttribute("aria-invalid"), "true");
+  await add.getByLabel("Prefixes").fill("192.168.7.77");
+  await add.getByRole("button", { name: "Add subnet" }).click();
+  await live(rule("printer is 192.168.7.77"));
+  await live(said("changed the subnets of the access rules"));
+  await tab("Rules").click();
+  await page.getByRole("button", { name: "Rule", exact: true }).click();
+  const deny = form("Add rule");
+  await deny.getByText("Never reach", { exact: true }).click();
+  for (const offered of ["internet", "subnet:printer", "subnet:192.168.7.0/24"]) {
+    await deny.locator(`option[value="${offered}"]`).first().waitFor({ state: "attached" });
+  }
+  await deny.getByLabel("Machines", { exact: true }).fill("app");
+  await deny.getByLabel("never reach", { exact: true }).fill("subnet:printer");
+  await deny.getByLabel("on", { exact: true }).fill("631");
+  await deny.getByLabel("Name").fill("no-print");
+  await effect(deny)
+    .getByText(/web loses access to .*(printer|192\.168\.7\.77).* on tcp\/631/)
+    .waitFor();
+  await shot("access-subnet-rule");
+  await deny.getByRole("button", { name: "Add rule" }).click();
+  await live(rule("tag app 1 machine never reach subnet printer on tcp/631"));
+  await keepChange();
+  complaints.splice(0, Infinity, ...complaints.filter((text) => !text.includes("status of 400")));
+});
+
+step("a route leads to who can reach it, and questions take subnets", async () => {
+  await menu("Networks").click();
+  await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
+  await page
+    .getByRole("region", { name: "May reach subnet:192.168.7.0/24" })
+    .getByRole("link", { name: "ci" })
+    .waitFor();
+  await page.getByRole("link", { name: "Who can reach printer" }).click();
+  const reach = page.getByRole("region", { name: "May reach subnet:printer" });
+  const web = reach.getByRole("listitem").filter({ hasText: "web on all ports but tcp/631" });
+  await web.getByRole("link", { name: "no-print" }).waitFor();
+  await axeCheck(page, "access-who", shot);
+  await ask("can web reach subnet:printer on tcp/631?", "No, not on tcp/631. Rule no-print closes it.");
+  await page.keyboard.press("Escape");
+  const goTo = await ask("why can web not reach 192.168.7.77 on tcp/631?", /does not reach/);
+  await goTo.getByRole("option", { name: /does not reach/ }).click();
+  await page
+    .getByRole("list", { name: /^From web to / })
+    .getByText("no-print")
+    .first()
+    .waitFor();
+  await page
+    .getByRole("region", { name: "It may reach" })
+    .getByRole("link", { name: /^subnet / })
+    .first()
+    .waitFor();
+  await shot("access-why-subnet");
+});
+
+step(
+  "an allow that names a router suggests separating routers; later edits keep the mode and the subnets",
+  async () => {
+    await menu("Access").click();
+    const routers = page.getByRole("region", { name: "Routers" });
+    await routers.getByText("routers: include-subnets").waitFor();
+    const ssh = { name: "ssh-nas", allow: ["tcp/22"], from: ["tag:ci"], to: ["node:nas"] };
+    await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [ssh] });
+    await live(routers.getByText(/ssh-nas.* names? (a router|routers)/));
+    await shot("access-routers");
+    await routers.getByRole("button", { name: "Separate routers" }).click();
+    const dialog = page.getByRole("dialog", { name: "Separate routers from their subnets" });
+    await dialog.getByRole("region", { name: "Changed rules" }).getByText("subnet 192.168.7.0/24").first().waitFor();
+    await effect(dialog).getByText("no machine gains or loses access").waitFor();
+    assert.equal((await policy()).routers, undefined, "a dry run changes nothing");
+    await axeCheck(page, "access-separate", shot);
+    await dialog.getByRole("button", { name: "Separate routers" }).click();
+    await live(routers.getByText("routers: separate"));
+    await keepChange();
+    await page.getByRole("button", { name: "Delete ssh-nas", exact: true }).click();
+    await form("Delete ssh-nas").getByRole("button", { name: "Delete ssh-nas" }).click();
+    await keepChange();
+    assert.equal(await ruleNamed("ssh-nas"), undefined);
+    const { routers: mode, subnets } = await policy();
+    assert.deepEqual([mode, subnets.items.map(({ name }) => name)], ["separate", ["printer"]]);
+  },
+);
+
 step("the page is for everybody, on desks and phones", async () => {
-  for (const name of ["Rules", "Groups", "Services", "Tests"]) {
+  for (const name of ["Rules", "Groups", "Services", "Subnets", "Tests"]) {
     await tab(name).click();
     await axeCheck(page, `access-${name.toLowerCase()}`, shot);
     await page.setViewportSize({ width: 390, height: 844 });
