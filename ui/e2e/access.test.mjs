@@ -271,11 +271,11 @@ step("a route leads to who can reach it, and questions take subnets", async () =
   await menu("Networks").click();
   await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
   await page
-    .getByRole("region", { name: "May reach subnet:192.168.7.0/24" })
+    .getByRole("region", { name: "May reach subnet 192.168.7.0/24 + network prod" })
     .getByRole("link", { name: "ci" })
     .waitFor();
   await page.getByRole("link", { name: "Who can reach printer" }).click();
-  const reach = page.getByRole("region", { name: "May reach subnet:printer" });
+  const reach = page.getByRole("region", { name: "May reach subnet printer" });
   const web = reach.getByRole("listitem").filter({ hasText: "web on all ports but tcp/631" });
   await web.getByRole("link", { name: "no-print" }).waitFor();
   await axeCheck(page, "access-who", shot);

@@ -115,6 +115,11 @@ describe("a preview names who loses", () => {
   ])("%d lose and %d gain", (losing, gaining, text) => {
     expect(previewText(losing, gaining)).toBe(text);
   });
+
+  it("never calls a change of external addresses no change", () => {
+    expect(previewText(0, 0, true)).toBe("access to or from external addresses changes.");
+    expect(previewText(2, 0, true)).toBe("2 pairs of endpoints lose access.");
+  });
 });
 
 describe("the number of machines behind a selector", () => {

@@ -132,6 +132,8 @@ export function differenceText({ from, to, ports }: PolicyDifference, loses: boo
 export function previewText(losing: number, gaining: number, hasExternal = false): string {
   const pairs = (value: number, verb: string) =>
     `${plural(value, "pair")} of ${hasExternal ? "endpoints" : "machines"} ${value === 1 ? `${verb}s` : verb}`;
+  // The controller counts address ranges only in a policy that names some.
+  if (losing === 0 && gaining === 0 && hasExternal) return "access to or from external addresses changes.";
   if (losing === 0 && gaining === 0) return "no machine gains or loses access.";
   if (losing === 0) return `${pairs(gaining, "gain")} access.`;
   if (gaining === 0) return `${pairs(losing, "lose")} access.`;

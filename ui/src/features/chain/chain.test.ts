@@ -111,3 +111,13 @@ it.each([
 ])("the field offers external addresses for %s", (text, offersTyped, names) => {
   expect(externalFind(["internet", "subnet:printer"], text, offersTyped).map(({ name }) => name)).toEqual(names);
 });
+
+it("draws external addresses behind their router", () => {
+  const links = [link("receiver", "ok"), link("network", "ok")];
+  const names = (via: string[]) => {
+    const to = { id: "", name: "192.168.1.7", cvlan: "prod", external: "subnet:192.168.1.7/32", via };
+    return links.map((each) => nameOfLink(chain(links, { to }), each));
+  };
+  expect(names(["nas"])).toEqual(["nas", "192.168.1.7"]);
+  expect(names(["exit-1", "exit-2"])).toEqual(["Router", "192.168.1.7"]);
+});

@@ -1,5 +1,5 @@
 /** The chain between two machines, as the page draws and says it. Pure. */
-import type { Chain, ChainLink } from "../../gen/cvlan/v1/policy";
+import type { Chain, ChainLink, PolicyNode } from "../../gen/cvlan/v1/policy";
 import type { Tone } from "../../kit/state";
 
 interface Look {
@@ -23,10 +23,15 @@ const NAMES: Readonly<Record<string, string>> = {
   receiver_config: "WireGuard file",
 };
 
-/** The machines at the ends have their own names. */
+/** The router or exit node of external addresses, if there is exactly one. */
+export const routerOf = ({ via = [] }: PolicyNode): string | undefined => (via.length === 1 ? via[0] : undefined);
+
+/** The ends have their own names. For external addresses, the sender or receiver is their router. */
 export function nameOfLink({ from, to }: Chain, { kind }: ChainLink): string {
   const machine = { sender: from, receiver: to }[kind];
-  return machine?.name ?? NAMES[kind] ?? kind;
+  if (machine?.external) return routerOf(machine) ?? "Router";
+  const addresses = { sender_network: from, network: to }[kind];
+  return machine?.name ?? (addresses?.external ? addresses.name : (NAMES[kind] ?? kind));
 }
 
 /**

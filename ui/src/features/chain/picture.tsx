@@ -13,7 +13,7 @@ import { useExplanation } from "../access/api";
 import { endHref, endOf } from "../access/external";
 import { ruleHref } from "../access/rule-links";
 import { Warnings } from "../access/warnings";
-import { commandsSplit, lookOf, nameOfLink, type Wire, wiresOf } from "./model";
+import { commandsSplit, lookOf, nameOfLink, routerOf, type Wire, wiresOf } from "./model";
 
 interface PictureProps {
   tenant: Tenant;
@@ -29,12 +29,15 @@ export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
   const wires = wiresOf(links);
   const { data } = useExplanation(tenant.id, endOf(from), endOf(to), port);
   const rule = data?.items[0]?.rules[0]?.name;
-  const machineHref = (node: PolicyNode | undefined) =>
-    node && node.id !== here ? endHref(tenant.slug, node) : undefined;
+  const machineHref = (node: PolicyNode | undefined) => {
+    const name = node?.external ? routerOf(node) : node?.name;
+    return node && name && node.id !== here ? routeHref(tenant.slug, node.cvlan, name) : undefined;
+  };
   const hrefs: Readonly<Record<string, string | undefined>> = {
     sender: machineHref(from),
     rules: rule ? ruleHref(tenant.slug, rule) : routeHref(tenant.slug, ROUTE_ACCESS),
     receiver: machineHref(to),
+    network: to?.external && endHref(tenant.slug, to),
   };
   return (
     <>
