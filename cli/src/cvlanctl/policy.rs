@@ -21,6 +21,9 @@ use cvlan_core::name::plural;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// Maximum number of warnings of `policy check` that a change prints.
+const FINDINGS_MAX: usize = 50;
+
 /// What can be done with access rules.
 #[derive(Subcommand)]
 #[command(after_help = "\
@@ -323,6 +326,10 @@ async fn with_findings(
     let known = warnings(policy);
     let mut findings = warnings(&report);
     findings.retain(|finding| is_relevant(finding) && !known.contains(finding));
+    if findings.len() > FINDINGS_MAX {
+        let more = findings.split_off(FINDINGS_MAX).len();
+        findings.push(format!("`cvlanctl policy check` lists {more} more").into());
+    }
     [known, findings].concat()
 }
 

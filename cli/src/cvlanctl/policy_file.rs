@@ -292,7 +292,7 @@ impl PolicyFile {
             },
         };
         let written: Option<Written> = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| Failure::usage(format!("{name}: {}", error.without_snippet())))?;
+            .map_err(|error| unreadable(name, text, &error.without_snippet().to_string()))?;
         // A truncated file must not close everything.
         let no_rules = || {
             Failure::usage(format!("{name} has no rules"))
@@ -425,6 +425,30 @@ impl PolicyFile {
     }
 }
 
+/// Rewords the YAML parser's error, and points at text that commonly comes with a pasted file.
+fn unreadable(name: &str, text: &str, error: &str) -> Failure {
+    let error = error
+        .replace(
+            "expected mapping start",
+            "expected keys with values, such as `rules:` or `name:`,",
+        )
+        .replace("cannot deserialize null into string; use Option<String>", "a value is missing");
+    let remedy = text.lines().zip(1..).find_map(|(line, number): (&str, u64)| {
+        let code = line.split('#').next().unwrap_or_default();
+        let fault = match code.trim_start() {
+            start if start.starts_with("```") => "is a Markdown fence; delete it",
+            start if start.starts_with("//") => "starts with //; a comment starts with #",
+            _ if code.contains('\u{a0}') => "has a no-break space; replace it with a space",
+            _ if code.starts_with('\t') && error.contains("tabs") => {
+                "is indented with a tab; use spaces"
+            }
+            _ => return None,
+        };
+        Some(format!("line {number} {fault}"))
+    });
+    Failure::usage(format!("{name}: {error}")).hint(remedy.unwrap_or_default())
+}
+
 /// The `base` of a request: the revision that the file was printed from.
 fn base(name: &str, revision: &Spanned<String>, tenant: Option<String>) -> Result<Value, Failure> {
     let (line, text) = (revision.referenced.line(), &revision.value);
@@ -550,6 +574,19 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
     }
 
     #[test]
+    fn pasted_text_gets_a_remedy() {
+        for (text, remedy) in [
+            ("```yaml\nrules: []\n```", "line 1 is a Markdown fence"),
+            ("// office\n{\"rules\": []}", "line 1 starts with //"),
+            ("# a\u{a0}b\nrules:\u{a0}[]", "line 2 has a no-break space"),
+            ("rules:\n- name: a\n\tallow: all", "line 3 is indented with a tab"),
+        ] {
+            let failure = PolicyFile::parse("p", text).unwrap_err();
+            assert!(failure.hint.starts_with(remedy), "{failure:?}");
+        }
+    }
+
+    #[test]
     fn what_cannot_be_read_is_refused_with_its_line() {
         for (text, part) in [
             ("rules:\n- {name: a, colour: red}", "line 2"),
@@ -558,6 +595,8 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("rules:\n", "p has no rules"),
             ("# rules: []\n", "p has no rules"),
             ("", "p has no rules"),
+            ("rules: [{name: null}]", "a value is missing at line 1"),
+            ("rules: [ssh]", "expected keys with values"),
             ("rules: []\nrevision: new", "p, line 2: revision \"new\" is not a number"),
             ("rules: []\nsubnets: {lan: 192.168}", "subnet \"lan\" needs a prefix"),
             ("rules: [{name: a, from: {b: c}}]", "a text, or a list of texts"),

@@ -1,6 +1,7 @@
 //! Requests that replace the whole policy: their size, their rollback, and clients of earlier versions.
 
 use crate::common::{Controller, Session, send, wg_key};
+use cvlan_testkit::wg_key_of;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -66,10 +67,13 @@ async fn edits_are_tested_against_the_policy_that_a_rollback_restores() {
 async fn a_dry_run_of_several_batches_checks_them_together() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
-    admin.acme().await;
+    admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);
+    let cvlan = json!({"name": "prod", "ipv4Cidr": "10.64.0.0/20"});
+    admin.post("/tenants/acme/cvlans", cvlan).await.expect(201);
     admin.put(POLICY, guarded(&["tag:dba"])).await.expect(200);
     let seq = controller.seq();
-    let mut items: Vec<Value> = (0..=1000).map(|n| device(&format!("d{n}"), &[])).collect();
+    let filler = |n| json!({"cvlan": "prod", "name": format!("d{n}"), "wgPublicKey": wg_key_of(n)});
+    let mut items: Vec<Value> = (0..=1000).map(filler).collect();
     items[0] = device("db", &["db"]);
     for (last, in_batches, status, part) in [
         (device("guest", &["guest"]), true, 200, ""),
