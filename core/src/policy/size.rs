@@ -68,8 +68,13 @@ impl Size {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::draft::RULES_MAX;
-    use crate::policy::testing::{changed, policy_of, request, rule, world};
+    use crate::Command;
+    use crate::event::timestamp;
+    use crate::id::Seq;
+    use crate::policy::PolicyCommand;
+    use crate::policy::draft::{Draft, RULES_MAX};
+    use crate::policy::testing::{changed, names, policy_of, request, rule, world};
+    use crate::testing::tenant;
     use cvlan_proto::v1;
 
     /// Rules with the longest names, each from `tags` tags of the longest name.
@@ -80,16 +85,26 @@ mod tests {
     }
 
     #[test]
-    fn the_replacement_of_the_largest_policy_fits_into_one_command() {
-        let w = world();
-        let largest = policy_of(&w, &long_rules('a', RULES_MAX, 3)).unwrap();
-        let ended = largest
-            .rules
-            .values()
-            .map(|rule| v1::PolicyRuleEnded { number: u32::MAX, name: rule.name.to_string() });
-        let ended = v1::PolicyChanged { ended: ended.collect(), ..Default::default() };
-        assert!(largest.whole().encoded_len() <= POLICY_BYTES_MAX);
-        assert!(POLICY_BYTES_MAX + ended.encoded_len() + (64 << 10) < 4 << 20);
+    fn the_largest_policy_is_replaced_saved_and_rolled_back() {
+        let (mut w, tenant) = (world(), tenant(1));
+        let fits = |events: &[v1::Event]| {
+            assert!(
+                events.iter().map(Message::encoded_len).sum::<usize>() < (4 << 20) - (64 << 10)
+            );
+        };
+        for (letter, confirm_by) in [('a', None), ('b', Some(timestamp(w.now_ms + 1000)))] {
+            let policy = w.state.tenants[&tenant].policy();
+            let draft = Draft::of(&names(&w, &policy), &long_rules(letter, RULES_MAX, 3), 0);
+            let change =
+                v1::PolicyChanged { confirm_by, ..draft.unwrap().change(&policy).unwrap() };
+            let tested = Seq(w.seq);
+            fits(&w.ok(Command::Policy(PolicyCommand::Change { tenant, tested, change })));
+        }
+        let mut saved = Vec::new();
+        crate::snapshot::save(&w.state, &mut |bytes| saved.extend_from_slice(bytes));
+        let loaded = crate::snapshot::load(&saved).unwrap();
+        assert!(loaded.tenants[&tenant].policy() == w.state.tenants[&tenant].policy());
+        fits(&w.ok(Command::Policy(PolicyCommand::Confirm { tenant, take_back: true })));
     }
 
     #[test]
