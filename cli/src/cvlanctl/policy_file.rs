@@ -439,7 +439,7 @@ fn unreadable(name: &str, text: &str, error: &str) -> Failure {
             start if start.starts_with("```") => "is a Markdown fence; delete it",
             start if start.starts_with("//") => "starts with //; a comment starts with #",
             _ if code.contains('\u{a0}') => "has a no-break space; replace it with a space",
-            _ if code.starts_with('\t') && error.contains("tabs") => {
+            _ if code.starts_with('\t') && error.contains("tab") => {
                 "is indented with a tab; use spaces"
             }
             _ => return None,
