@@ -125,8 +125,8 @@ step("everything works with the keyboard alone", async () => {
   await page.keyboard.press("Enter");
   await chain("db", "db-2").waitFor();
   await page.keyboard.press("Tab");
-  await page.keyboard.type("5432");
-  await question().getByRole("alert").getByText("say its protocol: tcp/5432 or udp/5432").waitFor();
+  await page.keyboard.type("5432/tcp");
+  await question().getByRole("alert").getByText("write tcp/5432").waitFor();
   await page.keyboard.press("Control+a");
   await page.keyboard.type("tcp/5432");
   await question().getByText("No. db does not reach db-2 on tcp/5432.").waitFor();
