@@ -136,11 +136,6 @@ impl Compiled {
         Self { fallback, router_fallback, exact: Some(Exact { rules, table, active, carried }) }
     }
 
-    /// The fallback rules that hold even if the other end enforces nothing.
-    pub(crate) fn strict(&self) -> &RuleSet {
-        self.router_fallback.as_ref().unwrap_or(&self.fallback)
-    }
-
     /// The rules that agree with `explain`.
     pub(crate) fn exact(&self) -> &RuleSet {
         self.exact.as_ref().map_or(&self.fallback, |exact| &exact.rules)
@@ -160,7 +155,8 @@ impl Compiled {
     ) -> v1::AccessRules {
         let exact = self.exact.as_ref().filter(|_| knows_subnets);
         let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
-        let fallback = if is_router { self.strict() } else { &self.fallback };
+        let fallback =
+            self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
         v1::AccessRules {
             labels: labels(home, node),
             rules: fallback.about(home, node, &[]),

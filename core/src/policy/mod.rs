@@ -5,7 +5,9 @@
 //!                                                                        ├─ explain   two machines, all rules
 //!                                                                        ├─ classes   all machines: reach, check, preview
 //!                                                                        └─ access    what machines judge packets by
-//!                                                                             └─ sight   who is told of whom
+//!                                                                             ├─ external   the class of an address behind a router
+//!                                                                             └─ compiled   with routes; fallback for earlier agents
+//!                                                                                  └─ sight   peer visibility
 //! ```
 //! Rules have no order: an allow opens, a deny wins over every allow, all else is closed. A tenant that has no
 //! policy in its state has [`Policy::default`]: all machines of a CVLAN reach each other.

@@ -7,8 +7,8 @@
 //! A router also stands for the addresses that it carries, in both directions.
 
 use crate::id::{CvlanId, Epoch, NodeId, Seq};
-use crate::policy::access::{Access, Class, Sides};
-use crate::policy::compiled::{Compiled, RuleSet};
+use crate::policy::access::{Class, Sides};
+use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::state::{CvlanState, TenantState};
 use std::collections::BTreeMap;
@@ -23,17 +23,8 @@ pub(crate) enum Viewer {
     /// An agent with a packet filter.
     #[default]
     Filtering,
-    /// An agent without one. All ports of its peers are open to it, so a subnet rule must not add a peer.
+    /// An agent without one. It reaches everything behind a peer, so something must be open with each of these endpoints.
     Unfiltered,
-}
-
-impl Viewer {
-    fn rules(self, compiled: &Compiled) -> &RuleSet {
-        match self {
-            Self::Filtering => compiled.exact(),
-            Self::Unfiltered => compiled.strict(),
-        }
-    }
 }
 
 /// The machines of one class, or one router with the addresses that it carries.
@@ -48,9 +39,14 @@ impl Member {
         [&self.own].into_iter().chain(self.carried.as_deref().unwrap_or_default())
     }
 
-    fn sees(&self, other: &Self, access: &Access) -> bool {
+    fn sees(&self, other: &Self, sight: &Sight) -> bool {
+        let access = &sight.compiled.exact().access;
         let is_open = |a, b| access.opens(a, b).is_some() || access.opens(b, a).is_some();
-        self.endpoints().any(|one| other.endpoints().any(|other| is_open(one, other)))
+        let mut pairs = self.endpoints().flat_map(|a| other.endpoints().map(move |b| (a, b)));
+        match sight.viewer {
+            Viewer::Filtering => pairs.any(|(a, b)| is_open(a, b)),
+            Viewer::Unfiltered => pairs.all(|(a, b)| is_open(a, b)),
+        }
     }
 }
 
@@ -71,13 +67,13 @@ impl Sight {
         compiled: Arc<Compiled>,
         viewer: Viewer,
     ) -> Self {
-        let rules = viewer.rules(&compiled);
+        let rules = compiled.exact();
         let mut known = BTreeMap::<(Class, Option<NodeId>), usize>::new();
         let mut members = Vec::new();
         let here = cvlan.scope.nodes().filter_map(|id| home.nodes.get(&id));
         let mut nodes: Vec<(NodeId, usize)> = here
             .map(|node| {
-                let carried = compiled.carried(node.id).filter(|_| viewer == Viewer::Filtering);
+                let carried = compiled.carried(node.id);
                 let key = (rules.class(home, node), carried.map(|_| node.id));
                 let index = *known.entry(key).or_insert_with_key(|(class, _)| {
                     let own = rules.access.sides(class);
@@ -96,21 +92,17 @@ impl Sight {
         self.members.get(self.nodes.get(at)?.1)
     }
 
-    fn access(&self) -> &Access {
-        &self.viewer.rules(&self.compiled).access
-    }
-
     /// Returns true if something is open between the two.
     pub(crate) fn sees(&self, one: NodeId, other: NodeId) -> bool {
         let both = self.member(one).zip(self.member(other));
-        both.is_some_and(|(one, other)| one.sees(other, self.access()))
+        both.is_some_and(|(one, other)| one.sees(other, self))
     }
 
     /// The machines that `node` sees here or there, but not in both; true: here. Skips machines that only one sight has.
     pub(crate) fn difference(&self, there: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
         let seen = |sight: &Self| -> Vec<bool> {
             let own = sight.member(node);
-            let sees = |other| own.is_some_and(|own| own.sees(other, sight.access()));
+            let sees = |other| own.is_some_and(|own| own.sees(other, sight));
             sight.members.iter().map(sees).collect()
         };
         let (seen_here, seen_there) = (seen(self), seen(there));

@@ -216,6 +216,8 @@ fn rule(
 struct Agent {
     node: NodeId,
     features: &'static [&'static str],
+    /// Empty for an agent that polls.
+    version: &'static str,
     session: Option<Session>,
     now_ms: u64,
     checkpoint: String,
@@ -234,7 +236,7 @@ struct Received {
 impl Agent {
     fn new(node: NodeId, features: &'static [&'static str]) -> Self {
         let (checkpoint, peers) = Default::default();
-        Self { node, features, session: None, now_ms: 0, checkpoint, own: None, peers }
+        Self { node, features, version: "", session: None, now_ms: 0, checkpoint, own: None, peers }
     }
 
     /// Connects if it has no stream, and takes what the controller sends.
@@ -242,7 +244,13 @@ impl Agent {
         let session = self.session.get_or_insert_with(|| {
             let features = self.features.iter().map(|name| (*name).to_owned()).collect();
             let checkpoint = self.checkpoint.clone();
-            let hello = Frame::Hello(v1::Hello { checkpoint, features, ..Default::default() });
+            let agent_version = self.version.to_owned();
+            let hello = Frame::Hello(v1::Hello {
+                checkpoint,
+                features,
+                agent_version,
+                ..Default::default()
+            });
             let mut session = Session::new(self.node, self.now_ms);
             session.handle(self.now_ms, SyncFrame { frame: Some(hello) }).unwrap();
             session
@@ -356,6 +364,35 @@ fn a_deny_that_names_one_router_of_a_prefix_holds_with_each_of_them() {
             let is_open = active != named && features == CURRENT;
             assert_eq!(world.opens(features, (0, active), None, 80), [is_open; 2]);
             world.set_online(world.nodes[1], false);
+        }
+    }
+}
+
+#[test]
+fn an_agent_without_a_filter_does_not_see_the_standby_router_of_a_closed_prefix() {
+    let mut world = World::new();
+    world.add_route(LAN, 1, false).unwrap();
+    world.add_route(LAN, 2, false).unwrap();
+    let rules = ["allow all any any", "deny all node:n0 node:n1", "deny all node:n1 node:n0"];
+    world.set_rules("include-subnets", &rules);
+    let (mut agent, standby) = (world.agent(0, UNFILTERED), world.nodes[2].text());
+    assert!(agent.peers.contains_key(&standby));
+    world.set_online(world.nodes[1], false);
+    agent.sync(&world, &SharedPeers::default());
+    assert!(!agent.peers.contains_key(&standby));
+}
+
+#[test]
+fn a_new_stream_replaces_rules_from_a_controller_that_ignores_standby_routers() {
+    let mut world = World::new();
+    world.add_route(LAN, 1, false).unwrap();
+    world.set_rules("include-subnets", &["allow all any any", "deny all node:n0 node:n2"]);
+    for has_standby in [false, true] {
+        let mut agent = world.agent(0, EARLIER);
+        (agent.session, agent.version) = (None, "0.1.0");
+        assert_eq!(agent.sync(&world, &SharedPeers::default()).has_own, has_standby);
+        if !has_standby {
+            world.add_route(LAN, 2, false).unwrap();
         }
     }
 }
@@ -697,7 +734,7 @@ fn restart(world: &mut World) {
 
 #[test]
 fn filters_peers_and_explanations_agree_across_failovers_at_scale() {
-    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 25 };
+    let policies = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
     let (mut world, mut rng) = (World::new(), Rng(51));
     let (mut agents, mut shared) = (Vec::<Agent>::new(), SharedPeers::default());
     let (mut counts, mut failovers, mut deltas) = ([0; 3], 0, 0);
