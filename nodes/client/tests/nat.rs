@@ -211,8 +211,21 @@ impl<'a> Machine<'a> {
     }
 
     fn data_plane_with(netns: &'a Netns, variables: &[(&str, &str)]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut cvland = netns.command(env!("CARGO_BIN_EXE_cvland"));
+        let mut machine = Self { netns, folder: tempfile::tempdir().unwrap(), daemons: Vec::new() };
+        machine.cvland_start(variables);
+        machine
+    }
+
+    /// Kills both daemons, and starts them from their saved state.
+    fn restart(&mut self, name: &str, token: &str) {
+        self.daemons.clear();
+        self.cvland_start(&[]);
+        self.ctrl_start(name, token, &[]);
+    }
+
+    fn cvland_start(&mut self, variables: &[(&str, &str)]) {
+        let folder = &self.folder;
+        let mut cvland = self.netns.command(env!("CARGO_BIN_EXE_cvland"));
         cvland.envs(variables.iter().copied());
         cvland.stderr(File::create(folder.path().join("cvland.log")).unwrap());
         cvland.arg("--socket").arg(folder.path().join("cvland.sock"));
@@ -221,7 +234,7 @@ impl<'a> Machine<'a> {
         wait_for("cvland listens", || {
             UnixStream::connect(folder.path().join("cvland.sock")).is_ok()
         });
-        Self { netns, folder, daemons: vec![cvland] }
+        self.daemons.push(cvland);
     }
 
     fn start(netns: &'a Netns, name: &str, token: &str) -> Self {

@@ -8,12 +8,14 @@
 //! The printer knows nothing of the CVLAN.
 
 use crate::namespaces::{Netns, ip, wait_for};
-use crate::rules::{connected, echo_serve, echoes, wait_for_reset};
+use crate::rules::{connected, echo_serve, echoes, is_echo_closed, wait_for_reset};
 use crate::{Controller, Machine, net, web_page, wire};
 use cvlan_testkit::until_blocking;
 
 const LAN: &str = "192.168.7.0/24";
 const PRINTER: &str = "192.168.7.9";
+/// Another host of the LAN.
+const SCANNER: &str = "192.168.7.10";
 
 /// A cable from a machine to the bridge of the LAN.
 fn lan_join(lan: &Netns, machine: &Netns, n: u8) {
@@ -26,6 +28,16 @@ fn lan_join(lan: &Netns, machine: &Netns, n: u8) {
 fn has_rules(machine: &Netns) -> bool {
     let list = ["list", "table", "inet", "cvlan-51820"];
     machine.command("nft").args(list).output().unwrap().status.success()
+}
+
+/// The laptop reaches the printer's echo port, and no other port, host or address of the active router.
+fn check_only_printing(laptop: &Netns, router: [&str; 2]) {
+    let mut stream = until_blocking("the printer accepts", || connected(laptop, PRINTER));
+    echoes(&mut stream).unwrap();
+    assert!(!web_page::accepts(laptop, PRINTER), "another port is open");
+    for address in router.into_iter().chain([SCANNER]) {
+        assert!(is_echo_closed(laptop, address) && !laptop.pings(address), "{address} is open");
+    }
 }
 
 #[test]
@@ -44,16 +56,17 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     lan_join(&printer, &nas, 1);
     lan_join(&printer, &spare, 2);
     web_page::serve(&printer);
-    echo_serve(&printer);
+    ip(&format!("-n {} addr add {SCANNER}/24 dev br0", printer.0));
+    [&printer, &nas, &spare].into_iter().for_each(echo_serve);
     // Where packets go that the tunnel does not take.
     ip(&format!("-n {} route add default via 192.0.2.1", laptop.0));
 
     let folder = tempfile::tempdir().unwrap();
-    let (controller, token) = Controller::new(&net, folder.path(), 8444);
+    let (mut controller, token) = Controller::new(&net, folder.path(), 8444);
     let machine = |netns, name| Machine::start(netns, name, &token);
-    let client = machine(&laptop, "laptop");
+    let mut client = machine(&laptop, "laptop");
     let router = machine(&nas, "nas");
-    let _spare = machine(&spare, "spare");
+    let mut standby = machine(&spare, "spare");
     controller.wait_for_nodes(3);
     assert!(!laptop.pings(PRINTER));
 
@@ -64,8 +77,32 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
 
     controller.ctl(&format!("-t acme route add {LAN} --via spare"));
     assert!(laptop.first_ping_succeeds(PRINTER));
+
+    // A rule for one host holds after a failover, and after both ends restart without a controller.
+    let [nas_address, spare_address] = ["nas", "spare"].map(|name| controller.address(name));
+    for address in [SCANNER, &nas_address, "192.168.7.1"] {
+        until_blocking("the echo port is open", || connected(&laptop, address));
+    }
+    controller
+        .ctl(&format!("-t acme policy allow node:laptop subnet:{PRINTER} tcp/7 --name print"));
+    controller.ctl("-t acme policy delete within-cvlan --yes");
+    wait_for("the laptop has the rule", || {
+        let status = client.cli(&["status"]);
+        is_echo_closed(&laptop, SCANNER) && status.contains(&format!("to {SCANNER}, tcp/7"))
+    });
+    check_only_printing(&laptop, [&nas_address, "192.168.7.1"]);
     drop(router);
     laptop.reaches(PRINTER);
+    check_only_printing(&laptop, [&spare_address, "192.168.7.2"]);
+    controller.process = None;
+    client.restart("laptop", &token);
+    standby.restart("spare", &token);
+    laptop.reaches(PRINTER);
+    check_only_printing(&laptop, [&spare_address, "192.168.7.2"]);
+    controller.start();
+    controller.ctl("-t acme policy allow any same-cvlan all --name within-cvlan");
+    controller.ctl("-t acme policy delete print --yes");
+    laptop.reaches(SCANNER);
     assert!(web_page::comes(&laptop, PRINTER));
     assert!(has_rules(&spare));
 

@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::channel;
 use std::thread;
+use std::time::Duration;
 
 /// A server at this port sends back what it gets.
 const ECHO: u16 = 7;
@@ -35,6 +36,13 @@ pub fn connected(netns: &Netns, address: &str) -> Result<TcpStream, String> {
     let stream = stream.join().unwrap().map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     Ok(stream)
+}
+
+/// Tries briefly to connect. Assert only that it is closed: a busy machine may accept later.
+pub fn is_echo_closed(netns: &Netns, address: &str) -> bool {
+    let server = SocketAddr::new(address.parse().unwrap(), ECHO);
+    let connect = move || TcpStream::connect_timeout(&server, Duration::from_millis(500));
+    web_page::run(netns, connect).join().unwrap().is_err()
 }
 
 pub fn echoes(stream: &mut TcpStream) -> io::Result<()> {

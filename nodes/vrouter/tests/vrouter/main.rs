@@ -9,6 +9,7 @@ mod hub;
 #[path = "../../../client/tests/namespaces/mod.rs"]
 mod namespaces;
 mod phones;
+mod printing;
 mod probe;
 mod process;
 #[path = "../../../vpp/tests/real/mod.rs"]

@@ -147,6 +147,10 @@ pub fn gateway_at(endpoint: &str, netns: &Netns, folder: &Path, args: &[&str]) -
 
 /// The daemons of a machine called `late`.
 pub fn machine(netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
+    machine_named("late", netns, folder, token)
+}
+
+pub fn machine_named(name: &str, netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
     let socket = folder.join("cvland.sock");
     let log = |name: &str| File::create(folder.join(name)).unwrap();
     let mut cvland = netns.command(program("cvland").to_str().unwrap());
@@ -154,7 +158,7 @@ pub fn machine(netns: &Netns, folder: &Path, token: &str) -> [Running; 2] {
     let cvland = Running(cvland.stdin(Stdio::null()).stderr(log("cvland.log")).spawn().unwrap());
     wait_for("cvland listens", || UnixStream::connect(&socket).is_ok());
     let mut ctrl = netns.command(program("cvlan-ctrl").to_str().unwrap());
-    ctrl.args(["--token", token, "--hostname", "late", "--hosts-file", "none"]);
+    ctrl.args(["--token", token, "--hostname", name, "--hosts-file", "none"]);
     ctrl.arg("--state-dir").arg(folder.join("ctrl")).arg("--cvland-socket").arg(&socket);
     let ctrl = Running(ctrl.stdin(Stdio::null()).stderr(log("ctrl.log")).spawn().unwrap());
     [cvland, ctrl]
