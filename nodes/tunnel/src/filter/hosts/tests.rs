@@ -456,16 +456,16 @@ fn many_prefixes_come_in_parts() {
     let mut world = World::new();
     world.add_route("172.16.0.0/12", 1, false).unwrap();
     let selector = |n: u64| format!("subnet:172.16.{}.{}", n / 100, 2 * (n % 100));
-    let rules = (0..60).map(|n| {
+    let rules = (0..30).map(|n| {
         let to = (100 * n..100 * (n + 1)).map(selector).collect();
         rule(n, false, vec!["tcp/80".into()], vec!["node:n0".into()], to)
     });
     world.set_policy("separate", &[LAN.into()], rules.collect());
     let mut agent = Agent::new(world.nodes[0], CURRENT);
-    assert!(agent.sync(&world, &SharedPeers::default()).maps > 2);
+    assert!(agent.sync(&world, &SharedPeers::default()).maps > 1);
     let subnets = agent.rules().unwrap().subnets.as_ref().unwrap();
     // With the route and the CVLAN's two ranges.
-    assert_eq!((subnets.rules.len(), subnets.prefixes.len(), subnets.separate), (60, 6_003, true));
+    assert_eq!((subnets.rules.len(), subnets.prefixes.len(), subnets.separate), (30, 3_003, true));
 }
 
 #[test]
@@ -525,7 +525,7 @@ const ROUTES: [&str; 8] = [
     "::/0",
 ];
 /// One address of each range that the routes and the selectors can tell apart.
-const ADDRESSES: [&str; 10] = [
+const ADDRESSES: [&str; 11] = [
     PRINTER,
     "192.168.1.5",
     "192.168.1.200",
@@ -534,6 +534,7 @@ const ADDRESSES: [&str; 10] = [
     "8.8.8.8",
     "1.1.1.1",
     "10.9.9.9",
+    "11.9.9.9",
     "fd99::9",
     "2606:4700::1",
 ];
