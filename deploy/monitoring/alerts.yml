@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: '{{ $value }} networks of {{ $labels.tenant }} have no route that works'
           remedy: '`cvlanctl route list -o wide` says why.'
+      - alert: CvlanPolicyTestFails
+        expr: max by (job, tenant) (cvlan_policy_tests_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} policy tests of {{ $labels.tenant }} fail'
+          remedy: '`cvlanctl policy check` names a failing pair. Change its tags, or the rules.'
       - alert: CvlanSiteDown
         expr: max by (job, tenant, cvlan, site) (cvlan_site_connected) == 0
         for: 5m

@@ -135,6 +135,13 @@ async fn tenant(mut client: Client, global: &Global, me: &Value) -> Result<(), F
             facts.push(("nodes", number(&tenant, "nodeCount").to_string()));
             facts.push(("cvlans", number(&tenant, "cvlanCount").to_string()));
             facts.push(("log", format!("event {}", seq(&client.context.checkpoint))));
+            // Earlier controllers have no policy.
+            let path = format!("/tenants/{}/policy", text(me, "tenantId"));
+            let failing = number(&client.get(&path).await.unwrap_or_default(), "failingTests");
+            if failing > 0 {
+                let tests = plural(failing as usize, "failing policy test");
+                facts.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
+            }
             sheet(&facts)
         }
     }

@@ -320,6 +320,11 @@ impl Noun for PolicyCommand {
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
         let is_edit = match &event.body {
             Some(Body::Group(_)) => true,
+            // Such tests need feature level 8, so earlier logs fold as before.
+            Some(Body::Route(_)) => {
+                let policy = state.tenants.get(&tenant).and_then(|home| home.policy.as_ref());
+                policy.is_some_and(|policy| policy.tests_addresses())
+            }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
                 Some(node_event::Kind::TagsChanged(_)) => true,
                 // Its tags come from a person, unless it has registered.

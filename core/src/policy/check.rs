@@ -1,23 +1,33 @@
-//! Whether the tests of a policy hold for every pair of machines that they name.
+//! Whether the tests of a policy hold for every pair of endpoints that they name.
+//!
+//! A test covers external addresses only through `subnet:` and `internet`. It has to hold with every router and exit
+//! node that carries them, so a failover cannot break it.
 
-use crate::id::NodeId;
-use crate::policy::classes::{Bits, Classes};
-use crate::policy::explain::{Subject, explain, open};
+use crate::id::{CvlanId, NodeId};
+use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, first_pair};
+use crate::policy::conditions::{Entry, named_prefixes};
+use crate::policy::explain::open;
+use crate::policy::pieces::{Piece, Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
+use crate::policy::topology::Topology;
+use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;
 use crate::state::TenantState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
-/// What the tests of a policy come to.
+/// The results of a policy's tests.
 pub struct Report {
-    /// Tests that do not hold, by their places, and why: a sentence.
+    /// Tests that fail, by index, each with a sentence about one failing pair.
     pub broken: BTreeMap<usize, String>,
-    /// Rules that are about no machine at one end.
+    /// Rules that are about no endpoint at one end.
     pub idle_rules: Vec<Arc<Rule>>,
-    /// Places of such tests.
+    /// Indexes of such tests.
     pub idle_tests: Vec<usize>,
+    /// Selectors that match nothing: those of the newest rule first, those of tests last.
+    pub unmatched: Vec<Unmatched>,
 }
 
 /// The rules of a tenant, and its machines, at one moment.
@@ -29,102 +39,276 @@ pub struct Moment<'s> {
     pub policy: &'s Policy,
 }
 
-/// Refuses a change after which a test fails. A test that failed before does not count, because machines that
-/// register are never refused: one of them may have brought that about.
+impl<'s> Moment<'s> {
+    /// The live rules, then the tests.
+    fn entries(self, now_ms: u64) -> Vec<Entry<'s>> {
+        let policy = self.policy;
+        let rules = policy.live(now_ms).map(|rule| Entry::rule(policy, rule));
+        rules.chain(policy.tests.iter().map(|test| Entry::query(policy, &test.pairs))).collect()
+    }
+}
+
+/// The tests that fail for a pair, by ascending index, each with the ports that it fails on.
+type Failures = Rc<[(usize, Ports)]>;
+
+/// One evaluation of a policy's tests.
+struct Run<'s> {
+    moment: Moment<'s>,
+    space: &'s Space,
+    pieces: Vec<Piece>,
+    classes: Classes<'s>,
+    /// The live rules. The entries of the tests follow theirs.
+    rules: Vec<(&'s Arc<Rule>, Ports)>,
+    tests: Vec<(&'s Test, Ports)>,
+}
+
+impl<'s> Run<'s> {
+    fn new(moment: Moment<'s>, space: &'s Space, topologies: &[Topology], now_ms: u64) -> Self {
+        let Moment { home, policy } = moment;
+        let pieces = space.pieces(home, topologies);
+        let scope = Scope { machines: None, space, pieces: &pieces, failover: Failover::Included };
+        let classes = Classes::of(home, &moment.entries(now_ms), scope);
+        let rules = policy.live(now_ms).map(|rule| (rule, policy.ports(&rule.ports))).collect();
+        let tests = policy.tests.iter().map(|test| (test, policy.ports(&test.ports))).collect();
+        Self { moment, space, pieces, classes, rules, tests }
+    }
+
+    /// The failures of a pair that these entries are about. Many pairs share their entries, hence the cache.
+    fn failures(&self, about: Bits, cache: &mut BTreeMap<Bits, Failures>) -> Failures {
+        let failures = cache.entry(about).or_insert_with_key(|about| {
+            let rules = about.iter().filter_map(|at| self.rules.get(at));
+            let open = open(rules.map(|(rule, ports)| (rule.effect, ports)));
+            let failure = |at: usize| {
+                let (test, asked) = self.tests.get(at)?;
+                let closed = asked.without(&open);
+                let ports = match test.expect {
+                    Effect::Allow => closed,
+                    Effect::Deny => asked.without(&closed),
+                };
+                (!ports.is_empty()).then_some((at, ports))
+            };
+            let tests = about.iter().filter_map(|at| at.checked_sub(self.rules.len()));
+            tests.filter_map(failure).collect()
+        });
+        failures.clone()
+    }
+
+    /// Visits each pair of classes, by index, for which a test fails.
+    fn each_failure(&self, mut visit: impl FnMut(usize, usize, &[(usize, Ports)])) {
+        let len = self.rules.len() + self.tests.len();
+        let (mut wanted, mut cache) = (Bits::with_room(len), BTreeMap::new());
+        (self.rules.len()..len).for_each(|at| wanted.insert(at));
+        self.classes.each_pair(&wanted, |from, to, about| {
+            let failures = self.failures(about, &mut cache);
+            if !failures.is_empty() {
+                visit(from, to, &failures);
+            }
+        });
+    }
+
+    fn name(&self, member: Member) -> Option<String> {
+        let node = &self.moment.home.nodes.get(&member.node)?.name;
+        let Some(block) = member.block else { return Some(node.to_string()) };
+        let addresses = self.space.describe(&BTreeSet::from([block])).pop()?;
+        Some(format!("{addresses} (via {node})"))
+    }
+
+    /// Why a test fails for two members of two classes: a sentence with the ports and the rule.
+    fn reason(
+        &self,
+        test: usize,
+        (from, to): (usize, usize),
+        (source, destination): (Member, Member),
+        ports: &Ports,
+    ) -> Option<String> {
+        let expect = self.tests.get(test)?.0.expect;
+        let about = self.classes.about(self.classes.all.get(from)?, self.classes.all.get(to)?);
+        let mut rules = about.iter().filter_map(|at| self.rules.get(at));
+        let rule = rules.find(|(rule, has)| rule.effect != expect && has.overlaps(ports));
+        let (from, to) = (self.name(source)?, self.name(destination)?);
+        Some(match (expect, rule.map(|(rule, _)| &rule.name)) {
+            (Effect::Deny, Some(rule)) => format!("rule {rule} lets {from} reach {to} on {ports}"),
+            (Effect::Allow, Some(rule)) => format!("rule {rule} keeps {from} from {to} on {ports}"),
+            (_, None) => format!("no rule lets {from} reach {to} on {ports}"),
+        })
+    }
+}
+
+/// Runs the tests with the rules that count at `now_ms`.
+pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
+    let (moment, topologies) = (Moment { home, policy }, topologies(home));
+    let space = Space::cut(routed(&topologies).chain(named_prefixes(&moment.entries(now_ms))));
+    let run = Run::new(moment, &space, &topologies, now_ms);
+    let mut broken = BTreeMap::new();
+    run.each_failure(|from, to, failures| {
+        for (test, ports) in failures {
+            broken.entry(*test).or_insert_with(|| {
+                let members = |at: usize| run.classes.all.get(at).map(|class| &class.members);
+                let pair = members(from).zip(members(to)).and_then(|(a, b)| first_pair(a, b));
+                pair.and_then(|pair| run.reason(*test, (from, to), pair, ports)).unwrap_or_default()
+            });
+        }
+    });
+
+    let rules: Vec<&Arc<Rule>> = run.rules.iter().map(|(rule, _)| *rule).collect();
+    let owner = |at: usize| match rules.get(at) {
+        Some(rule) => Owner::Rule(rule.name.clone()),
+        None => Owner::Test(at - rules.len()),
+    };
+    let entries = moment.entries(now_ms);
+    let mut found = unmatched(&entries, &run.classes, &space, &run.pieces);
+    // A response lists a bounded number, and has to name those of the rule that was just added.
+    found.sort_by_key(|(position, _)| match position.at < rules.len() {
+        true => rules.len() - 1 - position.at,
+        false => position.at,
+    });
+    let idle = run.classes.idle(entries.len());
+    let idle_rules = idle.iter().filter_map(|at| rules.get(*at)).map(|rule| (*rule).clone());
+    Report {
+        broken,
+        idle_rules: idle_rules.collect(),
+        idle_tests: idle.iter().filter_map(|at| at.checked_sub(rules.len())).collect(),
+        unmatched: found
+            .into_iter()
+            .map(|(at, gap)| Unmatched::new(owner(at.at), at, gap))
+            .collect(),
+    }
+}
+
+/// The members of a class, by the classes that they had before a change. A new member had none.
+type Parts = BTreeMap<Vec<usize>, Vec<Member>>;
+
+/// The failures before a change.
+struct Baseline<'s> {
+    run: Run<'s>,
+    cache: BTreeMap<Bits, Failures>,
+    /// The class of each machine.
+    machines: BTreeMap<NodeId, usize>,
+    /// The carriers of each block with their classes, by CVLAN and whether the block is a source.
+    blocks: BTreeMap<(CvlanId, bool, usize), BTreeMap<NodeId, usize>>,
+    /// For each test after the change, its index before.
+    tests: Vec<Option<usize>>,
+}
+
+impl<'s> Baseline<'s> {
+    fn new(run: Run<'s>, after: &Policy) -> Self {
+        let index = |test: &Test| run.tests.iter().position(|(known, _)| *known == test);
+        let tests = after.tests.iter().map(index).collect();
+        let mut machines = BTreeMap::new();
+        let mut blocks: BTreeMap<_, BTreeMap<NodeId, usize>> = BTreeMap::new();
+        for (at, class) in run.classes.all.iter().enumerate() {
+            for member in &class.members {
+                let classes = match member.block {
+                    Some(block) => {
+                        blocks.entry((class.cvlan(), class.has_role(true), block)).or_default()
+                    }
+                    None => &mut machines,
+                };
+                classes.insert(member.node, at);
+            }
+        }
+        Self { run, cache: BTreeMap::new(), machines, blocks, tests }
+    }
+
+    fn parts(&self, class: &Class) -> Parts {
+        let mut parts = Parts::new();
+        for member in &class.members {
+            let before: Vec<usize> = match member.block {
+                None => self.machines.get(&member.node).copied().into_iter().collect(),
+                Some(block) => match self.blocks.get(&(class.cvlan(), class.has_role(true), block))
+                {
+                    // A new router adds no failure that its addresses already had with another router.
+                    Some(carriers) => match carriers.get(&member.node) {
+                        Some(at) => vec![*at],
+                        None => carriers.values().copied().collect(),
+                    },
+                    None => Vec::new(),
+                },
+            };
+            parts.entry(before).or_default().push(*member);
+        }
+        parts
+    }
+
+    /// The ports on which a test, by its index after the change, failed between any of these classes.
+    fn failing_ports(&mut self, test: usize, from: &[usize], to: &[usize]) -> Ports {
+        let mut ports = Ports::default();
+        let Some(test) = self.tests.get(test).copied().flatten() else { return ports };
+        let classes = &self.run.classes;
+        for from in from.iter().filter_map(|at| classes.all.get(*at)) {
+            for to in to.iter().filter_map(|at| classes.all.get(*at)) {
+                let failures = self.run.failures(classes.about(from, to), &mut self.cache);
+                let found = failures.binary_search_by_key(&test, |(test, _)| *test).ok();
+                if let Some((_, failing)) = found.and_then(|at| failures.get(at)) {
+                    ports.add(failing);
+                }
+            }
+        }
+        ports
+    }
+
+    /// A pair and ports that fail the test after the change, and did not before.
+    fn added(
+        &mut self,
+        (test, ports): &(usize, Ports),
+        from: &Parts,
+        to: &Parts,
+    ) -> Option<((Member, Member), Ports)> {
+        for (from_before, sources) in from {
+            for (to_before, destinations) in to {
+                let added = ports.without(&self.failing_ports(*test, from_before, to_before));
+                if !added.is_empty()
+                    && let Some(pair) = first_pair(sources, destinations)
+                {
+                    return Some((pair, added));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Refuses a change that adds a failure: a test, a pair and a port that did not fail together before.
+///
+/// Earlier failures do not count, because a machine that registers is never refused and may have caused them.
 pub fn check_change(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Result<(), Rejection> {
-    let broken = check(after.home, after.policy, now_ms).broken;
-    if broken.is_empty() {
+    if after.policy.tests.is_empty() {
         return Ok(());
     }
-    let known = check(before.home, before.policy, now_ms).broken;
-    let known: Vec<&Test> = known.keys().filter_map(|at| before.policy.tests.get(*at)).collect();
-    let test = |at: &usize| after.policy.tests.get(*at);
-    let is_new = |at: &usize| test(at).is_some_and(|test| !known.contains(&test));
-    let Some((at, why)) = broken.iter().find(|(at, _)| is_new(at)) else { return Ok(()) };
+    // Both runs share one space, so that a block is the same addresses in both.
+    let (routes_before, routes_after) = (topologies(before.home), topologies(after.home));
+    let named = named_prefixes(&before.entries(now_ms)).into_iter();
+    let named = named.chain(named_prefixes(&after.entries(now_ms)));
+    let space = Space::cut(named.chain(routed(&routes_before)).chain(routed(&routes_after)));
+    let run = Run::new(after, &space, &routes_after, now_ms);
+
+    let mut baseline: Option<(Baseline<'_>, Vec<Parts>)> = None;
+    let mut first: Option<(usize, String)> = None;
+    run.each_failure(|from, to, failures| {
+        let (baseline, parts) = baseline.get_or_insert_with(|| {
+            let baseline = Run::new(before, &space, &routes_before, now_ms);
+            let baseline = Baseline::new(baseline, after.policy);
+            let parts = run.classes.all.iter().map(|class| baseline.parts(class)).collect();
+            (baseline, parts)
+        });
+        let Some((sources, destinations)) = parts.get(from).zip(parts.get(to)) else { return };
+        for failure in failures {
+            let test = failure.0;
+            if first.as_ref().is_none_or(|(first, _)| test < *first)
+                && let Some((pair, ports)) = baseline.added(failure, sources, destinations)
+            {
+                first =
+                    Some((test, run.reason(test, (from, to), pair, &ports).unwrap_or_default()));
+            }
+        }
+    });
+    let Some((at, why)) = first else { return Ok(()) };
     let detail = format!(
         "test {} of {} would fail: {why}; nothing was changed; change the rules, or the test",
         at + 1,
         after.policy.tests.len()
     );
     Err(Rejection::conflict("policy_test_fails", detail))
-}
-
-/// True if what is open is what the test expects.
-fn holds(expect: Effect, asked: &Ports, open: &Ports) -> bool {
-    match expect {
-        Effect::Allow => open.covers(asked),
-        Effect::Deny => !open.overlaps(asked),
-    }
-}
-
-/// Runs the tests with the rules that count at `now_ms`.
-pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
-    let rules: Vec<&Arc<Rule>> = policy.live(now_ms).collect();
-    let opened = rules.iter().map(|rule| (rule.effect, policy.ports(&rule.ports)));
-    let opened: Vec<(Effect, Ports)> = opened.collect();
-    let tests: Vec<(&Test, Ports)> =
-        policy.tests.iter().map(|test| (test, policy.ports(&test.ports))).collect();
-    let (first_test, len) = (rules.len(), rules.len() + tests.len());
-    let pairs = rules.iter().map(|rule| &rule.pairs);
-    let classes = Classes::of(home, pairs.chain(policy.tests.iter().map(|test| &test.pairs)));
-    let mut wanted = Bits::with_room(len);
-    (first_test..len).for_each(|at| wanted.insert(at));
-
-    let mut broken: BTreeMap<usize, (NodeId, NodeId)> = BTreeMap::new();
-    let mut known: BTreeMap<Bits, Ports> = BTreeMap::new();
-    classes.each_pair(&wanted, |from, to, about| {
-        let tests_here = about.iter().filter_map(|at| at.checked_sub(first_test));
-        let tests_here: Vec<usize> = tests_here.filter(|at| !broken.contains_key(at)).collect();
-        if tests_here.is_empty() {
-            return;
-        }
-        let open = known.entry(about).or_insert_with_key(|about| {
-            let rules = about.iter().filter_map(|at| opened.get(at));
-            open(rules.map(|(effect, ports)| (*effect, ports)))
-        });
-        for at in tests_here {
-            let test = tests.get(at);
-            let fails = test.is_some_and(|(test, asked)| !holds(test.expect, asked, open));
-            let pair = classes.machines(from, to).filter(|_| fails);
-            broken.extend(pair.map(|pair| (at, pair)));
-        }
-    });
-
-    let with_reason = |(at, pair): (usize, (NodeId, NodeId))| {
-        let (test, asked) = tests.get(at)?;
-        Some((at, reason(home, policy, pair, (test.expect, asked), now_ms)?))
-    };
-    let idle = classes.idle(len);
-    let idle_rules = idle.iter().filter_map(|at| rules.get(*at)).map(|rule| (*rule).clone());
-    Report {
-        broken: broken.into_iter().filter_map(with_reason).collect(),
-        idle_rules: idle_rules.collect(),
-        idle_tests: idle.iter().filter_map(|at| at.checked_sub(first_test)).collect(),
-    }
-}
-
-/// Why a test fails for two machines: a sentence with the ports and the rule.
-fn reason(
-    home: &TenantState,
-    policy: &Policy,
-    (from, to): (NodeId, NodeId),
-    (expect, asked): (Effect, &Ports),
-    now_ms: u64,
-) -> Option<String> {
-    let (from, to) = (home.nodes.get(&from)?, home.nodes.get(&to)?);
-    let found = explain(policy, &Subject::new(home, from), &Subject::new(home, to), now_ms);
-    let closed = asked.without(&found.open);
-    let ports = match expect {
-        Effect::Allow => closed,
-        Effect::Deny => asked.without(&closed),
-    };
-    let rule = found.deciding(&ports).first().map(|found| found.rule.name.clone());
-    let (from, to) = (&from.name, &to.name);
-    Some(match (expect, rule) {
-        (Effect::Deny, Some(rule)) => format!("rule {rule} lets {from} reach {to} on {ports}"),
-        (Effect::Allow, Some(rule)) => format!("rule {rule} keeps {from} from {to} on {ports}"),
-        (_, None) => format!("no rule lets {from} reach {to} on {ports}"),
-    })
 }
 
 #[cfg(test)]
@@ -190,6 +374,49 @@ mod tests {
             let refused = check_change(before, after, 0).err().map(|refusal| refusal.code);
             assert_eq!(refused, code);
         }
+    }
+
+    #[test]
+    fn a_failing_test_guards_its_other_pairs_and_ports() {
+        let (w, home) = (world(), tenant_state());
+        let of = |rule: &str| {
+            let tests = vec![test("group:dba", "tag:db", "tcp/20-22", "deny")];
+            policy_of(&w, &v1::PolicySetRequest { tests, ..request(&[rule]) }).unwrap()
+        };
+        let before = of("a allow tcp/21-22 from node:ann-1 to any");
+        for (rule, added) in [
+            ("b allow tcp/22-99 from node:ann-1 to tag:db", ""),
+            ("a allow tcp/20-22 from node:ann-1 to any", "lets ann-1 reach db on tcp/20;"),
+            ("a allow tcp/22 from group:dba to any", "lets ann-2 reach db on tcp/22;"),
+            ("a allow tcp/22 from node:ann-2 to any", "lets ann-2 reach db on tcp/22;"),
+        ] {
+            let after = of(rule);
+            let [before, after] = [&before, &after].map(|policy| Moment { home: &home, policy });
+            let detail = check_change(before, after, 0).err().map(|r| r.detail).unwrap_or_default();
+            assert!(detail.contains(added) && detail.is_empty() == added.is_empty(), "{detail}");
+        }
+    }
+
+    #[test]
+    fn every_selector_that_matches_nothing_is_named() {
+        let rules = [
+            "a deny all from tag:ci,tag:geust except tag:opps to tag:db,internet except tag:ci+tag:db",
+            "b allow all from subnet:192.168.1.0/24,any to subnet:192.168.2.0/24,subnet:::/0",
+        ];
+        let tests = vec![test("tag:ci", "tag:bd", "all", "deny")];
+        let request = v1::PolicySetRequest { tests, ..request(&rules) };
+        let report = check(&tenant_state(), &policy_of(&world(), &request).unwrap(), 0);
+        let found: Vec<_> = report.unmatched.iter().map(|it| it.text(|t| t.to_string())).collect();
+        let expected = [
+            "rule b: from: no inbound route carries subnet:192.168.1.0/24",
+            "rule b: to: no route carries subnet:192.168.2.0/24",
+            "rule a: from: tag:geust matches no machine",
+            "rule a: except: tag:opps matches no machine",
+            "rule a: to: no exit node carries internet",
+            "rule a: toExcept: tag:ci+tag:db matches no machine",
+            "test 1: to: tag:bd matches no machine",
+        ];
+        assert_eq!(found, expected);
     }
 
     #[test]

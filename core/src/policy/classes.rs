@@ -1,18 +1,24 @@
-//! Machines by what rules see of them. Machines that no rule tells apart are one class, so that a question
-//! about all machines costs as much as there are classes.
+//! Endpoints by what rules see of them. Endpoints that no rule tells apart are one class, so that a question
+//! about all endpoints costs as much as there are classes.
 //!
 //! ```text
-//!  rules ─► conditions that they name ─► those that a machine meets ─► its class ─► rules about it as 1st and as 2nd of a pair
+//!  rules ─► conditions that they name ─► those that a machine meets ─► its class ─► rules about it as source and as destination
+//!  piece of the address space, and its router ─► rules about it ─► its class as a source, and its class as a destination
 //!
-//!  rules about a pair = those of its 1st class as the 1st ∩ those of its 2nd class as the 2nd
+//!  rules about a pair = those about its source class ∩ those about its destination class
 //! ```
 
 use crate::id::{CvlanId, NodeId, UserId};
-use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::conditions::{
+    Condition, Entry, KnownTerms, Matched, Number, Place, Position, Selectors, conditions,
+    number_of, with_relations,
+};
+use crate::policy::pieces::{Piece, Space};
+use crate::policy::rule::Effect;
+use crate::policy::selector::Term;
+use crate::policy::subnet::Routers;
 use crate::state::{Node, TenantState};
-use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 
 /// A set of rules and tests, by their places.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,11 +40,11 @@ impl Bits {
         self.0.get(at / 64).is_some_and(|word| (word >> (at % 64)) & 1 == 1)
     }
 
-    fn add(&mut self, more: &Self) {
+    pub(crate) fn add(&mut self, more: &Self) {
         self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
     }
 
-    fn remove(&mut self, less: &Self) {
+    pub(crate) fn remove(&mut self, less: &Self) {
         self.0.iter_mut().zip(&less.0).for_each(|(word, less)| *word &= !less);
     }
 
@@ -74,21 +80,85 @@ fn places(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Number of a condition.
-type Number = u32;
-
 /// What tells machines apart: CVLAN, owner if a rule compares owners, and the conditions that they meet, sorted.
 type Likeness = (CvlanId, Option<UserId>, Vec<Number>);
 
-/// Machines that no rule tells apart.
+/// Which routers of a prefix an analysis covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failover {
+    /// The active router.
+    Ignored,
+    /// Every router, as if each became active in turn.
+    Included,
+}
+
+/// The endpoints to classify.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'s> {
+    /// `None` means all machines of the tenant.
+    pub(crate) machines: Option<&'s [&'s Node]>,
+    pub(crate) space: &'s Space,
+    pub(crate) pieces: &'s [Piece],
+    pub(crate) failover: Failover,
+}
+
+/// A machine, or a block of external addresses behind one router or exit node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Member {
+    /// The machine or the carrier. Two members with the same node are no pair: their packets use no tunnel.
+    pub(crate) node: NodeId,
+    pub(crate) block: Option<usize>,
+}
+
+/// The node of all these members, which are sorted; `None` if they have several.
+pub(crate) fn sole_node(members: &[Member]) -> Option<NodeId> {
+    let node = members.first()?.node;
+    (members.last()?.node == node).then_some(node)
+}
+
+/// A source and a destination with different nodes.
+pub(crate) fn first_pair(from: &[Member], to: &[Member]) -> Option<(Member, Member)> {
+    let other = |members: &[Member], member: &Member| {
+        members.iter().find(|other| other.node != member.node).copied()
+    };
+    let (source, destination) = (from.first()?, to.first()?);
+    let found = other(to, source).map(|destination| (*source, destination));
+    found.or_else(|| Some((other(from, destination)?, *destination)))
+}
+
+/// Machines, external sources or external destinations that no rule tells apart.
 pub(crate) struct Class {
-    /// Sorted.
-    pub(crate) nodes: Vec<NodeId>,
+    /// Sorted, and never empty.
+    pub(crate) members: Vec<Member>,
     likeness: Likeness,
-    /// What is about it as the first of a pair, in each of [`Relations::cases`].
+    /// The entries about it as a source, in each of [`Relations::cases`]. Empty for external destinations.
     from: Vec<Bits>,
-    /// The same as the second.
+    /// The same as a destination. Empty for external sources.
     to: Vec<Bits>,
+}
+
+impl Class {
+    pub(crate) fn cvlan(&self) -> CvlanId {
+        self.likeness.0
+    }
+
+    pub(crate) fn is_external(&self) -> bool {
+        self.members.first().is_some_and(|member| member.block.is_some())
+    }
+
+    /// Whether it can be a source, or else a destination.
+    pub(crate) fn has_role(&self, is_source: bool) -> bool {
+        !self.role(is_source).is_empty()
+    }
+
+    fn role(&self, is_source: bool) -> &[Bits] {
+        if is_source { &self.from } else { &self.to }
+    }
+
+    /// External addresses belong to the routes of one CVLAN.
+    pub(crate) fn can_pair(&self, other: &Self) -> bool {
+        self.cvlan() == other.cvlan() || !(self.is_external() || other.is_external())
+    }
 }
 
 /// Comparisons of the two machines of a pair that a rule names.
@@ -114,77 +184,101 @@ impl Relations {
     }
 }
 
-/// All machines of a tenant.
-pub(crate) struct Classes {
+/// The endpoints of a tenant.
+pub(crate) struct Classes<'p> {
+    /// Machines first.
     pub(crate) all: Vec<Class>,
+    /// The selectors that match no endpoint, in the order of their entries.
+    pub(crate) unmatched: Vec<Position<'p>>,
     /// By number.
-    terms: Vec<Term>,
+    conditions: Vec<Condition<'p>>,
     relations: Relations,
 }
 
-impl Classes {
-    /// For these rules and tests. A [`Bits`] has them by their places here.
-    pub(crate) fn of<'p>(home: &TenantState, pairs: impl Iterator<Item = &'p Pairs>) -> Self {
-        let pairs: Vec<&Pairs> = pairs.collect();
-        let terms: BTreeSet<&Term> = pairs.iter().flat_map(|pairs| pairs.terms()).collect();
-        let terms: Vec<Term> = terms.into_iter().cloned().collect();
-        let has_owners = || home.nodes.values().any(|node| node.owner.is_some());
+impl<'p> Classes<'p> {
+    /// The space of `scope` must be cut at the `subnet:` prefixes of the entries.
+    pub(crate) fn of(home: &TenantState, entries: &[Entry<'p>], scope: Scope<'_>) -> Self {
+        let with_prefixes = conditions(entries);
+        let conditions: Vec<Condition<'p>> = with_prefixes.keys().copied().collect();
+        let is_named = |term: &Term| number_of(&conditions, term) != Number::MAX;
         let relations = Relations {
-            cvlan: terms.contains(&Term::SameCvlan),
-            owner: terms.contains(&Term::SameUser) && has_owners(),
+            cvlan: is_named(&Term::SameCvlan),
+            owner: is_named(&Term::SameUser) && home.nodes.values().any(|n| n.owner.is_some()),
         };
-        let selectors = Selectors::of(&pairs, &terms);
-        let all = alike(home, &terms, relations).into_iter().map(|(likeness, nodes)| {
-            let mut class = Class { nodes, likeness, from: Vec::new(), to: Vec::new() };
-            for (same_cvlan, same_owner) in relations.cases() {
-                let also = [
-                    Some(Term::Any),
-                    same_cvlan.then_some(Term::SameCvlan),
-                    same_owner.then_some(Term::SameUser),
-                ];
-                let also = also.into_iter().flatten().map(|term| number_of(&terms, &term));
-                let mut has: Vec<Number> = class.likeness.2.iter().copied().chain(also).collect();
-                has.sort_unstable();
-                let [from, to] = selectors.matched(&has);
+        let known = KnownTerms::of(home, &with_prefixes, scope.machines.is_some());
+        let mut selectors = Selectors::of(entries, &conditions);
+        let mut alike: BTreeMap<Likeness, Vec<Member>> = BTreeMap::new();
+        let mut add = |node: &Node| {
+            let owner = node.owner.filter(|_| relations.owner);
+            let members = alike.entry((node.cvlan, owner, known.numbers(node))).or_default();
+            members.push(Member { node: node.id, block: None });
+        };
+        match scope.machines {
+            Some(machines) => machines.iter().for_each(|node| add(node)),
+            None => home.nodes.values().for_each(|node| add(node)),
+        }
+        let mut all = Vec::with_capacity(alike.len());
+        for (likeness, members) in alike {
+            let mut class = Class { members, likeness, from: Vec::new(), to: Vec::new() };
+            for case in relations.cases() {
+                let has = with_relations(&conditions, class.likeness.2.clone(), case);
+                let [from, to] = selectors.matched(&has).sides();
                 class.from.push(from);
                 class.to.push(to);
             }
-            class
-        });
-        let all = all.collect();
-        Self { all, terms, relations }
-    }
-
-    /// The rules and tests that are about connections from one class to another.
-    pub(crate) fn about(&self, from: &Class, to: &Class) -> Bits {
-        let case = self.relations.case(from, to);
-        match (from.from.get(case), to.to.get(case)) {
-            (Some(from), Some(to)) => from.and(to),
-            _ => Bits::default(),
+            all.push(class);
         }
+        let mut externals = Externals::new(entries, &conditions, &known, &mut selectors);
+        scope.pieces.iter().for_each(|piece| externals.add(home, scope, piece));
+        for ((cvlan, is_source, bits), mut members) in externals.alike {
+            members.sort_unstable();
+            let bits = vec![bits; relations.cases().len()];
+            let (from, to) = if is_source { (bits, Vec::new()) } else { (Vec::new(), bits) };
+            all.push(Class { members, likeness: (cvlan, None, Vec::new()), from, to });
+        }
+        let unmatched = selectors.places.iter().filter(|place| !place.is_matched);
+        let unmatched = unmatched.map(|place| place.position).collect();
+        Self { all, unmatched, conditions, relations }
     }
 
-    /// Visits all pairs of classes that some of `wanted` are about, by their places, with all that is about
-    /// them. A class and itself are a pair if it has two machines.
+    /// The entries about each of two classes; `None` if no connection can lead from the first to the second.
+    fn sides<'c>(&self, from: &'c Class, to: &'c Class) -> Option<(&'c Bits, &'c Bits)> {
+        if !from.can_pair(to) {
+            return None;
+        }
+        let case = self.relations.case(from, to);
+        from.from.get(case).zip(to.to.get(case))
+    }
+
+    /// The classes that match one end of an entry.
+    pub(crate) fn matching(&self, at: usize, is_source: bool) -> impl Iterator<Item = &Class> {
+        self.all.iter().filter(move |class| class.role(is_source).iter().any(|bits| bits.has(at)))
+    }
+
+    /// The entries that are about connections from one class to another.
+    pub(crate) fn about(&self, from: &Class, to: &Class) -> Bits {
+        self.sides(from, to).map(|(from, to)| from.and(to)).unwrap_or_default()
+    }
+
+    /// Visits all pairs of classes that some of `wanted` are about, by their indexes, with all entries about
+    /// them. Two classes are a pair only if they have a [`first_pair`].
     pub(crate) fn each_pair(&self, wanted: &Bits, mut visit: impl FnMut(usize, usize, Bits)) {
         let is_about = |bits: &[Bits]| bits.iter().any(|bits| bits.meet(wanted, wanted));
         let all = || self.all.iter().enumerate();
         let seconds: Vec<_> = all().filter(|(_, class)| is_about(&class.to)).collect();
         for (from_at, from) in all().filter(|(_, class)| is_about(&class.from)) {
+            let node = sole_node(&from.members);
             for (to_at, to) in &seconds {
-                let case = self.relations.case(from, to);
-                let (Some(first), Some(second)) = (from.from.get(case), to.to.get(case)) else {
-                    continue;
-                };
-                let is_pair = from_at != *to_at || from.nodes.len() > 1;
-                if is_pair && first.meet(second, wanted) {
+                let Some((first, second)) = self.sides(from, to) else { continue };
+                let is_pair = || node.is_none() || node != sole_node(&to.members);
+                if first.meet(second, wanted) && is_pair() {
                     visit(from_at, *to_at, first.and(second));
                 }
             }
         }
     }
 
-    /// The rules and tests that are about no machine at one end.
+    /// The rules and tests that are about no endpoint at one end.
     pub(crate) fn idle(&self, len: usize) -> Vec<usize> {
         let (mut from, mut to) = (Bits::with_room(len), Bits::with_room(len));
         for class in &self.all {
@@ -194,18 +288,6 @@ impl Classes {
         (0..len).filter(|at| !(from.has(*at) && to.has(*at))).collect()
     }
 
-    /// Two machines of a pair of classes.
-    pub(crate) fn machines(&self, from: usize, to: usize) -> Option<(NodeId, NodeId)> {
-        let first = self.all.get(from)?.nodes.first()?;
-        let second = self.all.get(to)?.nodes.iter().find(|second| *second != first)?;
-        Some((*first, *second))
-    }
-
-    /// The class of a machine.
-    pub(crate) fn class_of(&self, node: NodeId) -> Option<&Class> {
-        self.all.iter().find(|class| class.nodes.binary_search(&node).is_ok())
-    }
-
     /// The conditions that all machines of these classes meet, of those that rules name, and their CVLAN if it
     /// is one.
     pub(crate) fn shared_terms(&self, classes: &[&Class]) -> Vec<Term> {
@@ -213,8 +295,8 @@ impl Classes {
         let has = |class: &&Class, number: &Number| class.likeness.2.binary_search(number).is_ok();
         let numbers = first.likeness.2.iter();
         let shared = numbers.filter(|number| others.iter().all(|class| has(class, number)));
-        let mut terms: Vec<Term> =
-            shared.filter_map(|number| self.terms.get(*number as usize)).cloned().collect();
+        let shared = shared.filter_map(|number| self.conditions.get(*number as usize));
+        let mut terms: Vec<Term> = shared.map(|(term, _)| (*term).clone()).collect();
         let cvlan = Term::Cvlan(first.likeness.0);
         let is_one = others.iter().all(|class| class.likeness.0 == first.likeness.0);
         if is_one && !terms.contains(&cvlan) {
@@ -224,151 +306,88 @@ impl Classes {
     }
 }
 
-/// The number of a condition; one that no rule names has none that a machine could have.
-fn number_of(terms: &[Term], term: &Term) -> Number {
-    terms.binary_search(term).map_or(Number::MAX, |at| at as Number)
+/// Sorts pieces into classes. Owners are not compared: a router has none.
+struct Externals<'e, 'p> {
+    conditions: &'e [Condition<'p>],
+    known: &'e KnownTerms<'e>,
+    selectors: &'e mut Selectors<'p>,
+    /// The rules in which a router's selectors include its subnets.
+    inheriting: Bits,
+    denies: Bits,
+    /// The rules with the selector `any`.
+    any: Matched,
+    /// What the addresses behind a router inherit from it.
+    routers: BTreeMap<NodeId, Matched>,
+    /// By CVLAN, whether they are sources, and the entries about them.
+    alike: BTreeMap<(CvlanId, bool, Bits), Vec<Member>>,
 }
 
-/// The machines of a tenant, by what tells them apart.
-fn alike(
-    home: &TenantState,
-    terms: &[Term],
-    relations: Relations,
-) -> BTreeMap<Likeness, Vec<NodeId>> {
-    let known = KnownTerms::of(home, terms);
-    let mut found: BTreeMap<Likeness, Vec<NodeId>> = BTreeMap::new();
-    for node in home.nodes.values() {
-        let owner = node.owner.filter(|_| relations.owner);
-        found.entry((node.cvlan, owner, known.numbers(node))).or_default().push(node.id);
-    }
-    found
-}
-
-/// Finds the conditions that a machine meets, without a look at all conditions.
-#[derive(Default)]
-struct KnownTerms<'t> {
-    tags: BTreeMap<&'t str, Number>,
-    cvlans: BTreeMap<CvlanId, Number>,
-    /// Of the machine itself, and of its groups.
-    nodes: BTreeMap<NodeId, Vec<Number>>,
-    /// Of the owner, and of the owner's groups.
-    owners: BTreeMap<UserId, Vec<Number>>,
-    networks: BTreeMap<IpNet, Number>,
-    /// The lengths of those networks' prefixes: of IPv6, and how long.
-    lengths: BTreeSet<(bool, u8)>,
-}
-
-impl<'t> KnownTerms<'t> {
-    fn of(home: &TenantState, terms: &'t [Term]) -> Self {
-        let mut known = Self::default();
-        for (number, term) in terms.iter().enumerate() {
-            let number = number as Number;
-            match term {
-                // These depend on the pair, or on nothing.
-                Term::Any | Term::SameCvlan | Term::SameUser => {}
-                // No machine meets these.
-                Term::Subnet(_) | Term::Prefix(_) | Term::Internet => {}
-                Term::Cvlan(id) => {
-                    known.cvlans.insert(*id, number);
-                }
-                Term::Tag(tag) => {
-                    known.tags.insert(tag, number);
-                }
-                Term::User(id) => known.owners.entry(*id).or_default().push(number),
-                Term::Node(id) => known.nodes.entry(*id).or_default().push(number),
-                Term::Network(net) => {
-                    known.networks.insert(*net, number);
-                    known.lengths.insert((net.addr().is_ipv6(), net.prefix_len()));
-                }
-                Term::Group(id) => {
-                    let Some(group) = home.groups.get(id) else { continue };
-                    for node in group.nodes.iter() {
-                        known.nodes.entry(*node).or_default().push(number);
-                    }
-                    for user in group.users.iter() {
-                        known.owners.entry(*user).or_default().push(number);
-                    }
-                }
+impl<'e, 'p> Externals<'e, 'p> {
+    fn new(
+        entries: &[Entry<'p>],
+        conditions: &'e [Condition<'p>],
+        known: &'e KnownTerms<'e>,
+        selectors: &'e mut Selectors<'p>,
+    ) -> Self {
+        let mut inheriting = Bits::with_room(entries.len());
+        let mut denies = inheriting.clone();
+        for (at, entry) in entries.iter().enumerate() {
+            if entry.effect.is_some() && entry.policy.routers == Routers::IncludeSubnets {
+                inheriting.insert(at);
+            }
+            if entry.effect == Some(Effect::Deny) {
+                denies.insert(at);
             }
         }
-        known
-    }
-
-    /// Sorted.
-    fn numbers(&self, node: &Node) -> Vec<Number> {
-        let mut numbers: Vec<Number> = Vec::new();
-        numbers.extend(self.cvlans.get(&node.cvlan));
-        numbers.extend(node.tags.iter().filter_map(|tag| self.tags.get(tag.as_str())));
-        numbers.extend(self.nodes.get(&node.id).into_iter().flatten());
-        numbers.extend(node.owner.and_then(|owner| self.owners.get(&owner)).into_iter().flatten());
-        let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
-        for address in addresses.into_iter().flatten() {
-            let here = self.lengths.iter().filter(|(is_ipv6, _)| *is_ipv6 == address.is_ipv6());
-            let networks = here.filter_map(|(_, length)| IpNet::new(address, *length).ok());
-            numbers.extend(networks.filter_map(|net| self.networks.get(&net.trunc())));
-        }
-        numbers.sort_unstable();
-        numbers.dedup();
-        numbers
-    }
-}
-
-/// Where a selector stands.
-struct Place {
-    /// The rule or test.
-    at: usize,
-    is_to: bool,
-    is_exception: bool,
-    /// Its other conditions.
-    rest: Vec<Number>,
-}
-
-/// Selectors, by the number of their first condition.
-struct Selectors {
-    places: Vec<Vec<Place>>,
-    /// Rules and tests.
-    len: usize,
-}
-
-impl Selectors {
-    fn of(pairs: &[&Pairs], terms: &[Term]) -> Self {
-        let mut places: Vec<Vec<Place>> = terms.iter().map(|_| Vec::new()).collect();
-        for (at, Pairs { from, to }) in pairs.iter().enumerate() {
-            for (is_to, End { any_of, except }) in [(false, from), (true, to)] {
-                for (is_exception, selectors) in [(false, any_of), (true, except)] {
-                    for Selector(conditions) in selectors {
-                        let mut numbers = conditions.iter().map(|term| number_of(terms, term));
-                        // A selector without a condition matches no machine.
-                        let Some(first) = numbers.next() else { continue };
-                        let rest = numbers.collect();
-                        if let Some(here) = places.get_mut(first as usize) {
-                            here.push(Place { at, is_to, is_exception, rest });
-                        }
-                    }
-                }
+        let mut any = Matched::none(entries.len());
+        for Place { position, .. } in &selectors.places {
+            let is_rule = entries.get(position.at).is_some_and(|entry| entry.effect.is_some());
+            if is_rule && position.selector.is_any() {
+                any.insert(position);
             }
         }
-        Self { places, len: pairs.len() }
+        let (routers, alike) = Default::default();
+        Self { conditions, known, selectors, inheriting, denies, any, routers, alike }
     }
 
-    /// What is about a machine that meets these conditions, as the first of a pair and as the second.
-    fn matched(&self, has: &[Number]) -> [Bits; 2] {
-        let none = || Bits::with_room(self.len);
-        let [mut from, mut to, mut not_from, mut not_to] = [none(), none(), none(), none()];
-        let places = has.iter().filter_map(|number| self.places.get(*number as usize)).flatten();
-        for place in places {
-            if place.rest.iter().all(|number| has.binary_search(number).is_ok()) {
-                let bits = match (place.is_to, place.is_exception) {
-                    (false, false) => &mut from,
-                    (true, false) => &mut to,
-                    (false, true) => &mut not_from,
-                    (true, true) => &mut not_to,
-                };
-                bits.insert(place.at);
+    /// The entries about an address behind this node, as a source and as a destination.
+    fn sides(&mut self, home: &TenantState, node: NodeId, address: &Matched) -> [Bits; 2] {
+        let inherited = self.routers.entry(node).or_insert_with(|| {
+            let numbers = home.nodes.get(&node).map(|node| self.known.numbers(node));
+            let has = with_relations(self.conditions, numbers.unwrap_or_default(), (true, false));
+            let matched = self.selectors.matched(&has);
+            Matched(matched.0.map(|bits| bits.and(&self.inheriting)))
+        });
+        address.clone().with(inherited).sides()
+    }
+
+    fn add(&mut self, home: &TenantState, scope: Scope<'_>, piece: &Piece) {
+        let named =
+            scope.space.enclosing(piece.block).filter_map(|net| self.known.subnets.get(net));
+        let mut has: Vec<Number> = named.flatten().copied().collect();
+        has.extend(piece.route.is_none().then(|| number_of(self.conditions, &Term::Internet)));
+        has.extend(self.known.cvlans.get(&piece.cvlan));
+        let has = with_relations(self.conditions, has, (true, false));
+        let is_source = piece.carriers.iter().any(|carrier| carrier.is_inbound);
+        let address = self.selectors.matched_external(&has, is_source).with(&self.any);
+        let sides: Vec<[Bits; 2]> =
+            piece.carriers.iter().map(|via| self.sides(home, via.node, &address)).collect();
+        // A deny applies if it applies with any router of the prefix. Exit nodes are not each other's standby.
+        let mut denied = [Bits::with_room(self.selectors.len), Bits::with_room(self.selectors.len)];
+        for sides in sides.iter().filter(|_| piece.route.is_some()) {
+            denied.iter_mut().zip(sides).for_each(|(all, bits)| all.add(&bits.and(&self.denies)));
+        }
+        for (carrier, mut sides) in piece.carriers.iter().zip(sides) {
+            if !carrier.is_active && scope.failover == Failover::Ignored {
+                continue;
+            }
+            sides.iter_mut().zip(&denied).for_each(|(bits, denied)| bits.add(denied));
+            let [from, to] = sides;
+            let member = Member { node: carrier.node, block: Some(piece.block) };
+            self.alike.entry((piece.cvlan, false, to)).or_default().push(member);
+            if carrier.is_inbound {
+                self.alike.entry((piece.cvlan, true, from)).or_default().push(member);
             }
         }
-        from.remove(&not_from);
-        to.remove(&not_to);
-        [from, to]
     }
 }

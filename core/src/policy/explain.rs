@@ -85,6 +85,16 @@ impl<'s> Subject<'s> {
         }
     }
 
+    /// An endpoint of which only the CVLAN is known.
+    pub(crate) fn unknown(cvlan: CvlanId) -> Self {
+        Self { cvlan, machine: None, external: None }
+    }
+
+    /// Whether the selector matches this machine, with another endpoint of its CVLAN at the other end.
+    pub(crate) fn is_selected(&self, policy: &Policy, selector: &Selector) -> bool {
+        self.has(policy, selector, self.machine.as_ref(), &Self::unknown(self.cvlan))
+    }
+
     /// The machine, or the carrier of the external address.
     pub fn node(&self) -> Option<&'s Node> {
         self.machine.as_ref().map(|machine| machine.node)
@@ -199,14 +209,22 @@ pub fn explain<'p>(
     to: &Subject<'_>,
     now_ms: u64,
 ) -> Explanation<'p> {
-    let about = policy.live(now_ms).filter_map(|rule| {
-        let first = from.matched((policy, rule.effect), &rule.pairs.from, to)?;
-        let second = to.matched((policy, rule.effect), &rule.pairs.to, from)?;
-        Some(Match { rule, ports: policy.ports(&rule.ports), from: first, to: second })
-    });
-    let rules: Vec<_> = about.collect();
+    let rules: Vec<_> =
+        policy.live(now_ms).filter_map(|rule| match_rule(policy, rule, from, to)).collect();
     let open = open(rules.iter().map(|found| (found.rule.effect, &found.ports)));
     Explanation { rules, open }
+}
+
+/// The selectors by which a rule is about two endpoints; `None` if it is not about them.
+pub(crate) fn match_rule<'p>(
+    policy: &Policy,
+    rule: &'p Arc<Rule>,
+    from: &Subject<'_>,
+    to: &Subject<'_>,
+) -> Option<Match<'p>> {
+    let first = from.matched((policy, rule.effect), &rule.pairs.from, to)?;
+    let second = to.matched((policy, rule.effect), &rule.pairs.to, from)?;
+    Some(Match { rule, ports: policy.ports(&rule.ports), from: first, to: second })
 }
 
 /// What rules leave open together: allows, without denies.

@@ -3,7 +3,7 @@
 //! ```text
 //!  text with names ─ names, draft ─► PolicyChanged, with ids ─ rule ─► Policy, in the state
 //!                                                                        ├─ explain   two machines, all rules
-//!                                                                        ├─ classes   all machines: reach, check, preview
+//!                                                                        ├─ classes   all machines and pieces: reach, check, preview
 //!                                                                        └─ access    what machines judge packets by
 //!                                                                             ├─ external   the class of an address behind a router
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
@@ -19,28 +19,35 @@ pub mod access;
 pub mod check;
 mod classes;
 pub(crate) mod compiled;
+mod conditions;
 pub mod draft;
 pub mod enforcement;
 pub mod explain;
 pub mod external;
 mod fallback;
 pub mod names;
+pub mod pieces;
 pub mod port;
 pub mod preview;
 pub mod reach;
 pub mod replace;
 pub mod rule;
 pub mod selector;
+pub mod separate;
 mod shorthand;
 pub(crate) mod sight;
 pub mod size;
 pub mod subnet;
 pub mod topology;
+pub mod unmatched;
 
+#[cfg(test)]
+mod external_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
 pub use crate::nouns::policy::{EDITED, PolicyCommand};
+pub use classes::Failover;
 pub use rule::Policy;

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //!  rules before and after, each once ─► pairs of classes that a changed rule is about ─► what is open before and after
-//!  ─► pairs with equal gains or losses, together: all machines of one set towards all of another one
+//!  ─► pairs with equal gains or losses, together: all endpoints of one set towards all of another one
 //! ```
 
-use crate::policy::classes::{Bits, Class, Classes};
+use crate::id::NodeId;
+use crate::policy::classes::{Bits, Class, Classes, Failover, Scope};
+use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open;
+use crate::policy::pieces::{Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::selector::Term;
@@ -19,15 +22,17 @@ const TOLD_MAX: usize = 100;
 /// Machines of a set that are named.
 const NAMED_MAX: usize = 5;
 
-/// A set of machines.
+/// A set of machines, or of external addresses.
 #[derive(Debug)]
 pub struct Machines {
-    /// How many.
+    /// The number of machines, or of address ranges.
     pub count: usize,
     /// The conditions that all of them meet, of those that rules name, and their CVLAN.
     pub terms: Vec<Term>,
-    /// The names of some.
+    /// The names of some machines, or some of the address ranges.
     pub names: Vec<Arc<str>>,
+    /// True for external addresses.
+    pub is_external: bool,
 }
 
 /// What all machines of one set gain or lose towards all machines of another one.
@@ -39,7 +44,7 @@ pub struct Difference {
     pub to: Machines,
     /// On these ports.
     pub ports: Ports,
-    /// Pairs of machines.
+    /// Pairs of endpoints.
     pub pairs: u64,
 }
 
@@ -50,9 +55,10 @@ pub struct Preview {
     pub gains: Vec<Difference>,
     /// The same for what is closed.
     pub losses: Vec<Difference>,
-    /// Pairs of machines that gain something.
+    /// Pairs that gain something. Pairs with external addresses count only if a policy has `subnet:`, `internet`
+    /// or `routers: separate`; otherwise these addresses count as their router.
     pub pairs_gaining: u64,
-    /// Pairs of machines that lose something.
+    /// The same for pairs that lose something.
     pub pairs_losing: u64,
 }
 
@@ -64,12 +70,16 @@ struct Compared<'p> {
     after: bool,
 }
 
-/// The rules of both policies, each once: one that stays has its number.
+/// The rules of both policies. A rule is listed once if it has the same number and the same meaning in both.
 fn compared<'p>(before: &'p Policy, after: &'p Policy, now_ms: u64) -> Vec<Compared<'p>> {
-    let mut all: BTreeMap<u32, Compared<'p>> = BTreeMap::new();
+    let names = after.subnets.iter().filter(|(name, now)| before.subnets.get(*name) != Some(*now));
+    let redefined: Vec<&str> = names.map(|(name, _)| name.as_str()).collect();
+    let is_redefined = |term: &Term| matches!(term, Term::Subnet(name) if redefined.binary_search(&&**name).is_ok());
+    let mut all: BTreeMap<(u32, bool), Compared<'p>> = BTreeMap::new();
     for (policy, is_after) in [(before, false), (after, true)] {
         for (number, rule) in policy.rules.iter().filter(|(_, rule)| rule.is_live(now_ms)) {
-            let compared = all.entry(*number).or_insert_with(|| {
+            let differs = before.routers != after.routers || rule.pairs.terms().any(is_redefined);
+            let compared = all.entry((*number, is_after && differs)).or_insert_with(|| {
                 let ports = policy.ports(&rule.ports);
                 Compared { rule, ports, before: false, after: false }
             });
@@ -80,20 +90,41 @@ fn compared<'p>(before: &'p Policy, after: &'p Policy, now_ms: u64) -> Vec<Compa
     all.into_values().collect()
 }
 
-/// Gains and losses, by ports; for each first class the second classes.
-type Found = BTreeMap<Ports, BTreeMap<usize, Vec<usize>>>;
+/// Gains or losses, by ports and by whether source and destination are external. Each source class has its
+/// destination classes.
+type Found = BTreeMap<(Ports, bool, bool), BTreeMap<usize, Vec<usize>>>;
 
-/// What differs between two policies at `now_ms`. `after` comes from `before` by [`Policy::with`].
+/// What differs between two policies at `now_ms`, with the active routers. `after` comes from `before` by
+/// [`Policy::with`].
 pub fn preview(home: &TenantState, before: &Policy, after: &Policy, now_ms: u64) -> Preview {
+    preview_with(home, (before, after), Failover::Ignored, now_ms)
+}
+
+/// As [`preview`], with a choice of routers.
+pub fn preview_with(
+    home: &TenantState,
+    (before, after): (&Policy, &Policy),
+    failover: Failover,
+    now_ms: u64,
+) -> Preview {
     let rules = compared(before, after, now_ms);
     let mut changed = Bits::with_room(rules.len());
     let differs = rules.iter().enumerate().filter(|(_, rule)| rule.before != rule.after);
     differs.for_each(|(at, _)| changed.insert(at));
-    let classes = Classes::of(home, rules.iter().map(|compared| &compared.rule.pairs));
+    let entries = rules.iter().map(|compared| match compared.before {
+        true => Entry::rule(before, compared.rule),
+        false => Entry { is_draft: true, ..Entry::rule(after, compared.rule) },
+    });
+    let (entries, topologies) = (entries.collect::<Vec<_>>(), topologies(home));
+    let space = Space::cut(routed(&topologies).chain(named_prefixes(&entries)));
+    let pieces = space.pieces(home, &topologies);
+    let scope = Scope { machines: None, space: &space, pieces: &pieces, failover };
+    let classes = Classes::of(home, &entries, scope);
 
     let (mut gains, mut losses) = (Found::new(), Found::new());
     // Few sets of rules are about many pairs.
     let mut known: BTreeMap<Bits, [Ports; 2]> = BTreeMap::new();
+    let is_external = |at: usize| classes.all.get(at).is_some_and(Class::is_external);
     classes.each_pair(&changed, |from, to, about| {
         let [gained, lost] = known.entry(about).or_insert_with_key(|about| {
             let left_open = |counts: fn(&Compared<'_>) -> bool| {
@@ -105,54 +136,121 @@ pub fn preview(home: &TenantState, before: &Policy, after: &Policy, now_ms: u64)
         });
         for (found, ports) in [(&mut gains, &*gained), (&mut losses, &*lost)] {
             if !ports.is_empty() {
-                found.entry(ports.clone()).or_default().entry(from).or_default().push(to);
+                let kind = (ports.clone(), is_external(from), is_external(to));
+                found.entry(kind).or_default().entry(from).or_default().push(to);
             }
         }
     });
-    let (gains, pairs_gaining) = told(home, &classes, gains);
-    let (losses, pairs_losing) = told(home, &classes, losses);
+    let counts_external = before.names_addresses() || after.names_addresses();
+    let summary = Summary::new(home, &space, &classes, counts_external);
+    let (gains, pairs_gaining) = summary.differences(gains);
+    let (losses, pairs_losing) = summary.differences(losses);
     Preview { gains, losses, pairs_gaining, pairs_losing }
 }
 
-/// Classes with the same differences towards the same classes, together; and all pairs of machines.
-fn told(home: &TenantState, classes: &Classes, found: Found) -> (Vec<Difference>, u64) {
-    let mut sets: Vec<(u64, Ports, Vec<&Class>, Vec<&Class>)> = Vec::new();
-    for (ports, pairs) in found {
-        let mut alike: BTreeMap<Vec<usize>, Vec<usize>> = BTreeMap::new();
-        for (from, to) in pairs {
-            alike.entry(to).or_default().push(from);
-        }
-        for (to, from) in alike {
-            let count = |all: &[usize]| -> u64 {
-                let all = all.iter().filter_map(|at| classes.all.get(*at));
-                all.map(|class| class.nodes.len() as u64).sum()
-            };
-            // A machine is no pair with itself. The places are sorted.
-            let both = from.iter().filter(|at| to.binary_search(at).is_ok());
-            let both: Vec<usize> = both.copied().collect();
-            let pairs = count(&from) * count(&to) - count(&both);
-            let class = |at: usize| classes.all.get(at);
-            let [from, to] = [from, to].map(|all| all.into_iter().filter_map(class).collect());
-            sets.push((pairs, ports.clone(), from, to));
-        }
-    }
-    let pairs: u64 = sets.iter().map(|(pairs, ..)| pairs).sum();
-    sets.sort_by_key(|(pairs, ..)| std::cmp::Reverse(*pairs));
-    let differences = sets.into_iter().take(TOLD_MAX).map(|(pairs, ports, from, to)| Difference {
-        from: machines(home, classes, &from),
-        to: machines(home, classes, &to),
-        ports,
-        pairs,
-    });
-    (differences.collect(), pairs)
+/// Turns pairs of classes into differences.
+struct Summary<'s> {
+    home: &'s TenantState,
+    space: &'s Space,
+    classes: &'s Classes<'s>,
+    /// The class of each router and exit node.
+    carriers: BTreeMap<NodeId, usize>,
+    counts_external: bool,
 }
 
-fn machines(home: &TenantState, classes: &Classes, all: &[&Class]) -> Machines {
-    let nodes = all.iter().flat_map(|class| &class.nodes).filter_map(|id| home.nodes.get(id));
-    let mut names: Vec<Arc<str>> = nodes.take(NAMED_MAX).map(|node| node.name.clone()).collect();
-    names.sort();
-    let count = all.iter().map(|class| class.nodes.len()).sum();
-    Machines { count, terms: classes.shared_terms(all), names }
+impl<'s> Summary<'s> {
+    fn new(
+        home: &'s TenantState,
+        space: &'s Space,
+        classes: &'s Classes<'s>,
+        counts_external: bool,
+    ) -> Self {
+        let mut carriers: BTreeMap<NodeId, usize> =
+            home.routes.values().map(|route| (route.via, 0)).collect();
+        for (at, class) in classes.all.iter().enumerate().filter(|(_, c)| !c.is_external()) {
+            for member in &class.members {
+                carriers.entry(member.node).and_modify(|class| *class = at);
+            }
+        }
+        Self { home, space, classes, carriers, counts_external }
+    }
+
+    fn resolve(&self, indexes: &[usize]) -> Vec<&'s Class> {
+        indexes.iter().filter_map(|at| self.classes.all.get(*at)).collect()
+    }
+
+    /// The pairs between two sorted sets of classes. A node is no pair with itself, nor with what it carries.
+    fn count_pairs(&self, from: &[usize], to: &[usize], is_external: (bool, bool)) -> u64 {
+        let size =
+            |set: &[usize]| -> usize { self.resolve(set).iter().map(|c| c.members.len()).sum() };
+        let nodes = |set: &[usize]| -> Vec<NodeId> {
+            let members = self.resolve(set).into_iter().flat_map(|class| &class.members);
+            members.map(|member| member.node).collect()
+        };
+        let carried_by = |external: &[usize], machines: &[usize]| {
+            let classes = nodes(external).into_iter().filter_map(|node| self.carriers.get(&node));
+            classes.filter(|at| machines.binary_search(at).is_ok()).count()
+        };
+        let same_node: usize = match is_external {
+            (false, false) => {
+                let both = from.iter().copied().filter(|at| to.binary_search(at).is_ok());
+                size(&both.collect::<Vec<_>>())
+            }
+            (true, false) => carried_by(from, to),
+            (false, true) => carried_by(to, from),
+            (true, true) => {
+                let mut sources: BTreeMap<NodeId, usize> = BTreeMap::new();
+                nodes(from).into_iter().for_each(|node| *sources.entry(node).or_default() += 1);
+                nodes(to).iter().filter_map(|node| sources.get(node)).sum()
+            }
+        };
+        size(from) as u64 * size(to) as u64 - same_node as u64
+    }
+
+    /// Joins classes with the same differences towards the same classes. Also returns the number of all pairs.
+    fn differences(&self, found: Found) -> (Vec<Difference>, u64) {
+        let (mut sets, mut total) = (Vec::new(), 0);
+        for ((ports, from_is_external, to_is_external), pairs) in found {
+            let mut alike: BTreeMap<Vec<usize>, Vec<usize>> = BTreeMap::new();
+            for (from, to) in pairs {
+                alike.entry(to).or_default().push(from);
+            }
+            for (to, from) in alike {
+                let pairs = self.count_pairs(&from, &to, (from_is_external, to_is_external));
+                if self.counts_external || !(from_is_external || to_is_external) {
+                    total += pairs;
+                }
+                sets.push((pairs, ports.clone(), from, to));
+            }
+        }
+        sets.sort_by_key(|(pairs, ..)| std::cmp::Reverse(*pairs));
+        let differences = sets.into_iter().take(TOLD_MAX).map(|(pairs, ports, from, to)| {
+            Difference { from: self.describe(&from), to: self.describe(&to), ports, pairs }
+        });
+        (differences.collect(), total)
+    }
+
+    fn describe(&self, set: &[usize]) -> Machines {
+        let classes = self.resolve(set);
+        let members = classes.iter().flat_map(|class| &class.members);
+        let terms = self.classes.shared_terms(&classes);
+        if classes.iter().any(|class| class.is_external()) {
+            let ranges = self.space.describe(&members.filter_map(|member| member.block).collect());
+            let names = ranges.iter().take(NAMED_MAX).map(|range| range.to_string().into());
+            return Machines {
+                count: ranges.len(),
+                terms,
+                names: names.collect(),
+                is_external: true,
+            };
+        }
+        let nodes = members.filter_map(|member| self.home.nodes.get(&member.node));
+        let mut names: Vec<Arc<str>> =
+            nodes.take(NAMED_MAX).map(|node| node.name.clone()).collect();
+        names.sort();
+        let count = classes.iter().map(|class| class.members.len()).sum();
+        Machines { count, terms, names, is_external: false }
+    }
 }
 
 #[cfg(test)]

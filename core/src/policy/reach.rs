@@ -1,47 +1,370 @@
-//! Who reaches a machine, and whom it reaches.
+//! What is open to or from a machine or a set of external addresses.
 
-use crate::policy::classes::Classes;
-use crate::policy::explain::open;
+use crate::id::{CvlanId, NodeId};
+use crate::policy::classes::{
+    Bits, Class, Classes, Failover, Member, Scope, first_pair, sole_node,
+};
+use crate::policy::conditions::{Entry, named_prefixes};
+use crate::policy::explain::{Match, Subject, Verdict, match_rule, open};
+use crate::policy::pieces::{Addresses, Space, routed, topologies};
 use crate::policy::port::Ports;
-use crate::policy::rule::{Effect, Policy};
+use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::topology::Topology;
 use crate::state::{Node, TenantState};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Which end of a connection a machine is.
+/// Maximum number of rules in an [`ExternalExplanation`].
+const DECIDING_MAX: usize = 100;
+
+/// Which end of a connection the subject of a query is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// It opens the connection.
     From,
-    /// It takes the connection.
+    /// It accepts the connection.
     To,
 }
 
-/// All machines at the other end of what the rules leave open, by name, each with what is open.
+/// The subject of a query.
+#[derive(Clone, Copy)]
+pub enum Endpoint<'e> {
+    /// One machine.
+    Machine(&'e Node),
+    /// The addresses of a selector with `subnet:` or `internet`.
+    External(&'e Selector),
+}
+
+impl<'e> Endpoint<'e> {
+    /// The machine, if it is one.
+    pub fn node(self) -> Option<&'e Node> {
+        match self {
+            Self::Machine(node) => Some(node),
+            Self::External(_) => None,
+        }
+    }
+
+    fn end(self) -> End {
+        let selector = match self {
+            Self::Machine(node) => Selector(vec![Term::Node(node.id)]),
+            Self::External(selector) => selector.clone(),
+        };
+        End { any_of: vec![selector], except: Vec::new() }
+    }
+}
+
+/// What is open between an endpoint and several addresses, or through several exit nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Open {
+    /// For at least one of them.
+    pub some: Ports,
+    /// For all of them.
+    pub all: Ports,
+}
+
+impl Open {
+    /// `None` if there is no pair.
+    fn of<'p>(mut pairs: impl Iterator<Item = &'p Ports>) -> Option<Self> {
+        let first = pairs.next()?;
+        let mut open = Self { some: first.clone(), all: first.clone() };
+        for ports in pairs {
+            open.some.add(ports);
+            open.all = open.all.without(&open.all.without(ports));
+        }
+        Some(open)
+    }
+
+    /// `Allow` and `Deny` hold for all addresses.
+    pub fn verdict(&self, asked: &Ports) -> Verdict {
+        match (self.all.covers(asked), self.some.overlaps(asked)) {
+            (true, _) => Verdict::Allow,
+            (false, true) => Verdict::Partly,
+            (false, false) => Verdict::Deny,
+        }
+    }
+}
+
+/// External addresses with the same access through the same nodes.
+#[derive(Clone, Debug)]
+pub struct External {
+    /// The CVLAN whose routes carry them.
+    pub cvlan: CvlanId,
+    /// The address range.
+    pub addresses: Addresses,
+    /// The active router, or the exit nodes.
+    pub via: Vec<NodeId>,
+    /// The open ports.
+    pub open: Open,
+}
+
+/// Joins external members into address ranges, sorted by prefix.
+fn externals(space: &Space, members: Vec<(CvlanId, Member, &Open)>) -> Vec<External> {
+    let mut carriers: BTreeMap<(CvlanId, &Open, usize), BTreeSet<NodeId>> = BTreeMap::new();
+    for (cvlan, member, open) in members {
+        if let Some(block) = member.block {
+            carriers.entry((cvlan, open, block)).or_default().insert(member.node);
+        }
+    }
+    let mut alike: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
+    for ((cvlan, open, block), via) in carriers {
+        alike.entry((cvlan, open, via)).or_default().insert(block);
+    }
+    let mut found = Vec::new();
+    for ((cvlan, open, via), blocks) in alike {
+        found.extend(space.describe(&blocks).into_iter().map(|addresses| External {
+            cvlan,
+            addresses,
+            via: via.iter().copied().collect(),
+            open: open.clone(),
+        }));
+    }
+    found.sort_by_key(|item| (item.addresses.is_internet(), item.addresses.prefix, item.cvlan));
+    found
+}
+
+/// Rules, followed by the entry of one query.
+struct Query<'p> {
+    rules: Vec<(&'p Arc<Rule>, Ports)>,
+    entries: Vec<Entry<'p>>,
+    /// The entry of the query.
+    wanted: Bits,
+}
+
+impl<'p> Query<'p> {
+    fn new(
+        policy: &'p Policy,
+        rules: impl Iterator<Item = &'p Arc<Rule>>,
+        pairs: &'p Pairs,
+    ) -> Self {
+        let rules: Vec<_> = rules.map(|rule| (rule, policy.ports(&rule.ports))).collect();
+        let entries = rules.iter().map(|&(rule, _)| Entry::rule(policy, rule));
+        let entries: Vec<_> = entries.chain([Entry::query(policy, pairs)]).collect();
+        let mut wanted = Bits::with_room(entries.len());
+        wanted.insert(rules.len());
+        Self { rules, entries, wanted }
+    }
+
+    fn open(&self, about: &Bits) -> Ports {
+        let rules = about.iter().filter_map(|at| self.rules.get(at));
+        open(rules.map(|(rule, ports)| (rule.effect, ports)))
+    }
+}
+
+/// The other ends of what the rules leave open, with the active routers.
+pub struct Reach<'s> {
+    /// By name.
+    pub machines: Vec<(&'s Arc<Node>, Open)>,
+    /// As sources, only the addresses behind inbound routes.
+    pub external: Vec<External>,
+    /// The routes of an external subject.
+    pub coverage: Coverage,
+}
+
+/// Everything at the other end of what is open to or from `subject`.
 pub fn reach<'s>(
     home: &'s TenantState,
     policy: &Policy,
-    node: &Node,
+    subject: Endpoint<'_>,
     direction: Direction,
     now_ms: u64,
-) -> Vec<(&'s Arc<Node>, Ports)> {
-    let classes = Classes::of(home, policy.live(now_ms).map(|rule| &rule.pairs));
-    let rules = policy.live(now_ms).map(|rule| (rule.effect, policy.ports(&rule.ports)));
-    let rules: Vec<(Effect, Ports)> = rules.collect();
-    let Some(own) = classes.class_of(node.id) else { return Vec::new() };
-    let mut reached = Vec::new();
-    for class in &classes.all {
-        let about = match direction {
-            Direction::From => classes.about(own, class),
-            Direction::To => classes.about(class, own),
+) -> Reach<'s> {
+    let pairs = Pairs { from: subject.end(), to: subject.end() };
+    let query = Query::new(policy, policy.live(now_ms), &pairs);
+    let topologies = topologies_between(home, subject, subject);
+    let space = Space::cut(routed(&topologies).chain(named_prefixes(&query.entries)));
+    let pieces = space.pieces(home, &topologies);
+    let scope =
+        Scope { machines: None, space: &space, pieces: &pieces, failover: Failover::Ignored };
+    let classes = Classes::of(home, &query.entries, scope);
+    let is_source = direction == Direction::From;
+    let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
+
+    let mut cache: BTreeMap<Bits, Ports> = BTreeMap::new();
+    let mut reached: Vec<(CvlanId, Member, Open)> = Vec::new();
+    for class in classes.all.iter().filter(|class| class.has_role(!is_source)) {
+        let mut results: BTreeSet<(Option<NodeId>, Ports)> = BTreeSet::new();
+        for own in own.iter().filter(|own| own.can_pair(class)) {
+            let about =
+                if is_source { classes.about(own, class) } else { classes.about(class, own) };
+            let open = cache.entry(about).or_insert_with_key(|about| query.open(about));
+            results.insert((sole_node(&own.members), open.clone()));
+        }
+        let without = |node: Option<NodeId>| {
+            let others = results.iter().filter(|(sole, _)| node.is_none() || *sole != node);
+            Open::of(others.map(|(_, open)| open)).filter(|open| !open.some.is_empty())
         };
-        let about = about.iter().filter_map(|at| rules.get(at));
-        let open = open(about.map(|(effect, ports)| (*effect, ports)));
-        if !open.is_empty() {
-            let others = class.nodes.iter().filter(|id| **id != node.id);
-            let others = others.filter_map(|id| home.nodes.get(id));
-            reached.extend(others.map(|other| (other, open.clone())));
+        let Some(general) = without(None) else { continue };
+        let sole: BTreeSet<NodeId> = results.iter().filter_map(|(sole, _)| *sole).collect();
+        for member in &class.members {
+            let is_own = sole.contains(&member.node);
+            let open = if is_own { without(Some(member.node)) } else { Some(general.clone()) };
+            reached.extend(open.map(|open| (class.cvlan(), *member, open)));
         }
     }
-    reached.sort_by(|(one, _), (other, _)| (&one.name, one.id).cmp(&(&other.name, other.id)));
-    reached
+    let members = reached.iter().map(|(cvlan, member, open)| (*cvlan, *member, open));
+    let external = externals(&space, members.collect());
+    let machines = reached.into_iter().filter(|(_, member, _)| member.block.is_none());
+    let machines =
+        machines.filter_map(|(_, member, open)| Some((home.nodes.get(&member.node)?, open)));
+    let mut machines: Vec<_> = machines.collect();
+    machines.sort_by(|(one, _), (other, _)| (&one.name, one.id).cmp(&(&other.name, other.id)));
+    Reach { machines, external, coverage: Coverage::of(policy, &space, subject, &own) }
+}
+
+/// How routes and exit nodes carry the external subject of a query. Empty for a machine.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage {
+    /// The active routers and the exit nodes. Empty if nothing carries any of the addresses.
+    pub via: BTreeSet<NodeId>,
+    /// The addresses that nothing carries. Results leave them out.
+    pub gaps: Vec<Addresses>,
+}
+
+impl Coverage {
+    fn of(policy: &Policy, space: &Space, subject: Endpoint<'_>, classes: &[&Class]) -> Self {
+        let Endpoint::External(selector) = subject else { return Self::default() };
+        let members = || classes.iter().flat_map(|class| &class.members);
+        let carried: BTreeSet<usize> = members().filter_map(|member| member.block).collect();
+        let mut gaps = BTreeSet::new();
+        // An intersection of terms has no prefixes of its own.
+        let mut terms = selector.0.iter().filter(|term| term.is_external());
+        if let (Some(term), None) = (terms.next(), terms.next()) {
+            let blocks = policy.prefixes(term).iter().flat_map(|prefix| space.within(prefix));
+            gaps.extend(blocks.filter(|at| space.address(*at).is_some() && !carried.contains(at)));
+        }
+        Self { via: members().map(|member| member.node).collect(), gaps: space.describe(&gaps) }
+    }
+}
+
+/// What is open between two endpoints, of which at least one is external.
+pub struct ExternalExplanation<'p> {
+    /// `None` if they are no pair: nothing carries the addresses, or both ends are at the same node.
+    pub open: Option<Open>,
+    /// The rules that decide about the asked ports for at least one address.
+    pub rules: Vec<Match<'p>>,
+    /// The destination by its access; the source if the destination is a machine.
+    pub parts: Vec<External>,
+    /// The routes of the source and of the destination.
+    pub coverage: [Coverage; 2],
+}
+
+/// The routing tables that can matter between two endpoints. A device with an exit node uses no other one.
+fn topologies_between(home: &TenantState, from: Endpoint<'_>, to: Endpoint<'_>) -> Vec<Topology> {
+    let Some(node) = from.node().or(to.node()) else { return topologies(home) };
+    let mut topology = Topology::of(home, node.cvlan);
+    if let Some(chosen) = node.details.exit() {
+        topology.exits.retain(|(_, exit)| *exit == chosen);
+    }
+    vec![topology]
+}
+
+/// The first and the last address that a query is about; `None` for the internet.
+fn bounds(policy: &Policy, pairs: &Pairs) -> Option<(IpAddr, IpAddr)> {
+    let asked = || pairs.terms().flat_map(|term| policy.prefixes(term));
+    let bounds = asked().map(IpNet::network).min().zip(asked().map(IpNet::broadcast).max());
+    bounds.filter(|_| !pairs.terms().any(|term| *term == Term::Internet))
+}
+
+/// What the rules say about connections between two endpoints, with the active routers and every exit node.
+pub fn explain_external<'p>(
+    home: &TenantState,
+    policy: &'p Policy,
+    (from, to): (Endpoint<'_>, Endpoint<'_>),
+    asked: &Ports,
+    now_ms: u64,
+) -> ExternalExplanation<'p> {
+    let pairs = Pairs { from: from.end(), to: to.end() };
+    let [source, destination] = [from, to].map(|end| end.node().map(|n| Subject::new(home, n)));
+    // Only the prefixes and rules near the asked addresses count, so that a query about one host stays cheap.
+    let bounds = bounds(policy, &pairs);
+    let is_near = |prefix: &IpNet| {
+        bounds.is_none_or(|(first, last)| prefix.network() <= last && first <= prefix.broadcast())
+    };
+    let is_far = |term: &Term| {
+        let prefixes = policy.prefixes(term);
+        !prefixes.is_empty() && !prefixes.iter().any(is_near)
+    };
+    let may_match = |machine: &Option<Subject<'_>>, end: &End| {
+        end.any_of.iter().any(|selector| match machine {
+            Some(machine) => machine.is_selected(policy, selector),
+            None => !selector.0.iter().any(is_far),
+        })
+    };
+    let is_candidate = |rule: &&Arc<Rule>| {
+        may_match(&source, &rule.pairs.from) && may_match(&destination, &rule.pairs.to)
+    };
+    let candidates: Vec<&'p Arc<Rule>> = policy.live(now_ms).filter(is_candidate).collect();
+    let query = Query::new(policy, candidates.iter().copied(), &pairs);
+    let topologies = topologies_between(home, from, to);
+    let prefixes = routed(&topologies).chain(named_prefixes(&query.entries));
+    let space = Space::cut(prefixes.filter(is_near));
+    let pieces = space.pieces(home, &topologies);
+    let machines: Vec<&Node> = from.node().into_iter().chain(to.node()).collect();
+    let (machines, failover) = (Some(machines.as_slice()), Failover::Ignored);
+    let scope = Scope { machines, space: &space, pieces: &pieces, failover };
+    let classes = Classes::of(home, &query.entries, scope);
+
+    let mut cache: BTreeMap<Bits, Ports> = BTreeMap::new();
+    let mut deciding: BTreeMap<usize, (CvlanId, Member, Member)> = BTreeMap::new();
+    let mut by_class: BTreeMap<usize, BTreeSet<Ports>> = BTreeMap::new();
+    classes.each_pair(&query.wanted, |from_at, to_at, about| {
+        let open = cache.entry(about).or_insert_with_key(|about| {
+            let open = query.open(about);
+            let pair = classes.all.get(from_at).zip(classes.all.get(to_at)).and_then(|(a, b)| {
+                let (source, destination) = first_pair(&a.members, &b.members)?;
+                Some((a.cvlan(), source, destination))
+            });
+            if let Some(pair) = pair {
+                let rules = deciding_rules(&query, about, &open, asked);
+                deciding.extend(rules.into_iter().map(|at| (at, pair)));
+            }
+            open
+        });
+        let described = if to.node().is_some() { from_at } else { to_at };
+        by_class.entry(described).or_default().insert(open.clone());
+    });
+
+    let subject = |cvlan: CvlanId, member: Member| match member.block {
+        None => Some(Subject::new(home, home.nodes.get(&member.node)?)),
+        Some(block) => {
+            let topology = topologies.iter().find(|topology| topology.cvlan == cvlan)?;
+            Some(Subject::external(home, topology, space.address(block)?, Some(member.node)))
+        }
+    };
+    let rules = deciding.into_iter().take(DECIDING_MAX).filter_map(|(at, (cvlan, a, b))| {
+        match_rule(policy, candidates.get(at).copied()?, &subject(cvlan, a)?, &subject(cvlan, b)?)
+    });
+    let opens =
+        by_class.iter().filter_map(|(at, open)| classes.all.get(*at).zip(Open::of(open.iter())));
+    let opens: Vec<(&Class, Open)> = opens.collect();
+    let machine = from.node().or(to.node()).map(|node| node.id);
+    let members = opens.iter().flat_map(|(class, open)| {
+        let members = class.members.iter().filter(move |member| Some(member.node) != machine);
+        members.map(move |member| (class.cvlan(), *member, open))
+    });
+    let coverage = [(from, true), (to, false)].map(|(end, is_source)| {
+        let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
+        Coverage::of(policy, &space, end, &own)
+    });
+    ExternalExplanation {
+        open: Open::of(by_class.values().flatten()),
+        rules: rules.collect(),
+        parts: externals(&space, members.collect()),
+        coverage,
+    }
+}
+
+/// The indexes of the rules that decide about the asked ports. Where denies close all of them, allows do not matter.
+fn deciding_rules(query: &Query<'_>, about: &Bits, open: &Ports, asked: &Ports) -> Vec<usize> {
+    let overlaps =
+        |at: &usize| query.rules.get(*at).is_some_and(|(_, ports)| ports.overlaps(asked));
+    let is_deny = |at: &usize| query.rules.get(*at).is_some_and(|(r, _)| r.effect == Effect::Deny);
+    let mut rules: Vec<usize> = about.iter().filter(overlaps).collect();
+    if !open.overlaps(asked) && rules.iter().any(is_deny) {
+        rules.retain(is_deny);
+    }
+    rules
 }

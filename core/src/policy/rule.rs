@@ -253,6 +253,17 @@ impl Policy {
         }
     }
 
+    /// Whether rules can tell external addresses from their routers.
+    pub fn names_addresses(&self) -> bool {
+        let mut terms = self.rules.values().flat_map(|rule| rule.pairs.terms());
+        self.routers == Routers::Separate || terms.any(Term::is_external)
+    }
+
+    /// Whether a test names a subnet or the internet, so that a change of routes can break it.
+    pub fn tests_addresses(&self) -> bool {
+        self.tests.iter().flat_map(|test| test.pairs.terms()).any(Term::is_external)
+    }
+
     /// The policy after a change. The first change of a tenant has all rules.
     pub fn with(&self, change: &v1::PolicyChanged) -> Self {
         let is_first = self.revision == Seq(0) && *change != v1::PolicyChanged::default();

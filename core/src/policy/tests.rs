@@ -14,7 +14,7 @@ use crate::policy::explain::{Subject, explain};
 use crate::policy::names::Names;
 use crate::policy::port::{Port, Ports};
 use crate::policy::preview::preview;
-use crate::policy::reach::{Direction, reach};
+use crate::policy::reach::{Direction, Endpoint, Open, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::rng::Rng;
 use crate::state::{Node, State, TenantState};
@@ -154,14 +154,14 @@ fn table_of_classes(
 ) -> Table {
     let of = |node: &Arc<Node>| {
         let own = node.name.to_string();
-        let others = reach(home, policy, node, direction, now_ms);
-        let pair = move |(other, open): (&Arc<Node>, Ports)| {
+        let others = reach(home, policy, Endpoint::Machine(node), direction, now_ms).machines;
+        let pair = move |(other, open): (&Arc<Node>, Open)| {
             let other = other.name.to_string();
             let names = match direction {
                 Direction::From => (own.clone(), other),
                 Direction::To => (other, own.clone()),
             };
-            (names, open)
+            (names, open.some)
         };
         others.into_iter().map(pair).collect::<Vec<_>>()
     };

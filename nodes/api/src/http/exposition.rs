@@ -5,7 +5,7 @@ use crate::base::counters::{CLASSES, Metrics, OTHERS, OUTCOMES, Requests, SENT};
 use crate::base::disk::Room;
 use crate::http::admin::routes::ROUTES;
 use crate::http::gateway_metrics::{GatewayNumbers, SiteNumber, gateways, sites};
-use crate::http::health_metrics::health;
+use crate::http::health_metrics::{health, policy_tests};
 use crate::security::ca::Validity;
 use crate::service::{App, warnings};
 use cvlan_core::State;
@@ -49,10 +49,11 @@ pub struct Snapshot {
     postgres: Option<Arc<PostgresStatus>>,
     log_ahead_s: u64,
     certificates: Vec<(&'static str, Validity)>,
+    failing_tests: Vec<(Arc<str>, usize)>,
 }
 
 impl Snapshot {
-    /// Of now.
+    /// Of now. It blocks while policy tests run.
     pub fn of(app: &App) -> Self {
         let sink = |sink: &Arc<crate::service::sinks::Sink>| {
             let name = sink.name().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
@@ -88,6 +89,7 @@ impl Snapshot {
             postgres: app.views.postgres().map(|(_, status)| status),
             log_ahead_s: warnings::log_ahead_ms(app) / 1000,
             certificates: warnings::certificates(app),
+            failing_tests: app.policy_findings.failing_tests(&app.log.head()),
         }
     }
 
@@ -219,6 +221,7 @@ pub fn render(now: &Snapshot) -> String {
     peers(&mut out, &now.raft.peers);
     sinks(&mut out, &now.sinks);
     health(&mut out, &now.head.machine);
+    policy_tests(&mut out, &now.failing_tests);
     gateways(&mut out, &now.gateways);
     sites(&mut out, &now.sites);
     if let Some(status) = &now.postgres {

@@ -6,6 +6,7 @@ use cvlan_core::State;
 use cvlan_core::gateway::Gateway;
 use cvlan_core::state::TenantState;
 use std::fmt::Write;
+use std::sync::Arc;
 
 /// True if a vrouter plays this gateway, and packets pass.
 fn is_up(home: &TenantState, gateway: &Gateway) -> bool {
@@ -50,5 +51,16 @@ pub(super) fn health(out: &mut String, state: &State) {
         // Names need no escapes.
         let (tenant, count) = (&home.record.slug, home.networks_unreachable());
         let _ = writeln!(out, "cvlan_networks_unreachable{{tenant=\"{tenant}\"}} {count}");
+    }
+}
+
+/// Writes the number of failing policy tests of each tenant that has tests.
+pub(super) fn policy_tests(out: &mut String, failing: &[(Arc<str>, usize)]) {
+    if !failing.is_empty() {
+        header(out, "cvlan_policy_tests_failing", "Policy tests that fail.", "gauge");
+    }
+    for (tenant, count) in failing {
+        // Names need no escapes.
+        let _ = writeln!(out, "cvlan_policy_tests_failing{{tenant=\"{tenant}\"}} {count}");
     }
 }

@@ -26,7 +26,9 @@ pub fn router(app: Arc<App>) -> Router {
 
 async fn metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], render(&Snapshot::of(&app)))
+    let text = tokio::task::spawn_blocking(move || render(&Snapshot::of(&app))).await;
+    text.map(|text| ([(header::CONTENT_TYPE, kind)], text))
+        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 async fn alive(State(app): State<Arc<App>>) -> (StatusCode, String) {

@@ -344,6 +344,7 @@ async fn application(
         metrics: Arc::new(Metrics::new(ROUTES.len())),
         request_ids: RequestIds::default(),
         refusals: Refusals::default(),
+        policy_findings: Arc::default(),
         security: Security {
             auth: Auth::new(cluster_keys.clone()).await?,
             machine_cas: MachineCas::open(ca.clone(), &keys)?,

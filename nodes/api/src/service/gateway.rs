@@ -120,7 +120,8 @@ pub async fn unset(
     app.level_needed(GATEWAYS_LEVEL)?;
     let (tenant, cvlan) = (home.record.id, cvlan_find(home, cvlan)?.record.id);
     let command = GatewayCommand::Unset { tenant, cvlan };
-    let answer = app.write(caller, Command::Gateway(command)).await?;
+    // Its sites and routes go with it.
+    let answer = super::policy_test::write(app, caller, tenant, Command::Gateway(command)).await?;
     Ok(app.written(&answer, ()))
 }
 

@@ -35,6 +35,9 @@ pub mod node_columns;
 pub mod partition;
 pub mod parts;
 pub mod policy;
+pub mod policy_findings;
+mod policy_query;
+pub mod policy_separate;
 pub mod policy_test;
 pub mod presence;
 pub mod proof;
@@ -65,6 +68,7 @@ use crate::cluster::agent_streams::Streams;
 use crate::cluster::views::ViewFeed;
 use crate::security::auth::Session;
 use crate::service::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
+use crate::service::policy_findings::FindingsCache;
 use crate::service::refusals::Refusals;
 use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq};
 use cvlan_core::idempotency::Idempotency;
@@ -95,6 +99,8 @@ pub struct App {
     pub request_ids: RequestIds,
     /// Registrations that were refused.
     pub refusals: Refusals,
+    /// The results of each tenant's policy tests.
+    pub policy_findings: Arc<FindingsCache>,
     /// Proves people and machines.
     pub security: Security,
     /// The other members.

@@ -270,7 +270,12 @@ pub async fn delete(
     name: &str,
 ) -> Result<Output<()>, Problem> {
     let (tenant, id) = (home.record.id, find(home, name)?.id);
-    let answer = app.write(caller, Command::Node(NodeCommand::Delete { tenant, id })).await?;
+    let command = Command::Node(NodeCommand::Delete { tenant, id });
+    // A router's routes go with it, and a wider route may then take their packets.
+    let answer = match home.routes.values().any(|route| route.via == id) {
+        true => policy_test::write(app, caller, tenant, command).await?,
+        false => app.write(caller, command).await?,
+    };
     Ok(app.written(&answer, ()))
 }
 

@@ -1,5 +1,5 @@
-//! Edits of groups and tags, which may open or close connections: the tests of the tenant's access rules
-//! have to hold after them.
+//! Edits of groups, tags and routes, which may open or close connections. They must add no failure to the tenant's
+//! policy tests.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 /// How often the tests run for one request, while other people edit rules, groups and tags.
 pub const RUNS_MAX: usize = 20;
 
-/// Writes a person's edit of a group or of tags, if the tests hold after it. Without tests it is written as it
+/// Writes a person's edit of a group, of tags or of routes, unless it adds a test failure. Without tests it is written as it
 /// is.
 pub async fn write(
     app: &App,

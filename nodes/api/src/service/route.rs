@@ -4,7 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::Wanted;
-use crate::service::{App, Caller, Output, node};
+use crate::service::{App, Caller, Output, node, policy_test};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
 use cvlan_core::network_map::NodeView;
@@ -75,7 +75,7 @@ pub async fn create(
     let is_new = !home.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
     let command = RouteCommand::Create { tenant, id, request };
-    let answer = app.write(caller, Command::Route(command)).await?;
+    let answer = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
     if let Some(via) = via {
         agent_checked(app, via).await;
     }
@@ -126,7 +126,13 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.level_needed(GATEWAYS_LEVEL)?;
     let (tenant, id) = (home.record.id, find(home, name)?.id);
-    let answer = app.write(caller, Command::Route(RouteCommand::Delete { tenant, id })).await?;
+    let answer = policy_test::write(
+        app,
+        caller,
+        tenant,
+        Command::Route(RouteCommand::Delete { tenant, id }),
+    )
+    .await?;
     Ok(app.written(&answer, ()))
 }
 
@@ -158,7 +164,7 @@ async fn read_after_write(
     id: RouteId,
     command: RouteCommand,
 ) -> Result<Output<v1::Route>, Problem> {
-    let answer = app.write(caller, Command::Route(command)).await?;
+    let answer = policy_test::write(app, caller, tenant, Command::Route(command)).await?;
     shown(app, &answer, tenant, id)
 }
 

@@ -6,7 +6,7 @@ use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::gateway::played_here;
 use crate::service::list::Params;
-use crate::service::{App, Caller, Output, vrouter};
+use crate::service::{App, Caller, Output, policy_test, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::{CvlanId, RouteId, SiteId, VRouterId};
 use cvlan_core::rules::GATEWAYS_LEVEL;
@@ -62,7 +62,7 @@ pub async fn create(
     let (tenant, id) = (home.record.id, SiteId(uuid_sorted(now_ms())));
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
-    let answer = app.write(caller, Command::Site(command)).await?;
+    let answer = policy_test::write(app, caller, tenant, Command::Site(command)).await?;
     let head = app.log.head();
     let home = head.machine.tenants.get(&tenant);
     let site = home.and_then(|home| home.sites.get(&id)).ok_or_else(site_unknown)?;
@@ -78,7 +78,9 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.level_needed(GATEWAYS_LEVEL)?;
     let (tenant, id) = (home.record.id, home.site_find(name).ok_or_else(site_unknown)?.id);
-    let answer = app.write(caller, Command::Site(SiteCommand::Delete { tenant, id })).await?;
+    let answer =
+        policy_test::write(app, caller, tenant, Command::Site(SiteCommand::Delete { tenant, id }))
+            .await?;
     Ok(app.written(&answer, ()))
 }
 

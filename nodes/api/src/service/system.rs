@@ -11,10 +11,15 @@ use cvlan_proto::v1;
 use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, VerifyError};
 use http::StatusCode;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// What this member knows of the cluster.
-pub fn status(app: &App, head: &Head<State>) -> Output<v1::ClusterStatus> {
+pub async fn status(
+    app: &App,
+    head: &Arc<Head<State>>,
+) -> Result<Output<v1::ClusterStatus>, Problem> {
+    let failing_tests = super::policy_findings::cluster_warnings(app, head).await?;
     let (state, raft) = (&head.machine, app.log.status());
     let tenants = state.tenants.values();
     let (cvlans, tokens) =
@@ -55,10 +60,10 @@ pub fn status(app: &App, head: &Head<State>) -> Output<v1::ClusterStatus> {
             rebuilds: status.rebuilds(),
             error: status.error(),
         }),
-        warnings: warnings::warnings(app),
+        warnings: [warnings::warnings(app), failing_tests].concat(),
         log_ahead_seconds: warnings::log_ahead_ms(app) / 1000,
     };
-    Output::read(head, body)
+    Ok(Output::read(head, body))
 }
 
 /// The last completed checkpoints, newest first, with the notes that are kept here.

@@ -237,7 +237,9 @@ fn sample(method: &Method, path: &str) -> Value {
         ("PATCH", "/tenants/{t}/policy") => {
             json!({"removeRules": ["a"], "confirmWithinSeconds": "600"})
         }
-        ("POST", "/tenants/{t}/policy/confirm") => json!({}),
+        ("POST", "/tenants/{t}/policy/confirm" | "/tenants/{t}/policy/separate-routers") => {
+            json!({})
+        }
         ("POST", "/tenants/{t}/routes") => json!({"prefix": "192.168.1.0/24", "via": "nas"}),
         ("PATCH", "/tenants/{t}/routes/{route}") => json!({"masquerade": false}),
         ("POST", "/tenants/{t}/sites") => crate::site::berlin("hub"),

@@ -25,6 +25,7 @@ mod install;
 mod nodes;
 mod policy;
 mod policy_file;
+mod policy_subnets;
 mod process;
 mod proxy;
 mod record;

@@ -303,6 +303,27 @@ async fn tests_hold_after_each_edit_of_a_person() {
     assert_eq!(report["tests"][0]["holds"], false);
     assert!(report["tests"][0]["detail"].as_str().unwrap().contains("lets guest reach db"));
     admin.patch(group, joins).await.expect(200);
+
+    // The failing test is reported, and still guards every other pair.
+    let policy = admin.get(POLICY).await.expect(200).json();
+    assert_eq!(policy["failingTests"], 1);
+    assert!(policy["warnings"][0].as_str().unwrap().starts_with("test 1 fails: "), "{policy}");
+    let cluster = admin.get("/cluster").await.expect(200).text;
+    assert!(cluster.contains("tenant acme has 1 failing policy test"), "{cluster}");
+    assert!(controller.metrics().contains("cvlan_policy_tests_failing{tenant=\"acme\"} 1\n"));
+    let device = json!({"cvlan": "prod", "name": "y", "wgPublicKey": wg_key(), "tags": ["guest"]});
+    let nodes = "/tenants/acme/nodes";
+    for refused in [
+        admin.put(tags, json!({"tags": ["guest"]})).await,
+        admin.patch(nodes, json!({"nodes": ["web"], "addTags": ["db"]})).await,
+        admin.post(nodes, device.clone()).await,
+        admin.post(&format!("{nodes}:bulk"), json!({"items": [device]})).await,
+    ] {
+        refused.problem(409, "policy_test_fails");
+    }
+    admin.delete("/tenants/acme/nodes/guest").await.expect(204);
+    assert!(admin.get(POLICY).await.json().get("failingTests").is_none());
+    assert!(controller.metrics().contains("cvlan_policy_tests_failing{tenant=\"acme\"} 0\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -197,6 +197,11 @@ fn answer(
         Key::Policy(t) => {
             let (policy, now_home) = (home(t)?.policy(), now.tenants.get(t)?);
             let body = service::policy::shown(now, now_home, &policy, actor);
+            if route.answer == "PolicySeparation" {
+                let revision = body.revision;
+                let body = v1::PolicySeparation { policy: Some(body), ..Default::default() };
+                return Some(reply::ok(past.output(body).revision(revision)));
+            }
             sent(route, past, format!("/tenants/{t}/policy"), body.revision, body)
         }
         Key::Vrouter(id) => {

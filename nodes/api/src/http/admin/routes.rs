@@ -237,10 +237,11 @@ pub static ROUTES: &[Route] = routes! {
     DELETE "/tenants/{t}/groups/{group}" May(P::NetworkWrite, Tenant), &[], "" => "" "group.deleted" c reply::none(service::group::delete(&c.app, c.caller()?, c.home()?, c.param("group")).await?);
     GET "/tenants/{t}/groups/{group}/members" May(P::NetworkRead, Tenant), &[], "" => "GroupMemberList" "" c reply::ok(service::group::members(c.caller()?, &c.head, c.home()?, c.param("group"))?);
 
-    GET "/tenants/{t}/policy" May(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(c.caller()?, &c.head, c.home()?)?.map(|policy| policy_for_client(&c.headers, policy)));
+    GET "/tenants/{t}/policy" May(P::NetworkRead, Tenant), &[], "" => "Policy" "" c reply::ok(service::policy::get(&c.app, c.caller()?, &c.head, c.home()?.record.id).await?.map(|policy| policy_for_client(&c.headers, policy)));
     PUT "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
     PATCH "/tenants/{t}/policy" May(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => "Policy" "policy.changed" c reply::ok(service::policy::change(&c.app, c.caller()?, c.home()?.record.id, PolicyRequest::Part(c.json()?)).await?);
     POST "/tenants/{t}/policy/confirm" May(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
+    POST "/tenants/{t}/policy/separate-routers" May(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy_separate::separate(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
     POST "/tenants/{t}/policy/preview" May(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.home()?.record.id, c.json()?).await?);
     GET "/tenants/{t}/policy/explain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::explain(c.caller()?, &c.head, c.home()?, &c.query)?);
     GET "/tenants/{t}/chain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c reply::ok(service::chain::get(&c.app, c.caller()?, &c.head, c.home()?, &c.query)?);
@@ -307,7 +308,7 @@ pub static ROUTES: &[Route] = routes! {
     GET "/vrouters/{vrouter}/consequences" May(P::ClusterRead, Cluster), &[], "" => "ConsequenceList" "" c reply::ok(service::consequence::of_vrouter(&c.head, c.param("vrouter"))?);
     GET "/tenants/{t}/policy/deleted" May(P::NetworkRead, Tenant), &[], "" => "DeletedNameList" "" c reply::ok(service::deleted_names::list(&c.app, c.caller()?, &c.head, c.home()?).await?);
 
-    GET "/cluster" May(P::ClusterRead, Cluster), &[], "" => "ClusterStatus" "" c reply::ok(service::system::status(&c.app, &c.head));
+    GET "/cluster" May(P::ClusterRead, Cluster), &[], "" => "ClusterStatus" "" c reply::ok(service::system::status(&c.app, &c.head).await?);
     GET "/cluster/members" May(P::ClusterRead, Cluster), FEW, "" => "MemberList" "" c reply::ok(service::member::list(&c.app, &c.head, &c.query).await?);
     POST "/cluster/members" May(P::ClusterWrite, Cluster), &[], "MemberAddRequest" => "MemberAddResponse" "member.admitted" c {
         let made = service::member::add(&c.app, c.caller()?, c.json()?).await?;

@@ -93,8 +93,8 @@ export interface PolicySubnet {
 }
 
 /**
- * PolicyTest has to hold for every pair of machines that it names. A change of rules, groups or tags that breaks it is
- * refused.
+ * PolicyTest has to hold for every pair that it names. It names external addresses only with subnet: and internet. A change of
+ * rules, groups, tags or routes that adds a failure is refused.
  */
 export interface PolicyTest {
   /** As in PolicyRule. */
@@ -192,7 +192,8 @@ export interface PolicyNode {
   cvlan: string;
   /**
    * Absent for a machine. For external addresses it is their selector, such as subnet:192.168.1.77/32 or internet. Then `id`
-   * is empty, and `name` is the selector or the address from the request.
+   * is empty, and `name` is the selector or the address from the request. In a list `name` may end in exclusions:
+   * subnet:192.168.1.0/24 except 192.168.1.77/32.
    */
   external?:
     | string
@@ -209,9 +210,12 @@ export interface PolicyExplanation {
     | undefined;
   /** The ports that were asked about. */
   asked: string;
-  /** allow: all of them are open. deny: none of them is. partly: some are. */
+  /** allow: all of them are open. deny: none of them is. partly: some are, or they are open for only some addresses. */
   verdict: string;
-  /** All that is open from one machine to the other: tcp/443, udp/53; all but tcp/22; nothing. */
+  /**
+   * All that is open from one machine to the other: tcp/443, udp/53; all but tcp/22; nothing. For several
+   * external addresses, or several exit nodes: what is open for at least one.
+   */
   open: string;
   /** The rules that decide about the ports that were asked about. */
   rules: PolicyMatch[];
@@ -288,12 +292,14 @@ export interface PolicyReach {
     | undefined;
   /** As in PolicyExplanation.open. */
   open: string;
+  /** True if an asked port is open for only some addresses of the query, or through only some exit nodes. Otherwise absent. */
+  partly?: boolean | undefined;
 }
 
 /** PolicyCheck answers GET tenants/{t}/policy/check. */
 export interface PolicyCheck {
   tests: PolicyTestResult[];
-  /** Rules and tests that are about no machine, and what Policy.warnings has; a sentence each. */
+  /** Rules, tests and selectors that match nothing, and machines that do not enforce rules; a sentence each. */
   warnings: string[];
   /** As in Policy. */
   enforced: boolean;
@@ -312,7 +318,10 @@ export interface PolicyPreview {
   /** Most pairs of machines first; at most 100 of each. */
   gains: PolicyDifference[];
   losses: PolicyDifference[];
-  /** Pairs of machines, in both lists and beyond. */
+  /**
+   * Pairs of machines, in both lists and beyond. An address range counts like a machine if the policy or the draft has
+   * subnet:, internet or the mode separate.
+   */
   pairsGaining: string;
   pairsLosing: string;
   /** The tests of the draft. */

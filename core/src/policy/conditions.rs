@@ -1,0 +1,289 @@
+//! The conditions that rules and tests name, numbered and indexed, so that matching an endpoint scans no rule.
+
+use crate::id::{CvlanId, NodeId, UserId};
+use crate::policy::classes::Bits;
+use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::selector::{Pairs, Selector, Term};
+use crate::state::{Group, Node, TenantState};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Number of a condition.
+pub(super) type Number = u32;
+
+/// A term, and whether it is a named subnet as a draft defines it.
+pub(super) type Condition<'p> = (&'p Term, bool);
+
+/// A rule, a test or a query. A [`Bits`] has entries by their indexes.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry<'p> {
+    pub(crate) pairs: &'p Pairs,
+    /// Has its named subnets and its `routers` mode.
+    pub(crate) policy: &'p Policy,
+    /// `None` for a test or a query, which matches external addresses only with `subnet:` and `internet`.
+    pub(crate) effect: Option<Effect>,
+    /// Its policy is the second of two that are compared.
+    pub(crate) is_draft: bool,
+}
+
+impl<'p> Entry<'p> {
+    pub(crate) fn rule(policy: &'p Policy, rule: &'p Rule) -> Self {
+        Self { pairs: &rule.pairs, policy, effect: Some(rule.effect), is_draft: false }
+    }
+
+    pub(crate) fn query(policy: &'p Policy, pairs: &'p Pairs) -> Self {
+        Self { pairs, policy, effect: None, is_draft: false }
+    }
+
+    /// All its selectors. `at` is its index.
+    pub(crate) fn positions(self, at: usize) -> impl Iterator<Item = Position<'p>> {
+        let Pairs { from, to } = self.pairs;
+        let lists = [
+            (false, false, &from.any_of),
+            (false, true, &from.except),
+            (true, false, &to.any_of),
+            (true, true, &to.except),
+        ];
+        lists.into_iter().flat_map(move |(is_to, is_exception, selectors)| {
+            selectors.iter().map(move |selector| Position { at, is_to, is_exception, selector })
+        })
+    }
+
+    fn condition(&self, term: &'p Term) -> Condition<'p> {
+        (term, self.is_draft && matches!(term, Term::Subnet(_)))
+    }
+}
+
+/// Each condition of the entries once, with its prefixes.
+pub(super) fn conditions<'p>(entries: &[Entry<'p>]) -> BTreeMap<Condition<'p>, &'p [IpNet]> {
+    let mut conditions = BTreeMap::new();
+    for entry in entries {
+        for term in entry.pairs.terms() {
+            conditions.entry(entry.condition(term)).or_insert_with(|| entry.policy.prefixes(term));
+        }
+    }
+    conditions
+}
+
+/// The prefixes of all `subnet:` terms in the entries.
+pub(crate) fn named_prefixes(entries: &[Entry<'_>]) -> Vec<IpNet> {
+    conditions(entries).into_values().flatten().copied().collect()
+}
+
+/// The number of a term that is no named subnet. A term that no entry names gets one that no selector has.
+pub(super) fn number_of(conditions: &[Condition<'_>], term: &Term) -> Number {
+    let found = conditions.binary_search_by(|(known, _)| (*known).cmp(term));
+    found.map_or(Number::MAX, |at| at as Number)
+}
+
+/// Adds the conditions that depend on the pair, or on nothing, and sorts.
+pub(super) fn with_relations(
+    conditions: &[Condition<'_>],
+    mut numbers: Vec<Number>,
+    (same_cvlan, same_owner): (bool, bool),
+) -> Vec<Number> {
+    let terms = [(true, Term::Any), (same_cvlan, Term::SameCvlan), (same_owner, Term::SameUser)];
+    let met = terms.iter().filter(|(is_met, _)| *is_met);
+    numbers.extend(met.map(|(_, term)| number_of(conditions, term)));
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
+
+/// Finds the conditions that a machine meets, without a look at all conditions.
+#[derive(Default)]
+pub(super) struct KnownTerms<'t> {
+    tags: BTreeMap<&'t str, Number>,
+    pub(super) cvlans: BTreeMap<CvlanId, Number>,
+    /// Of the machine itself, and of its groups.
+    nodes: BTreeMap<NodeId, Vec<Number>>,
+    /// Of the owner, and of the owner's groups.
+    owners: BTreeMap<UserId, Vec<Number>>,
+    networks: BTreeMap<IpNet, Number>,
+    /// The lengths of those networks' prefixes: of IPv6, and how long.
+    lengths: BTreeSet<(bool, u8)>,
+    /// Groups that are searched for each machine, in place of an index of their members.
+    groups: Vec<(&'t Group, Number)>,
+    /// The `subnet:` conditions that have a prefix.
+    pub(super) subnets: BTreeMap<IpNet, Vec<Number>>,
+}
+
+impl<'t> KnownTerms<'t> {
+    /// `is_for_few`: only a few machines are looked up, so an index of group members would not pay.
+    pub(super) fn of(
+        home: &'t TenantState,
+        conditions: &BTreeMap<Condition<'t>, &[IpNet]>,
+        is_for_few: bool,
+    ) -> Self {
+        let mut known = Self::default();
+        for (number, (&(term, _), prefixes)) in conditions.iter().enumerate() {
+            let number = number as Number;
+            match term {
+                // These depend on the pair, on the routes, or on nothing.
+                Term::Any | Term::SameCvlan | Term::SameUser | Term::Internet => {}
+                Term::Subnet(_) | Term::Prefix(_) => {
+                    for prefix in *prefixes {
+                        known.subnets.entry(*prefix).or_default().push(number);
+                    }
+                }
+                Term::Cvlan(id) => {
+                    known.cvlans.insert(*id, number);
+                }
+                Term::Tag(tag) => {
+                    known.tags.insert(tag, number);
+                }
+                Term::User(id) => known.owners.entry(*id).or_default().push(number),
+                Term::Node(id) => known.nodes.entry(*id).or_default().push(number),
+                Term::Network(net) => {
+                    known.networks.insert(*net, number);
+                    known.lengths.insert((net.addr().is_ipv6(), net.prefix_len()));
+                }
+                Term::Group(id) => {
+                    let Some(group) = home.groups.get(id) else { continue };
+                    if is_for_few {
+                        known.groups.push((&**group, number));
+                        continue;
+                    }
+                    for node in group.nodes.iter() {
+                        known.nodes.entry(*node).or_default().push(number);
+                    }
+                    for user in group.users.iter() {
+                        known.owners.entry(*user).or_default().push(number);
+                    }
+                }
+            }
+        }
+        known
+    }
+
+    /// Sorted.
+    pub(super) fn numbers(&self, node: &Node) -> Vec<Number> {
+        let mut numbers: Vec<Number> = Vec::new();
+        numbers.extend(self.cvlans.get(&node.cvlan));
+        numbers.extend(node.tags.iter().filter_map(|tag| self.tags.get(tag.as_str())));
+        numbers.extend(self.nodes.get(&node.id).into_iter().flatten());
+        numbers.extend(node.owner.and_then(|owner| self.owners.get(&owner)).into_iter().flatten());
+        let groups = self.groups.iter().filter(|(group, _)| group.contains(node));
+        numbers.extend(groups.map(|(_, number)| *number));
+        let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
+        for address in addresses.into_iter().flatten() {
+            let here = self.lengths.iter().filter(|(is_ipv6, _)| *is_ipv6 == address.is_ipv6());
+            let networks = here.filter_map(|(_, length)| IpNet::new(address, *length).ok());
+            numbers.extend(networks.filter_map(|net| self.networks.get(&net.trunc())));
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        numbers
+    }
+}
+
+/// A selector, and where it stands.
+#[derive(Clone, Copy)]
+pub(crate) struct Position<'p> {
+    /// The index of its entry.
+    pub(crate) at: usize,
+    pub(crate) is_to: bool,
+    pub(crate) is_exception: bool,
+    pub(crate) selector: &'p Selector,
+}
+
+pub(super) struct Place<'p> {
+    pub(super) position: Position<'p>,
+    conditions: Vec<Number>,
+    /// It has matched an endpoint.
+    pub(super) is_matched: bool,
+}
+
+/// The entries with a matching selector in `from`, `to`, `except` and `toExcept`.
+#[derive(Clone)]
+pub(super) struct Matched(pub(super) [Bits; 4]);
+
+impl Matched {
+    pub(super) fn none(len: usize) -> Self {
+        Self(std::array::from_fn(|_| Bits::with_room(len)))
+    }
+
+    pub(super) fn insert(&mut self, position: &Position<'_>) {
+        let list = usize::from(position.is_to) + 2 * usize::from(position.is_exception);
+        if let Some(bits) = self.0.get_mut(list) {
+            bits.insert(position.at);
+        }
+    }
+
+    pub(super) fn with(mut self, more: &Self) -> Self {
+        self.0.iter_mut().zip(&more.0).for_each(|(bits, more)| bits.add(more));
+        self
+    }
+
+    /// The entries about the endpoint as a source, and as a destination.
+    pub(super) fn sides(self) -> [Bits; 2] {
+        let [mut from, mut to, not_from, not_to] = self.0;
+        from.remove(&not_from);
+        to.remove(&not_to);
+        [from, to]
+    }
+}
+
+/// The selectors of all entries.
+pub(super) struct Selectors<'p> {
+    pub(super) places: Vec<Place<'p>>,
+    /// Indexes of places, by the number of one of their conditions: an external one, if they have any.
+    by_condition: Vec<Vec<usize>>,
+    /// The numbers of `subnet:` and `internet` conditions begin here, because these terms sort last.
+    first_external: Number,
+    /// Number of entries.
+    pub(super) len: usize,
+}
+
+impl<'p> Selectors<'p> {
+    pub(super) fn of(entries: &[Entry<'p>], conditions: &[Condition<'p>]) -> Self {
+        let mut places = Vec::new();
+        let mut by_condition: Vec<Vec<usize>> = vec![Vec::new(); conditions.len()];
+        for (at, entry) in entries.iter().enumerate() {
+            let number = |term: &'p Term| {
+                let found = conditions.binary_search(&entry.condition(term));
+                found.map_or(Number::MAX, |at| at as Number)
+            };
+            for position in entry.positions(at) {
+                let conditions: Vec<Number> = position.selector.0.iter().map(number).collect();
+                // A selector without a condition matches nothing.
+                let key = conditions.iter().max();
+                if let Some(keyed) = key.and_then(|key| by_condition.get_mut(*key as usize)) {
+                    keyed.push(places.len());
+                }
+                places.push(Place { position, conditions, is_matched: false });
+            }
+        }
+        let first_external = conditions.partition_point(|(term, _)| !term.is_external()) as Number;
+        Self { places, by_condition, first_external, len: entries.len() }
+    }
+
+    /// The selectors that a machine with these conditions matches.
+    pub(super) fn matched(&mut self, has: &[Number]) -> Matched {
+        self.lookup(has.iter(), has, true)
+    }
+
+    /// The selectors with `subnet:` or `internet` that an address with these conditions matches.
+    pub(super) fn matched_external(&mut self, has: &[Number], is_source: bool) -> Matched {
+        let first_external = self.first_external;
+        self.lookup(has.iter().filter(|number| **number >= first_external), has, is_source)
+    }
+
+    fn lookup<'n>(
+        &mut self,
+        keys: impl Iterator<Item = &'n Number>,
+        has: &[Number],
+        is_source: bool,
+    ) -> Matched {
+        let mut matched = Matched::none(self.len);
+        for index in keys.filter_map(|key| self.by_condition.get(*key as usize)).flatten() {
+            let Some(place) = self.places.get_mut(*index) else { continue };
+            if place.conditions.iter().all(|number| has.binary_search(number).is_ok()) {
+                place.is_matched |= is_source || place.position.is_to;
+                matched.insert(&place.position);
+            }
+        }
+        matched
+    }
+}

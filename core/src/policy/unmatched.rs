@@ -1,0 +1,99 @@
+//! Selectors that match nothing. A mistyped tag in a deny's list leaves open what the deny was meant to close.
+
+use crate::policy::classes::Classes;
+use crate::policy::conditions::{Entry, Position};
+use crate::policy::pieces::{Piece, Space};
+use crate::policy::selector::{Selector, Term};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The rule or test that has a selector.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// By name.
+    Rule(Arc<str>),
+    /// By index.
+    Test(usize),
+}
+
+/// A selector that matches nothing, or a named subnet with a prefix that matches nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unmatched {
+    /// Its rule or test.
+    pub owner: Owner,
+    /// Its list, as policy files spell it.
+    pub field: &'static str,
+    /// The selector itself.
+    pub selector: Selector,
+    /// The first prefix without a route, if routes carry other prefixes of the subnet.
+    pub prefix: Option<IpNet>,
+}
+
+impl Unmatched {
+    pub(crate) fn new(owner: Owner, position: Position<'_>, prefix: Option<IpNet>) -> Self {
+        let field = match (position.is_to, position.is_exception) {
+            (false, false) => "from",
+            (false, true) => "except",
+            (true, false) => "to",
+            (true, true) => "toExcept",
+        };
+        Self { owner, field, selector: position.selector.clone(), prefix }
+    }
+
+    /// A warning, with each term as `term` writes it.
+    pub fn text(&self, term: impl Fn(&Term) -> String) -> String {
+        let owner = match &self.owner {
+            Owner::Rule(name) => format!("rule {name}"),
+            Owner::Test(index) => format!("test {}", index + 1),
+        };
+        let selector = self.selector.text(term);
+        let is_source = matches!(self.field, "from" | "except");
+        let cause = match self.prefix {
+            Some(prefix) => format!("no route carries {prefix} of {selector}"),
+            None if !self.selector.is_external() => format!("{selector} matches no machine"),
+            None if is_source => format!("no inbound route carries {selector}"),
+            None if self.selector.0.contains(&Term::Internet) => {
+                format!("no exit node carries {selector}")
+            }
+            None => format!("no route carries {selector}"),
+        };
+        format!("{owner}: {}: {cause}", self.field)
+    }
+}
+
+/// Returns true for a selector that stands for everything, and so cannot be mistyped.
+fn is_wildcard(selector: &Selector) -> bool {
+    let is_default = |term: &Term| matches!(term, Term::Prefix(net) if net.prefix_len() == 0);
+    let is_general = |term: &Term| matches!(term, Term::Any | Term::SameCvlan);
+    let terms = &selector.0;
+    terms.iter().all(is_general) || terms.iter().any(is_default) && !terms.contains(&Term::Internet)
+}
+
+/// The selectors of the entries that match nothing, then the named subnets of which a prefix matches nothing.
+pub(crate) fn unmatched<'p>(
+    entries: &[Entry<'p>],
+    classes: &Classes<'p>,
+    space: &Space,
+    pieces: &[Piece],
+) -> Vec<(Position<'p>, Option<IpNet>)> {
+    let positions = classes.unmatched.iter().filter(|position| !is_wildcard(position.selector));
+    let mut found: Vec<_> = positions.map(|position| (*position, None)).collect();
+
+    let carried: BTreeSet<usize> = pieces.iter().map(|piece| piece.block).collect();
+    let is_carried = |prefix: &IpNet| carried.range(space.within(prefix)).next().is_some();
+    let mut gaps: BTreeMap<&Term, Option<IpNet>> = BTreeMap::new();
+    for (at, entry) in entries.iter().enumerate() {
+        for position in entry.positions(at) {
+            for term in position.selector.0.iter().filter(|term| matches!(term, Term::Subnet(_))) {
+                let gap = *gaps.entry(term).or_insert_with(|| {
+                    let prefixes = entry.policy.prefixes(term);
+                    let gap = prefixes.iter().find(|prefix| !is_carried(prefix));
+                    gap.copied().filter(|_| prefixes.iter().any(is_carried))
+                });
+                found.extend(gap.map(|gap| (position, Some(gap))));
+            }
+        }
+    }
+    found
+}

@@ -1,0 +1,518 @@
+//! Queries about access rules: `explain`, `who`, `check` and `preview`. They change nothing.
+
+use crate::base::problem::Problem;
+use crate::service::list::Params;
+use crate::service::policy::View;
+use crate::service::policy_findings::unmatched_warnings;
+use crate::service::{Caller, Output, node};
+use cvlan_core::State;
+use cvlan_core::id::{CvlanId, NodeId, TenantId};
+use cvlan_core::node::Node;
+use cvlan_core::policy::Policy;
+use cvlan_core::policy::check::check;
+use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::explain::{Match, Subject, Verdict, explain as explain_pair};
+use cvlan_core::policy::names::Names;
+use cvlan_core::policy::port::Ports;
+use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
+use cvlan_core::policy::reach::{
+    Coverage, Direction, Endpoint, External, ExternalExplanation, Open, explain_external, reach,
+};
+use cvlan_core::policy::selector::{End, Selector, Term};
+use cvlan_core::policy::subnet::{Routers, parse_prefix};
+use cvlan_core::state::{Reached, Status, TenantState};
+use cvlan_proto::{StringList, v1};
+use cvlan_raft::Head;
+use http::StatusCode;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Maximum number of address ranges in a response to `who`.
+const EXTERNAL_MAX: usize = 1_000;
+/// Maximum number of address ranges that the warnings of one kind name.
+const RANGES_SHOWN_MAX: usize = 10;
+
+/// `None` for an empty list, which responses omit.
+pub(super) fn optional_list(texts: Vec<String>) -> Option<StringList> {
+    (!texts.is_empty()).then(|| texts.into())
+}
+
+/// An end of a connection, as a request names it.
+enum Named {
+    Machine(Arc<Node>),
+    External {
+        /// As the request has it.
+        text: String,
+        selector: Selector,
+        /// Set if the text is a single address.
+        address: Option<IpAddr>,
+    },
+}
+
+impl Named {
+    /// Reads a node's name or id, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
+    fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
+        let (home, text) = (&view.home, text.unwrap_or_default());
+        let address: Option<IpAddr> = text.parse().ok();
+        if let Some(machine) = address.and_then(|address| machine_at(home, address)) {
+            return Ok(Self::Machine(machine.clone()));
+        }
+        let invalid = |detail: String| Problem::invalid("query_invalid", detail);
+        let selector = if let Some(prefix) = parse_prefix(text) {
+            Selector(vec![Term::Prefix(prefix.map_err(invalid)?)])
+        } else if text.split('+').any(|term| term.starts_with("subnet:") || term == "internet")
+            // A node may be named `internet`.
+            && matches!(home.node_find(text), Ok(None))
+        {
+            view.names().selector(text).map_err(invalid)?
+        } else {
+            return Ok(Self::Machine(Arc::new(node::find(home, text)?.clone())));
+        };
+        for term in &selector.0 {
+            match term {
+                Term::Internet if is_source => {
+                    let detail =
+                        "internet is a destination: exit nodes accept no inbound connections";
+                    return Err(invalid(detail.to_owned()));
+                }
+                Term::Subnet(name) if !view.policy.subnets.contains_key(&**name) => {
+                    let detail = format!(
+                        "there is no subnet {name:?} in this tenant; `cvlanctl policy show` lists them"
+                    );
+                    return Err(Problem::new(StatusCode::NOT_FOUND, "subnet_not_found", detail));
+                }
+                _ => {}
+            }
+        }
+        Ok(Self::External { text: text.to_owned(), selector, address })
+    }
+
+    fn endpoint(&self) -> Endpoint<'_> {
+        match self {
+            Self::Machine(node) => Endpoint::Machine(node),
+            Self::External { selector, .. } => Endpoint::External(selector),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Machine(node) => &node.name,
+            Self::External { text, .. } => text,
+        }
+    }
+
+    fn to_proto(&self, view: &View, coverage: &Coverage) -> v1::PolicyNode {
+        let (home, names) = (&view.home, view.names());
+        match self {
+            Self::Machine(node) => node_proto(home, node),
+            Self::External { text, selector, .. } => {
+                let carrier = coverage.via.first().and_then(|id| home.nodes.get(id));
+                v1::PolicyNode {
+                    id: String::new(),
+                    name: text.clone(),
+                    cvlan: carrier.map(|node| cvlan_name(home, node.cvlan)).unwrap_or_default(),
+                    external: Some(selector.text(|term| names.text(term))),
+                    via: optional_list(node_names(home, coverage.via.iter())),
+                }
+            }
+        }
+    }
+
+    /// Warnings about addresses that nothing carries. An error for a single address without any route.
+    fn coverage_warnings(
+        &self,
+        home: &TenantState,
+        coverage: &Coverage,
+        (is_source, cvlan): (bool, Option<CvlanId>),
+    ) -> Result<Vec<String>, Problem> {
+        let Self::External { text, address, .. } = self else { return Ok(Vec::new()) };
+        let carrier = if is_source { "inbound route" } else { "route or exit node" };
+        if !coverage.via.is_empty() {
+            let gaps = coverage.gaps.iter().take(RANGES_SHOWN_MAX);
+            let warning = |gap| format!("no {carrier} carries {gap}, so the result leaves it out");
+            return Ok(gaps.map(warning).collect());
+        }
+        let uncarried =
+            format!("no {carrier} carries {text}; `cvlanctl route list` shows the routes");
+        let Some(address) = address else { return Ok(vec![uncarried]) };
+        let mut cvlans = home.cvlans.keys().filter(|id| cvlan.is_none_or(|cvlan| cvlan == **id));
+        let route = cvlans.find_map(|cvlan| home.route_over(*cvlan, *address));
+        match route.and_then(|route| home.nodes.get(&route.via)) {
+            Some(router) if router.status != Status::Active => Ok(vec![disabled_warning(router)]),
+            Some(_) => Ok(vec![uncarried]),
+            None => {
+                let detail = format!("{address} is not a machine, and {uncarried}");
+                Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", detail))
+            }
+        }
+    }
+}
+
+/// The machine with this CVLAN address.
+fn machine_at(home: &TenantState, address: IpAddr) -> Option<&Arc<Node>> {
+    let mut cvlans = home.cvlans.values().map(|cvlan| &cvlan.record);
+    let is_in_cvlan = cvlans.any(|cvlan| match address {
+        IpAddr::V4(address) => cvlan.ipv4.contains(&address),
+        IpAddr::V6(address) => cvlan.ipv6.is_some_and(|range| range.contains(&address)),
+    });
+    let has =
+        |node: &&Arc<Node>| address == node.ipv4 || node.ipv6.is_some_and(|own| address == own);
+    if is_in_cvlan { home.nodes.values().find(has) } else { None }
+}
+
+fn cvlan_name(home: &TenantState, id: CvlanId) -> String {
+    home.cvlans.get(&id).map(|cvlan| cvlan.record.name.to_string()).unwrap_or_default()
+}
+
+/// Sorted.
+fn node_names<'n>(home: &TenantState, ids: impl Iterator<Item = &'n NodeId>) -> Vec<String> {
+    let mut names: Vec<String> =
+        ids.filter_map(|id| home.nodes.get(id)).map(|node| node.name.to_string()).collect();
+    names.sort_unstable();
+    names
+}
+
+fn node_proto(home: &TenantState, node: &Node) -> v1::PolicyNode {
+    let (id, name) = (node.id.text(), node.name.to_string());
+    v1::PolicyNode { id, name, cvlan: cvlan_name(home, node.cvlan), ..Default::default() }
+}
+
+fn disabled_warning(node: &Node) -> String {
+    format!("{} is disabled, and has no connections", node.name)
+}
+
+/// The ports that a query is about: all, if it names none.
+fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
+    let Some(text) = params.get("port").filter(|text| !text.is_empty()) else {
+        return Ok(Ports::all());
+    };
+    if !policy.services.contains_key(text) {
+        Ports::parse(text).map_err(|fault| Problem::invalid("port_invalid", fault))?;
+    }
+    Ok(policy.ports(&[text.to_owned()]))
+}
+
+/// Warnings about nodes on the path that do not enforce rules. A gateway enforces them for its devices.
+fn unenforced(home: &TenantState, machines: &[&Node], carriers: &[&Coverage]) -> Vec<String> {
+    let has_device = machines.iter().any(|node| node.reached == Reached::ThroughGateway);
+    let cvlan = machines.last().map(|node| node.cvlan);
+    let is_between = |id: NodeId| {
+        let gateway = home.nodes.get(&id).filter(|node| node.reached == Reached::AsGateway);
+        has_device && gateway.is_some_and(|gateway| Some(gateway.cvlan) == cvlan)
+    };
+    home.rules_ignored(|id| {
+        let is_carrier = carriers.iter().any(|coverage| coverage.via.contains(&id));
+        is_carrier || machines.iter().any(|node| node.id == id) || is_between(id)
+    })
+}
+
+/// Whether one endpoint may reach another, and why.
+pub fn explain(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    home: &TenantState,
+    params: &Params,
+) -> Result<Output<v1::PolicyExplanation>, Problem> {
+    let view = View::new(caller, head.clone(), home.record.id)?;
+    let from = Named::parse(&view, params.get("from"), true)?;
+    let to = Named::parse(&view, params.get("to"), false)?;
+    let body = match (&from, &to) {
+        (Named::Machine(from), Named::Machine(to)) => explain_machines(&view, from, to, params)?,
+        _ => explain_addresses(&view, &from, &to, params)?,
+    };
+    Ok(Output::read(head, body))
+}
+
+fn explain_machines(
+    view: &View,
+    from: &Node,
+    to: &Node,
+    params: &Params,
+) -> Result<v1::PolicyExplanation, Problem> {
+    if from.id == to.id {
+        let detail = format!("{} reaches itself without the tunnel; name two nodes", to.name);
+        return Err(Problem::invalid("node_same", detail));
+    }
+    let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
+    let [one, other] = [from, to].map(|node| Subject::new(home, node));
+    let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
+    let mut warnings = unenforced(home, &[from, to], &[]);
+    if from.cvlan != to.cvlan {
+        (found.rules, found.open) = Default::default();
+        warnings.push(format!(
+            "{} and {} are in different CVLANs, and rules do not connect CVLANs",
+            from.name, to.name
+        ));
+    }
+    for node in [from, to].into_iter().filter(|node| node.status != Status::Active) {
+        (found.rules, found.open) = Default::default();
+        warnings.push(disabled_warning(node));
+    }
+    let names = view.names();
+    Ok(v1::PolicyExplanation {
+        from: Some(node_proto(home, from)),
+        to: Some(node_proto(home, to)),
+        asked: asked.to_string(),
+        verdict: Verdict::of(&asked, &found.open).as_str().to_owned(),
+        open: found.open.to_string(),
+        rules: found.deciding(&asked).into_iter().map(|rule| match_proto(&names, rule)).collect(),
+        enforced: true,
+        warnings,
+    })
+}
+
+fn explain_addresses(
+    view: &View,
+    from: &Named,
+    to: &Named,
+    params: &Params,
+) -> Result<v1::PolicyExplanation, Problem> {
+    let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
+    let ends = (from.endpoint(), to.endpoint());
+    let ExternalExplanation { open, mut rules, parts, coverage: [source, destination] } =
+        explain_external(home, &view.policy, ends, &asked, view.now_ms);
+    let machines: Vec<&Node> = ends.0.node().into_iter().chain(ends.1.node()).collect();
+    let cvlan = machines.first().map(|node| node.cvlan);
+    let mut warnings = unenforced(home, &machines, &[&source, &destination]);
+    warnings.extend(from.coverage_warnings(home, &source, (true, cvlan))?);
+    warnings.extend(to.coverage_warnings(home, &destination, (false, cvlan))?);
+    let is_carried =
+        |end: Endpoint<'_>, coverage: &Coverage| end.node().is_some() || !coverage.via.is_empty();
+    if open.is_none() && is_carried(ends.0, &source) && is_carried(ends.1, &destination) {
+        let (from, to) = (from.name(), to.name());
+        let detail = match machines.is_empty() {
+            true => {
+                format!("no tunnel lies between {from} and {to}: they share a router, or no CVLAN")
+            }
+            false => format!("{from} reaches {to} without the tunnel"),
+        };
+        return Err(Problem::invalid("node_same", detail));
+    }
+    if let Named::External { address: Some(address), .. } = to
+        && view.policy.routers == Routers::IncludeSubnets
+        && let [router] = node_names(home, destination.via.iter()).as_slice()
+    {
+        warnings.push(format!("{address} is behind {router}, and rules for that machine count"));
+    }
+    let mut open = open.unwrap_or_default();
+    if let Some(node) = machines.iter().find(|node| node.status != Status::Active) {
+        (rules, open) = Default::default();
+        warnings.push(disabled_warning(node));
+    }
+    if is_uneven(&open, &asked) {
+        warnings.extend(parts.iter().take(RANGES_SHOWN_MAX).map(|part| {
+            let via = node_names(home, part.via.iter()).join(", ");
+            format!("open for {} (via {via}): {}", part.addresses, part.open.some)
+        }));
+    }
+    let names = view.names();
+    Ok(v1::PolicyExplanation {
+        from: Some(from.to_proto(view, &source)),
+        to: Some(to.to_proto(view, &destination)),
+        asked: asked.to_string(),
+        verdict: open.verdict(&asked).as_str().to_owned(),
+        open: open.some.to_string(),
+        rules: rules.iter().map(|rule| match_proto(&names, rule)).collect(),
+        enforced: true,
+        warnings,
+    })
+}
+
+/// Returns true if an asked port is open for only some addresses, or through only some exit nodes.
+fn is_uneven(open: &Open, asked: &Ports) -> bool {
+    open.some.without(&open.all).overlaps(asked)
+}
+
+fn match_proto(names: &Names<'_>, found: &Match<'_>) -> v1::PolicyMatch {
+    v1::PolicyMatch {
+        name: found.rule.name.to_string(),
+        effect: found.rule.effect.as_str().to_owned(),
+        ports: found.ports.to_string(),
+        from: end_text(names, found.from, &found.rule.pairs.from),
+        to: end_text(names, found.to, &found.rule.pairs.to),
+    }
+}
+
+/// The selector that an endpoint matches, with the exceptions of the rule.
+fn end_text(names: &Names<'_>, has: &Selector, end: &End) -> String {
+    let text = |selector: &Selector| selector.text(|term| names.text(term));
+    let except: Vec<String> = end.except.iter().map(text).collect();
+    match &except[..] {
+        [] => text(has),
+        except => format!("{} except {}", text(has), except.join(",")),
+    }
+}
+
+/// Where a page begins: after a machine, by its name and id.
+fn cursor_read(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
+    let Some(text) = params.get("cursor").filter(|text| !text.is_empty()) else { return Ok(None) };
+    let parts = text.split_once('.');
+    let place = parts.and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
+    let detail = "this cursor is none of this list; begin without one";
+    place.map(Some).ok_or_else(|| Problem::invalid("cursor_invalid", detail))
+}
+
+fn reach_proto(node: v1::PolicyNode, open: &Open, asked: &Ports) -> v1::PolicyReach {
+    let partly = is_uneven(open, asked).then_some(true);
+    v1::PolicyReach { node: Some(node), open: open.some.to_string(), partly }
+}
+
+fn external_proto(home: &TenantState, external: &External) -> v1::PolicyNode {
+    let addresses = &external.addresses;
+    let kind = if addresses.is_internet() { "" } else { "subnet:" };
+    v1::PolicyNode {
+        id: String::new(),
+        name: format!("{kind}{addresses}"),
+        cvlan: cvlan_name(home, external.cvlan),
+        external: Some(addresses.selector()),
+        via: optional_list(node_names(home, external.via.iter())),
+    }
+}
+
+/// A page of the endpoints that reach the one that `to` names, or that the one that `from` names reaches.
+pub async fn who(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    home: &TenantState,
+    params: &Params,
+) -> Result<Output<v1::PolicyReachList>, Problem> {
+    let (direction, name) = match (params.get("from"), params.get("to")) {
+        (Some(_), Some(_)) => {
+            let detail = "name one machine: from, whom it reaches, or to, who reaches it";
+            return Err(Problem::invalid("query_invalid", detail));
+        }
+        (Some(name), None) => (Direction::From, Some(name)),
+        (None, name) => (Direction::To, name),
+    };
+    let view = View::new(caller, head.clone(), home.record.id)?;
+    let subject = Named::parse(&view, name, direction == Direction::From)?;
+    let page = (params.limit()?, cursor_read(params)?);
+    let asked = asked_ports(&view.policy, params)?;
+    let found = view.answer(move |view| Ok(reach_page(view, &subject, direction, &asked, page)));
+    let found = found.await?;
+    let (total, list) = found.body?;
+    Ok(Output { total: Some(total), ..Output::read(head, list) })
+}
+
+/// One page, and the number of machines on all pages.
+fn reach_page(
+    view: &View,
+    subject: &Named,
+    direction: Direction,
+    asked: &Ports,
+    (limit, cursor): (usize, Option<(String, NodeId)>),
+) -> Result<(u64, v1::PolicyReachList), Problem> {
+    let (home, endpoint) = (&view.home, subject.endpoint());
+    let mut found = reach(home, &view.policy, endpoint, direction, view.now_ms);
+    let is_source = direction == Direction::From;
+    let mut warnings = subject.coverage_warnings(home, &found.coverage, (is_source, None))?;
+    // Rules do not connect CVLANs, nor disabled nodes.
+    let is_enabled = endpoint.node().is_none_or(|node| node.status == Status::Active);
+    let is_peer = |other: &Node| {
+        other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
+    };
+    let is_open = |open: &Open| is_enabled && open.some.overlaps(asked);
+    found.machines.retain(|(other, open)| is_peer(other) && is_open(open));
+    found.external.retain(|external| cursor.is_none() && is_open(&external.open));
+    let total = found.machines.len() as u64;
+    if let Some((name, id)) = cursor {
+        found.machines.retain(|(other, _)| (&*other.name, other.id) > (&*name, id));
+    }
+    let page = found.machines.iter().take(limit);
+    let items: Vec<_> =
+        page.map(|(other, open)| reach_proto(node_proto(home, other), open, asked)).collect();
+    let last = items.last().and_then(|item| item.node.as_ref());
+    let last = last.filter(|_| found.machines.len() > limit);
+    let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
+    if found.external.len() > EXTERNAL_MAX {
+        let count = found.external.len();
+        warnings.push(format!("{EXTERNAL_MAX} of {count} address ranges are listed; name a port"));
+    }
+    let external = found.external.iter().take(EXTERNAL_MAX);
+    let external: Vec<_> =
+        external.map(|it| reach_proto(external_proto(home, it), &it.open, asked)).collect();
+    let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
+    let warnings = optional_list(warnings);
+    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings }))
+}
+
+/// The results of a policy's tests, and warnings about selectors that match nothing.
+fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
+    let (policy, report) = (names.policy, check(names.home, names.policy, now_ms));
+    let tests = policy.tests.iter().enumerate().map(|(at, test)| v1::PolicyTestResult {
+        test: Some(test.to_proto(|term| names.text(term))),
+        holds: !report.broken.contains_key(&at),
+        detail: report.broken.get(&at).cloned().unwrap_or_default(),
+    });
+    let rules = report.idle_rules.iter().map(|rule| format!("rule {}", rule.name));
+    let idle = rules.chain(report.idle_tests.iter().map(|at| format!("test {}", at + 1)));
+    // Released versions of cvlanctl search for "has no effect yet".
+    let idle = idle
+        .map(|what| format!("{what} has no effect yet: no machine matches its `from` or its `to`"));
+    (tests.collect(), idle.chain(unmatched_warnings(names, &report.unmatched)).collect())
+}
+
+/// Whether the tests hold at this moment.
+pub async fn report(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+) -> Result<Output<v1::PolicyCheck>, Problem> {
+    let view = View::new(caller, head.clone(), tenant)?;
+    let checked = view.answer(|view| {
+        let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
+        warnings.extend(view.home.rules_ignored(|_| true));
+        Ok(v1::PolicyCheck { tests, warnings, enforced: true })
+    });
+    checked.await
+}
+
+/// Who would gain and who would lose by another policy. Nothing is changed.
+pub async fn preview(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+    request: v1::PolicySetRequest,
+) -> Result<Output<v1::PolicyPreview>, Problem> {
+    let view = View::new(caller, head.clone(), tenant)?;
+    let found = view.answer(move |view| {
+        let draft = Draft::of(&view.names(), &request, view.now_ms)?;
+        let after = view.policy.with(&draft.change(&view.policy).unwrap_or_default());
+        let found = compare(&view.home, &view.policy, &after, view.now_ms);
+        let warnings = view.replacement(&request, &after).preview_warnings();
+        Ok(preview_proto(view, &after, &found, warnings))
+    });
+    found.await
+}
+
+/// A preview of the policy `after`, with its test results. Its warnings follow `warnings`.
+pub(super) fn preview_proto(
+    view: &View,
+    after: &Policy,
+    found: &Preview,
+    mut warnings: Vec<String>,
+) -> v1::PolicyPreview {
+    let names = Names { policy: after, ..view.names() };
+    let machines = |set: &Machines| v1::PolicyMachines {
+        count: set.count as u32,
+        selectors: set.terms.iter().map(|term| names.text(term)).collect(),
+        names: set.names.iter().map(|name| name.to_string()).collect(),
+        external: set.is_external.then_some(true),
+    };
+    let difference = |found: &Difference| v1::PolicyDifference {
+        from: Some(machines(&found.from)),
+        to: Some(machines(&found.to)),
+        ports: found.ports.to_string(),
+    };
+    let (tests, more) = test_results(&names, view.now_ms);
+    warnings.extend(more);
+    v1::PolicyPreview {
+        gains: found.gains.iter().map(difference).collect(),
+        losses: found.losses.iter().map(difference).collect(),
+        pairs_gaining: found.pairs_gaining,
+        pairs_losing: found.pairs_losing,
+        tests,
+        enforced: true,
+        warnings: optional_list(warnings),
+    }
+}

@@ -1,0 +1,153 @@
+//! Subnets and the internet in queries and tests, and the switch to `routers: separate`.
+
+use crate::common::{Controller, Machine, Session};
+use serde_json::{Value, json};
+
+const POLICY: &str = "/tenants/acme/policy";
+const ROUTES: &str = "/tenants/acme/routes";
+const LAN: &str = "192.168.1.0/24";
+
+/// The machines dev, nas, nas-2 and gw. nas routes [`LAN`], and gw is an exit node.
+async fn office(controller: &Controller, admin: &Session<'_>) {
+    admin.acme().await;
+    let token = admin.token(4).await;
+    for name in ["dev", "nas", "nas-2", "gw"] {
+        Machine::new(name).register(controller, &token).await;
+    }
+    for (prefix, via) in [(LAN, "nas"), ("0.0.0.0/0", "gw")] {
+        admin.post(ROUTES, json!({"prefix": prefix, "via": via})).await.expect(201);
+    }
+}
+
+fn allow(name: &str, port: &str, to: &str) -> Value {
+    json!({"name": name, "allow": [port], "from": ["node:dev"], "to": [to]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_take_addresses_subnets_and_the_internet() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    let policy = json!({
+        "routers": "separate",
+        "subnets": {"items": [{"name": "printer", "prefixes": ["192.168.1.77", "192.168.7.77"]}]},
+        "rules": [allow("print", "tcp/631", "subnet:printer"), allow("browse", "tcp/443", "internet")],
+    });
+    let gap = "rule print: to: no route carries 192.168.7.77/32 of subnet:printer";
+    let preview = admin.post(&format!("{POLICY}/preview"), policy.clone()).await.expect(200).json();
+    assert!(preview["warnings"].to_string().contains(gap), "{preview}");
+    assert!(
+        preview["losses"].to_string().contains("192.168.1.0/24 except 192.168.1.77/32"),
+        "{preview}"
+    );
+    assert!(admin.put(POLICY, policy).await.expect(200).text.contains(gap));
+
+    let get = async |query: &str| admin.get(&format!("{POLICY}/{query}")).await;
+    for (query, verdict, warning) in [
+        ("from=dev&to=192.168.1.77&port=tcp/631", "allow", ""),
+        ("from=dev&to=192.168.1.78&port=tcp/631", "deny", ""),
+        ("from=dev&to=nas&port=tcp/631", "deny", ""),
+        (
+            "from=dev&to=subnet:192.168.1.0/24&port=tcp/631",
+            "partly",
+            "open for 192.168.1.77/32 (via nas): tcp/631",
+        ),
+        (
+            "from=dev&to=subnet:printer&port=tcp/631",
+            "allow",
+            "no route or exit node carries 192.168.7.77/32",
+        ),
+        ("from=dev&to=internet&port=tcp/443", "allow", ""),
+        ("from=dev&to=203.0.113.9&port=tcp/443", "allow", ""),
+        (
+            "from=dev&to=subnet:172.16.0.0/24",
+            "deny",
+            "no route or exit node carries subnet:172.16.0.0/24",
+        ),
+        ("from=192.168.1.77&to=dev", "deny", "no inbound route carries 192.168.1.77"),
+    ] {
+        let found = get(&format!("explain?{query}")).await.expect(200).json();
+        assert_eq!(found["verdict"], verdict, "{query}: {found}");
+        let warnings = found["warnings"].to_string();
+        assert!(
+            warnings.contains(warning) && (warnings == "[]") == warning.is_empty(),
+            "{query}: {found}"
+        );
+    }
+    for (query, status, code) in [
+        ("explain?from=dev&to=172.16.0.1", 404, "node_not_found"),
+        ("explain?from=dev&to=subnet:scanner", 404, "subnet_not_found"),
+        ("explain?from=dev&to=subnet:192.168.1.7/24", 400, "query_invalid"),
+        ("explain?from=nas&to=192.168.1.77", 400, "node_same"),
+        ("who?from=internet", 400, "query_invalid"),
+    ] {
+        get(query).await.problem(status, code);
+    }
+
+    let outbound = get("who?from=dev").await.expect(200).json();
+    let items = outbound["external"]["items"].as_array().unwrap().iter();
+    let items: Value =
+        items.map(|it| json!([it["node"]["external"], it["node"]["via"], it["open"]])).collect();
+    let expected =
+        json!([["subnet:192.168.1.77/32", ["nas"], "tcp/631"], ["internet", ["gw"], "tcp/443"]]);
+    assert_eq!((&items, &outbound["items"]), (&expected, &json!([])));
+    let inbound = get("who?to=subnet:192.168.1.0/24").await.expect(200).json();
+    let dev = &inbound["items"][0];
+    assert_eq!((&dev["node"]["name"], &dev["partly"]), (&json!("dev"), &json!(true)), "{inbound}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_test_about_a_subnet_survives_route_changes_and_the_switch_to_separate() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    let test = json!({"from": ["node:dev"], "to": [format!("subnet:{LAN}")], "ports": ["tcp/22"], "expect": "deny"});
+    let rules = [allow("ssh", "tcp/22", "node:nas-2"), allow("files", "tcp/445", "node:nas")];
+    let policy =
+        admin.put(POLICY, json!({"rules": rules, "tests": [test]})).await.expect(200).json();
+    assert_eq!(policy["routersNamed"], json!(["files"]));
+
+    // Each would let nas-2 carry the subnet, at once or after a failover.
+    let route = format!("{ROUTES}/{}", LAN.replace('/', "%2F"));
+    admin.post(ROUTES, json!({"prefix": "192.168.0.0/16", "via": "nas-2"})).await.expect(201);
+    for refused in [
+        admin.post(ROUTES, json!({"prefix": LAN, "via": "nas-2"})).await,
+        admin.patch(&route, json!({"via": "nas-2"})).await,
+        admin.delete(&route).await,
+        admin.delete("/tenants/acme/nodes/nas").await,
+    ] {
+        let refused = refused.problem(409, "policy_test_fails");
+        assert!(
+            refused.text.contains("reach 192.168.1.0/24 (via nas-2) on tcp/22"),
+            "{}",
+            refused.text
+        );
+    }
+
+    admin.post(ROUTES, json!({"prefix": LAN, "via": "gw"})).await.expect(201);
+    let separate = async |body: Value| {
+        admin.post(&format!("{POLICY}/separate-routers"), body).await.expect(200).json()
+    };
+    let lossy = separate(json!({"dryRun": true})).await;
+    let preview = &lossy["preview"];
+    assert_eq!(
+        (&preview["gains"], &preview["losses"][0]["to"]["names"]),
+        (&json!([]), &json!([LAN]))
+    );
+    assert!(preview["warnings"][0].as_str().unwrap().starts_with("rule files matches only some"));
+    assert_eq!(lossy["policy"]["routers"], "separate");
+    assert_eq!(admin.get(POLICY).await.json()["routersNamed"], json!(["ssh", "files"]));
+
+    admin.delete("/tenants/acme/nodes/gw").await.expect(204);
+    let done = separate(json!({"confirmWithinSeconds": "300"})).await;
+    assert_eq!((&done["preview"]["gains"], &done["preview"]["losses"]), (&json!([]), &json!([])));
+    assert_eq!(done["changedRules"], json!(["ssh", "files"]));
+    assert_eq!(done["policy"]["rules"][1]["to"], json!(["node:nas", format!("subnet:{LAN}")]));
+    assert_eq!(
+        separate(json!({})).await["changedRules"],
+        json!([]),
+        "a repetition changes nothing"
+    );
+    let back = admin.post(&format!("{POLICY}/confirm"), json!({"takeBack": true})).await;
+    assert!(back.expect(200).json().get("routers").is_none());
+}
