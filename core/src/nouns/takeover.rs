@@ -225,7 +225,7 @@ pub(super) fn set(
         let now = now.map_or("", |vrouter| &vrouter.name);
         let other = added.first().map_or("", |vrouter| &vrouter.name);
         let detail = format!(
-            "vrouter {now} plays the gateway of CVLAN {name}, and has its key. To replace it, add {other} as the \
+            "vrouter {now} runs the gateway of CVLAN {name}, and has its key. To replace it, add {other} as the \
              second vrouter, and remove {now} once {other} is ready"
         );
         return Err(Rejection::conflict("gateway_exists", detail));
