@@ -1,7 +1,6 @@
 //! `connections.bin`: the connection table between an orderly stop and the next start. Gateways use it, too.
 //!
-//! A start empties the file, so a crash never brings back an old table. The empty file also records that the last process
-//! tracked connections.
+//! A start empties the file, so a crash never brings back an old table.
 
 use super::files::replace;
 use cvlan_system::tcp_sockets::tcp_connections;
@@ -15,13 +14,15 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 pub(super) const CONNECTIONS: &str = "connections.bin";
+/// The first ephemeral port of most systems.
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
 /// A connection table and its file. A failure of the file is only logged: the filter then picks connections up mid-stream.
 pub struct ConnectionFile {
     path: PathBuf,
     memory: Arc<FilterMemory>,
-    /// No earlier process has tracked connections in this directory.
-    is_first_start: bool,
+    /// The table of the last process was loaded.
+    is_restored: bool,
 }
 
 impl ConnectionFile {
@@ -30,6 +31,7 @@ impl ConnectionFile {
         let path = directory.join(CONNECTIONS);
         let saved = read(&path);
         let is_first_start = saved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let has_table = saved.as_ref().is_ok_and(|bytes| !bytes.is_empty());
         let emptied =
             OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&path);
         let problem = match (saved, emptied) {
@@ -41,28 +43,36 @@ impl ConnectionFile {
                 .map(|error| error.to_string()),
             (Err(error), _) | (_, Err(error)) => Some(error.to_string()),
         };
+        let is_restored = has_table && problem.is_none();
         if let Some(problem) = problem {
             let path = path.display();
             tracing::warn!(
                 "{path} is ignored: {problem}; open connections are picked up mid-stream"
             );
         }
-        Self { path, memory, is_first_start }
+        Self { path, memory, is_restored }
     }
 
-    /// After an upgrade from a version without connection tracking, takes the connections of `addresses` from the kernel.
+    /// Takes the untracked connections of `addresses` from the kernel, as after a crash or an upgrade from an older version.
     /// Mid-stream pickup alone would end an allowed connection whose reverse direction is denied.
     pub(super) fn adopt_sockets(&self, addresses: &[IpAddr]) {
-        if !self.is_first_start || addresses.is_empty() {
+        if addresses.is_empty() {
             return;
+        }
+        if !self.is_restored {
+            self.memory.expect_midstream(uptime_ms());
         }
         let connections = tcp_connections().unwrap_or_else(|error| {
             tracing::warn!("cannot list the TCP sockets: {error}; they are picked up mid-stream");
             Vec::new()
         });
         for open in connections.iter().filter(|open| addresses.contains(&open.local.ip())) {
-            let (initiator, responder) =
-                if open.is_inbound { (open.remote, open.local) } else { (open.local, open.remote) };
+            let (initiator, responder) = match open.is_inbound {
+                true => (open.remote, open.local),
+                // The listener may have closed after it accepted this connection.
+                false if open.remote.port() >= EPHEMERAL_PORT_MIN => continue,
+                false => (open.local, open.remote),
+            };
             self.memory.add_connection(initiator, responder, uptime_ms());
         }
     }

@@ -174,8 +174,26 @@ fn guess_service(from: u16, to: u16) -> Option<u16> {
     (low < EPHEMERAL_PORT_MIN && high >= EPHEMERAL_PORT_MIN).then_some(low)
 }
 
+/// The entry for a datagram that may be a reply in a flow from before the table: either end could have started it.
+pub(super) fn ambiguous_flow(rules: Pair, content: Content, sender: Side) -> Option<Entry> {
+    let (from, to) = match content {
+        Content::Udp { from, to } => (Port::Udp(from), Port::Udp(to)),
+        Content::Other(_) => (Port::Other, Port::Other),
+        _ => return None,
+    };
+    let is_ambiguous = is_open(rules.judge(to)) && is_open(rules.reversed().judge(from));
+    is_ambiguous.then(|| Entry::new(sender, Entry::PICKED_UP))
+}
+
 /// UDP and protocols without ports: the sender of the first allowed packet is the initiator.
 fn datagram(rules: Pair, (from, to): (Port, Port), sender: Side, entry: Option<Entry>) -> Decision {
+    if entry.is_some_and(|entry| entry.has(Entry::PICKED_UP)) {
+        let (judgement, port) = match (rules.judge(to), rules.reversed().judge(from)) {
+            (forward @ Judgement::Denied(_), _) | (forward, Judgement::Closed) => (forward, to),
+            (_, reverse) => (reverse, from),
+        };
+        return Decision { judgement, port, opens: false, entry };
+    }
     if entry.is_none_or(|entry| entry.origin == sender) {
         let (opens, entry) = (entry.is_none(), Some(Entry::new(sender, 0)));
         return Decision { judgement: rules.judge(to), port: to, opens, entry };

@@ -118,7 +118,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// The handshake was not seen, so the initiator is unknown.
+    /// The start of the flow was not seen, so the initiator is unknown.
     pub const PICKED_UP: u8 = 1;
     /// The responder has sent a segment.
     const ANSWERED: u8 = 1 << 1;
@@ -150,13 +150,15 @@ impl Entry {
         let flags = match (segment, sender == self.origin) {
             (Segment::Syn, true) => self.flags & !(Self::REVERSE_SYN | Self::BOTH_FINS),
             (Segment::Syn, false) => self.flags | Self::REVERSE_SYN,
-            (Segment::Reset, _) => self.flags | Self::RESET,
+            (Segment::Reset, _) => self.flags & !Self::ESTABLISHED | Self::RESET,
             (Segment::Fin, true) => self.flags | Self::CONFIRMED | Self::INITIATOR_FIN,
             (Segment::Fin, false) => self.flags | Self::ANSWERED | Self::RESPONDER_FIN,
             (Segment::SynAck | Segment::Ack, true) => self.flags | Self::CONFIRMED,
             (Segment::SynAck | Segment::Ack, false) => self.flags | Self::ANSWERED,
         };
-        Self { flags, ..self }
+        // Both ends went on after a reset, so its receiver has ignored it (RFC 9293, 3.10.7.4).
+        let is_alive = flags & Self::ESTABLISHED == Self::ESTABLISHED;
+        Self { flags: if is_alive { flags & !Self::RESET } else { flags }, ..self }
     }
 
     pub fn peer(&self, side: Side) -> PeerTag {

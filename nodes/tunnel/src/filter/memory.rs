@@ -8,17 +8,20 @@ use crate::packet::{Content, Segment};
 use cvlan_core::policy::access::Access;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of distinct drops in a report.
 pub(super) const DROPS_MAX: usize = 256;
 /// Maximum number of dropped first fragments that are remembered.
 const DROPPED_DATAGRAMS_MAX: usize = 16;
+/// How long after a start without a table a datagram may belong to an older flow.
+const MIDSTREAM_MS: u64 = 15_000;
 
 /// The state that each filter of a machine or gateway hands to the next one.
 pub struct FilterMemory {
     table: Mutex<Table>,
+    midstream_until_ms: AtomicU64,
     drops: Mutex<DropLog>,
     /// By the number of the rule.
     counts: Mutex<BTreeMap<u32, Arc<Count>>>,
@@ -60,7 +63,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl FilterMemory {
     pub(super) fn with_capacity(entries: usize) -> Self {
         let table = Mutex::new(Table::new(entries));
-        Self { table, drops: Mutex::default(), counts: Mutex::default() }
+        let (midstream_until_ms, drops, counts) = Default::default();
+        Self { table, midstream_until_ms, drops, counts }
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, Table> {
@@ -90,13 +94,26 @@ impl FilterMemory {
     }
 
     /// Tracks an established TCP connection whose handshake no filter has seen. Its packets still need a rule.
+    /// An existing entry stays.
     pub fn add_connection(&self, initiator: SocketAddr, responder: SocketAddr, now_ms: u64) {
         let syn =
             Content::Tcp { from: initiator.port(), to: responder.port(), segment: Segment::Syn };
         if let Some((key, origin)) = Key::of(initiator.ip(), responder.ip(), syn) {
             let entry = Entry { last_ms: now_ms as i64, ..Entry::new(origin, Entry::ESTABLISHED) };
-            self.table().insert(key, entry, now_ms as i64);
+            let mut table = self.table();
+            if table.get(&key, now_ms as i64).is_none() {
+                table.insert(key, entry, now_ms as i64);
+            }
         }
+    }
+
+    /// Records that the table of an earlier process is lost. For a short time, the first datagram of a flow may be a reply.
+    pub fn expect_midstream(&self, now_ms: u64) {
+        self.midstream_until_ms.store(now_ms + MIDSTREAM_MS, Relaxed);
+    }
+
+    pub(super) fn is_midstream(&self, now_ms: u64) -> bool {
+        now_ms < self.midstream_until_ms.load(Relaxed)
     }
 
     /// Empties the connection table.

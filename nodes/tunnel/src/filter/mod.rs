@@ -23,7 +23,7 @@ mod table;
 use crate::PublicKey;
 use crate::packet::{Content, addresses, content, later_fragments, quoted};
 use cvlan_core::policy::access::{Access, Judgement};
-use decision::{Decision, Pair, decide};
+use decision::{Decision, Pair, ambiguous_flow, decide};
 use flow::{Entry, Key, PeerTag, Side};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
@@ -193,13 +193,18 @@ impl Filter {
             return false;
         };
         let flow = Key::of(source, target, content);
-        let fragments = later_fragments(packet).and_then(|later| Key::of(source, target, later));
+        let fragments = later_fragments(packet).filter(|_| self.has_rules);
+        let fragments = fragments.and_then(|later| Key::of(source, target, later));
         let peers = (path.sender(source), path.reversed().sender(target));
         let (rules, now) = (self.pair(path, source, target), now_ms as i64);
 
         let mut table = self.memory.table();
         let decision = match flow {
-            Some((key, sender)) => decide(rules, content, sender, table.get(&key, now)),
+            Some((key, sender)) => {
+                let is_midstream = self.memory.is_midstream(now_ms);
+                let assumed = || is_midstream.then(|| ambiguous_flow(rules, content, sender))?;
+                decide(rules, content, sender, table.get(&key, now).or_else(assumed))
+            }
             None => {
                 let judgement = self.judge_error(packet, path, |key| table.get(key, now));
                 Decision::stateless(judgement.unwrap_or(Judgement::Closed), Port::Other)

@@ -1,7 +1,7 @@
 //! The connection table: exact keys, expiry and eviction. It allocates on demand.
 
 use super::FastMap;
-use super::flow::{Entry, Key, PeerTag};
+use super::flow::{Entry, Key, Kind, PeerTag};
 use std::collections::{BTreeMap, BinaryHeap};
 
 /// Maximum number of entries. A full table takes about 11 MB.
@@ -10,6 +10,8 @@ pub(super) const ENTRIES_MAX: usize = 65_536;
 const EVICTION_DIVISOR: usize = 16;
 /// Minimum time between two passes that free expired entries.
 const SWEEP_INTERVAL_MS: i64 = 10_000;
+/// A full table keeps a fragmented datagram only this long. Its fragments usually follow each other at once.
+const FRAGMENTS_WHEN_FULL_MS: i64 = 250;
 
 /// The tracked flows of one machine or gateway.
 pub(super) struct Table {
@@ -94,6 +96,10 @@ impl Table {
 
     /// Makes space, always at the cost of the peer that has the most entries.
     fn evict(&mut self, now_ms: i64) {
+        self.entries.retain(|key, entry| {
+            !matches!(key.kind, Kind::Fragments(_))
+                || now_ms - entry.last_ms < FRAGMENTS_WHEN_FULL_MS
+        });
         self.sweep(now_ms);
         let target = self.capacity.saturating_sub(self.capacity.div_ceil(EVICTION_DIVISOR));
         if self.entries.len() <= target {

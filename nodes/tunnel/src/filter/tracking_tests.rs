@@ -159,6 +159,45 @@ fn entries_expire_by_their_tcp_state() {
 }
 
 #[test]
+fn a_connection_survives_a_reset_that_its_receiver_ignores() {
+    let filter = deny_inbound(&Arc::default());
+    let (client, server) = ((ME, 40_000), (CI, 22));
+    connect(&filter, client, server, 1);
+    assert!(passes(&filter, &tcp(server, client, RST), 2));
+    for now_ms in [2_000, DAY_MS] {
+        assert_eq!(carries(&filter, client, server, now_ms), [true; 2], "at {now_ms} ms");
+    }
+}
+
+#[test]
+fn a_deny_ends_a_stream_whose_reply_came_first_after_a_lost_table() {
+    let (before, memory) = unrestricted();
+    memory.expect_midstream(0);
+    let stream = |port| [udp((ME, port), (CI, 40_000)), udp((CI, 40_000), (ME, port))];
+    let tunnel = [ipv4(ME, CI, 47, &[0; 8]), ipv4(CI, ME, 47, &[0; 8])];
+    let flows = [(stream(443), 1, false), (tunnel, 1, false), (stream(444), MINUTE_MS, true)];
+    for (packets, now_ms, _) in &flows {
+        assert!(packets.iter().all(|packet| passes(&before, packet, *now_ms)));
+    }
+    let after = deny_inbound(&memory);
+    for (packets, _, survives) in flows {
+        assert_eq!(packets.map(|packet| passes(&after, &packet, MINUTE_MS)), [survives; 2]);
+    }
+}
+
+#[test]
+fn fragments_do_not_evict_flows() {
+    let filter =
+        filter(&[rule(1, "allow udp", ME, CI)], &Arc::new(FilterMemory::with_capacity(64)));
+    assert!(passes(&filter, &udp((ME, 9), (CI, 53)), 0));
+    for id in 1..=200 {
+        let datagram = fragment(udp((ME, 9), (CI, 4_789)), id, 0);
+        assert!(passes(&filter, &datagram, u64::from(id) * 10));
+    }
+    assert!(passes(&filter, &udp((CI, 53), (ME, 9)), 2_000));
+}
+
+#[test]
 fn a_one_way_rule_is_one_way_for_every_protocol() {
     let filter = filter(&[rule(1, "allow all", ME, CI)], &Arc::default());
     for protocol in [4, 33, 47, 50, 132] {
