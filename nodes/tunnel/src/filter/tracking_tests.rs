@@ -145,7 +145,7 @@ fn entries_expire_by_their_tcp_state() {
         ("reset", then(std::slice::from_ref(&reset)), MINUTE_MS),
         (
             "reopened in one second",
-            then(&[&[reset.clone()][..], &handshake[..]].concat()),
+            then(&[std::slice::from_ref(&reset), &handshake[..]].concat()),
             30 * DAY_MS,
         ),
     ] {
