@@ -511,7 +511,7 @@ fn the_connection_table_survives_one_orderly_stop() {
 }
 
 #[test]
-fn only_an_upgrade_takes_open_connections_from_the_kernel() {
+fn a_start_without_a_table_takes_open_connections_from_the_kernel() {
     let (folder, fake) = (tempfile::tempdir().unwrap(), Fake::default());
     let listener = std::net::TcpListener::bind("127.0.0.77:0").unwrap();
     let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -524,7 +524,7 @@ fn only_an_upgrade_takes_open_connections_from_the_kernel() {
         drop(daemon(folder.path(), &fake));
         fake.filter.lock().unwrap().as_ref().unwrap().report(tunnel::uptime_ms()).tracked
     };
-    assert_eq!(tracked_at_start(), 0, "after a crash");
+    assert_eq!(tracked_at_start(), 1, "after a crash");
     std::fs::remove_file(folder.path().join(connections::CONNECTIONS)).unwrap();
     assert_eq!(tracked_at_start(), 1, "after an upgrade");
 }
