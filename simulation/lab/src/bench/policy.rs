@@ -6,9 +6,11 @@ use super::{Bench, Sample, on_tokio};
 use anyhow::ensure;
 use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::Access;
+use cvlan_core::policy::external::LOCAL_ROUTER;
 use cvlan_proto::v1;
 use cvlan_tunnel::{Filter, FilterMember, FilterMemory};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -19,6 +21,8 @@ const MACHINES: u32 = 10_000;
 const GROUPS: u32 = 200;
 const TAGS: u32 = 50;
 const RULES: u32 = 1_000;
+/// Subnets behind the machine that filters.
+const SUBNETS: u32 = 1_000;
 /// Nodes of one request.
 const AT_ONCE: u32 = 200;
 /// Questions of one round.
@@ -113,6 +117,11 @@ fn address(n: u32) -> Ipv4Addr {
     Ipv4Addr::from(0x0a00_0000 + n)
 }
 
+/// The first address of a subnet, which is a /24.
+fn subnet(n: u32) -> Ipv4Addr {
+    Ipv4Addr::from(0xac10_0000 + (n << 8))
+}
+
 fn member(n: u32) -> FilterMember {
     let mut public_key = [0; 32];
     let (head, _) = public_key.split_at_mut(4);
@@ -132,7 +141,7 @@ fn packet(from: u32, protocol: u8, own: [u8; 14]) -> Vec<u8> {
         (0, &[0x45, 0, 0, 40]),
         (8, &[64, protocol]),
         (12, &address(from).octets()),
-        (16, &address(0).octets()),
+        (16, &subnet(from % SUBNETS).octets()),
         (20, &own),
     ];
     for (at, bytes) in parts {
@@ -144,7 +153,7 @@ fn packet(from: u32, protocol: u8, own: [u8; 14]) -> Vec<u8> {
 /// Ports of a packet, one of which the rules open.
 const PORTS: [u8; 4] = [0xc0, 0, 0, 22];
 
-/// `filter_packet`: nanoseconds to judge a packet of an open TCP connection.
+/// `filter_packet`: nanoseconds to judge a packet of an open TCP connection, on the router of 1,000 subnets.
 pub(super) fn filter(_: &Bench) -> anyhow::Result<Sample> {
     let [a, b, c, d] = PORTS;
     let tcp = |flags: u8| [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags];
@@ -168,16 +177,26 @@ fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample
         // The last one opens what the packets below are for.
         ports: vec![if n + 1 == RULES { "all".to_owned() } else { format!("tcp/{}", 1_000 + n) }],
         from: end(label(1, n % GROUPS)),
-        to: end(label(2, n % TAGS)),
+        to: end(label(3, n % SUBNETS)),
         ..v1::AccessRule::default()
     };
     let mut rules: Vec<_> = (0..RULES).map(rule).collect();
     if let Some(last) = rules.last_mut() {
-        (last.from, last.to) = (end(label(2, 1)), end(label(2, 0)));
+        (last.from, last.to) = (end(label(2, 1)), end(Vec::new()));
     }
+    let prefixes = (0..SUBNETS).map(|n| v1::AccessPrefix {
+        prefix: format!("{}/24", subnet(n)),
+        labels: label(3, n),
+        route: LOCAL_ROUTER.to_owned(),
+        routers: Vec::new(),
+    });
+    let (prefixes, exits) = (prefixes.collect(), Vec::new());
+    let subnets = Some(v1::AccessSubnets { rules, prefixes, exits, separate: true });
+    let rules = v1::AccessRules { subnets, ..v1::AccessRules::default() };
+    let access = Access::from_rules(&rules, &BTreeSet::new(), 0);
     let members: Vec<_> = (1..MACHINES).map(member).collect();
     let memory = Arc::<FilterMemory>::default();
-    let filter = Filter::new(Access::read(&rules, 0), Some(&member(0)), &members, memory);
+    let filter = Filter::new(access, Some(&member(0)), &members, memory);
 
     // All with the second tag.
     let peers: Vec<u32> = (0..BUSY).map(|n| n * TAGS + 1).collect();
@@ -197,6 +216,6 @@ fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample
     }
     let took = started.elapsed();
     ensure!(passed == PACKETS, "{} packets were dropped", PACKETS - passed);
-    let keys = vec![("rules", RULES.to_string())];
+    let keys = vec![("rules", RULES.to_string()), ("subnets", SUBNETS.to_string())];
     Ok(Sample::new(took.as_nanos() as f64 / f64::from(PACKETS), keys))
 }
