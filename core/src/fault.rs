@@ -8,11 +8,11 @@
 //! They stay while the machine connects anew: nothing moves to and fro because a stream was
 //! interrupted.
 
+use crate::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use crate::event::LEVEL_8;
 use crate::id::{MemberId, NodeId, TenantId};
 use crate::ipv6_off::is_switched;
 use crate::name::text_shown;
-use crate::network_map::{GATEWAYS, POLICY, SUBNETS};
 use crate::route::is_online;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1;

@@ -20,6 +20,7 @@
 
 pub mod access;
 pub mod address;
+mod agent_feature;
 mod api_key_record;
 pub mod ca;
 pub mod change_index;
