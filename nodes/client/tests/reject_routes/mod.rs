@@ -96,13 +96,19 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
 
     // All routes end. Only packets from the CVLAN addresses still enter the tunnel.
     daemon_a.done(routed(&a, &peer_b, (&[], &[]), false));
-    ip(&format!("-n {} route add 172.17.0.2/32 dev veth", a.netns.0));
+    for route in ["172.17.0.2/32 dev veth", "172.18.1.0/24 via 172.17.0.2 dev veth onlink"] {
+        ip(&format!("-n {} route add {route}", a.netns.0));
+    }
+    ip(&format!("-n {} route add 172.20.0.0/16 via 172.17.0.2 dev veth onlink", a.netns.0));
     for (query, expected) in [
         ("192.168.8.9 from 10.77.0.1", "cvlan0"),
         ("fd07::9 from fd77::1", "cvlan0"),
         ("192.168.8.9", "lan"),
         ("fd07::9", "lan"),
         ("192.168.8.9 from 10.77.0.1 mark 0x1076", "lan"),
+        ("192.168.8.9 from 10.77.0.1 mark 0x2", "cvlan0"),
+        ("172.18.1.5 from 10.77.0.1", "veth"),
+        ("172.20.1.5 from 10.77.0.1", "cvlan0"),
         ("198.51.100.1 from 10.77.0.1", "lan"),
         ("172.17.0.2 from 10.77.0.1", "veth"),
     ] {

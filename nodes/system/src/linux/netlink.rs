@@ -70,8 +70,8 @@ pub(crate) enum RuleSelector {
     Unmarked(u32),
     /// Those with this source.
     Source(IpAddr),
-    /// Those with this source, and without any bit of this mark.
-    UnmarkedSource(IpAddr, u32),
+    /// Those with this source, and exactly this mark.
+    MarkedSource(IpAddr, u32),
     /// UDP packets from this port without a mark. Where the kernel checks the source of packets that
     /// come in, it looks so for the way back.
     Back(u16),
@@ -417,11 +417,11 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
         }
-        RuleSelector::UnmarkedSource(address, mark) => {
+        RuleSelector::MarkedSource(address, mark) => {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
-            message.attributes.push(RuleAttribute::FwMark(0));
-            message.attributes.push(RuleAttribute::FwMask(*mark));
+            message.attributes.push(RuleAttribute::FwMark(*mark));
+            message.attributes.push(RuleAttribute::FwMask(u32::MAX));
         }
         RuleSelector::Unmarked(mark) => {
             message.header.flags = RuleFlags::Invert;

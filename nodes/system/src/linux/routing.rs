@@ -5,7 +5,7 @@
 //!  rule 5179  packets out of the device ─► table INSIDE: own addresses that something else has, too
 //!             answers to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
 //!  rule 5180  all packets               ─► table TUNNEL: what the plan says
-//!  rule 5181  from the device's address ─► host routes of main, then table SOURCE: all but the machine's own networks
+//!  rule 5181  from the device's address ─► narrow routes of main, then table SOURCE: all but the machine's own networks
 //!  rule 5181  answers to the tunnel     ─► main ┐
 //!             packets out of the device ─► main ├ only with an exit, which serves others by its own network
 //!  rule 5182  all packets               ─► main ┘ without its default route

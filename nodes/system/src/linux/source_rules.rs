@@ -5,18 +5,26 @@
 
 use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
 use super::routing::MARK;
-use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
 const PRIORITY: u32 = 5181;
 
-/// Lets replies reach containers that have a host route instead of a connected network, as pods of Calico do.
-fn host_routes_rule(source: IpAddr) -> Rule {
-    let selector = RuleSelector::UnmarkedSource(source, MARK);
-    let suppress_length = Some(IpNet::from(source).prefix_len() - 1);
-    Rule { table: MAIN, priority: PRIORITY, selector, suppress_length }
+/// The rules that come before the rule for the source's table, in their order.
+fn exceptions(source: IpAddr) -> [Rule; 2] {
+    let main = |selector, suppress_length| Rule {
+        table: MAIN,
+        priority: PRIORITY,
+        selector,
+        suppress_length,
+    };
+    // Replies still reach pods and virtual machines behind a narrow route. A wide route leads off the machine's network.
+    let wide = if source.is_ipv6() { 48 } else { 16 };
+    [
+        main(RuleSelector::MarkedSource(source, MARK), None),
+        main(RuleSelector::Source(source), Some(wide)),
+    ]
 }
 
 /// Makes `sources` the only addresses of this family whose packets look into `table`.
@@ -26,21 +34,26 @@ pub(super) fn set(
     sources: &BTreeSet<IpAddr>,
     ipv6: bool,
 ) -> io::Result<()> {
-    let rule = |selector| Rule { table, priority: PRIORITY, selector, suppress_length: None };
-    // Without a mark this also matches the rule that an older version has left.
-    let remove = |source| netlink.rule_remove(&rule(RuleSelector::Source(source)), ipv6);
+    let rule = |source| Rule {
+        table,
+        priority: PRIORITY,
+        selector: RuleSelector::Source(source),
+        suppress_length: None,
+    };
     for source in netlink.rule_sources(table, ipv6)? {
         if !sources.contains(&source) {
-            netlink.rule_remove(&host_routes_rule(source), ipv6)?;
-            remove(source)?;
+            exceptions(source).iter().try_for_each(|rule| netlink.rule_remove(rule, ipv6))?;
+            netlink.rule_remove(&rule(source), ipv6)?;
         }
     }
     for source in sources.iter().copied().filter(|source| source.is_ipv6() == ipv6) {
-        // Rules of one priority apply in the order of their creation.
-        if netlink.rule_create(&host_routes_rule(source), ipv6)? {
-            remove(source)?;
+        // Rules of one priority apply in the order of their creation, and an older version may have left the last one.
+        for exception in exceptions(source) {
+            if netlink.rule_create(&exception, ipv6)? {
+                netlink.rule_remove(&rule(source), ipv6)?;
+            }
         }
-        netlink.rule_add(&rule(RuleSelector::UnmarkedSource(source, MARK)), ipv6)?;
+        netlink.rule_add(&rule(source), ipv6)?;
     }
     Ok(())
 }
