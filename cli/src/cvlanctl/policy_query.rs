@@ -94,6 +94,12 @@ fn sentence(found: &Value) -> String {
     match text(found, "verdict").as_str() {
         "allow" => format!("{from} may reach {to} on {}", ports("asked")),
         "deny" => format!("{from} may not reach {to} on {}", ports("asked")),
+        _ if ["from", "to"].iter().any(|end| !field(field(found, end), "external").is_null()) => {
+            format!(
+                "{from} may reach {to} in part; open for at least one address: {}",
+                ports("open")
+            )
+        }
         _ => format!("{from} may reach {to} on some of these ports; open: {}", ports("open")),
     }
 }
@@ -153,7 +159,10 @@ pub async fn who(
         machines = client.list(&format!("{path}/{question}"), LIST_MAX).await?;
     }
     let external = field(&first, "external");
-    let row = |item: Value| with(field(&item, "node").clone(), "open", &text(&item, "open"));
+    let row = |item: Value| {
+        let scope = if field(&item, "partly").is_null() { "" } else { " (some addresses)" };
+        with(field(&item, "node").clone(), "open", &(text(&item, "open") + scope))
+    };
     match global.output {
         Format::Json | Format::Yaml if external.is_null() => {
             document(global.output, &json!({ "items": machines }))?
