@@ -6,14 +6,14 @@ use crate::complete::nodes;
 use crate::deleted_names::annotate;
 use crate::failure::Failure;
 use crate::policy_file::{PolicyFile, names_external};
-use crate::policy_import::Import;
+use crate::policy_import::{Import, NO_MACHINE};
 use crate::policy_output::{
     RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
 };
-use crate::policy_query::{check, explain, preview, who};
+use crate::policy_query::{check, explain, preview, print_preview, who};
 use crate::policy_request::{Trial, explain_unsupported, preview_file, put_file};
 use crate::policy_subnet::{SeparateRouters, SubnetVerb};
-use crate::print::{Format, Names, lines, talk, text};
+use crate::print::{Format, Names, document, lines, talk, text};
 use crate::prompt::confirm;
 use crate::token::seconds_parse;
 use clap::{Args, Subcommand};
@@ -418,11 +418,17 @@ async fn import(
     }
     let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let draft = import.policy(&converted, &new_names);
-    if import.yes {
-        // A controller that cannot take this policy refuses it before any group exists.
-        preview_file(client, &path, &draft).await?;
-    } else {
-        preview(client, global, &path, &draft).await?;
+    // A controller that cannot take this policy refuses it before any group exists.
+    let mut found = preview_file(client, &path, &draft).await?;
+    if !import.yes {
+        // The file does not have the selector that stands in for the new groups.
+        if let Some(warnings) = found.get_mut("warnings").and_then(Value::as_array_mut) {
+            warnings.retain(|warning| !warning.as_str().is_some_and(|it| it.contains(NO_MACHINE)));
+        }
+        match global.output {
+            Format::Json | Format::Yaml => document(global.output, &found)?,
+            _ => print_preview(global, &found)?,
+        }
         confirm("replace all rules, services and tests of the policy", false)?;
     }
     // The revision that a command names is the policy's.

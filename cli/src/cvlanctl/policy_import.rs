@@ -12,7 +12,7 @@ use serde_json::json;
 use serde_saphyr::{FlowMap, FlowSeq};
 
 /// A selector that no machine has.
-const NO_MACHINE: &str = "0.0.0.0/32";
+pub const NO_MACHINE: &str = "0.0.0.0/32";
 
 /// `cvlanctl policy import`
 #[derive(Args)]

@@ -53,7 +53,7 @@ pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
 }
 
 /// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
-async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<String, Failure> {
+pub async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<String, Failure> {
     if wanted == "internet" {
         // A node may have this name.
         let node = find_whole(client, &node::NOUN, home, wanted).await;

@@ -1,12 +1,12 @@
-//! `cvlanctl why A B`: all that a connection between two nodes goes through, and what to do where it is broken.
+//! `cvlanctl why A B`: all that a connection between two endpoints goes through, and what to do where it is broken.
 
 use crate::client::{Client, encoded};
 use crate::complete::nodes;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::node;
+use crate::policy_output::{warn, warnings};
+use crate::policy_query::endpoint;
 use crate::print::{Column, Format, Names, Noun, document, lines, text};
-use crate::target::{find, find_destination};
 use clap::Args;
 use serde_json::Value;
 
@@ -17,12 +17,14 @@ Examples:
   cvlanctl why web-1 db
   cvlanctl why phone nas tcp/445
   cvlanctl why phone 192.168.7.20
+  cvlanctl why 192.168.7.20 db tcp/5432
+  cvlanctl why web-1 internet tcp/443
   cvlanctl why web-1 db -o json")]
 pub struct Why {
-    /// The node that opens the connection
+    /// The source: a node, an address, or subnet:NAME
     #[arg(add = nodes())]
     from: String,
-    /// The node that takes it, or an address behind a node
+    /// The destination: a node, an address, subnet:NAME, or internet
     #[arg(add = nodes())]
     to: String,
     /// Port or service: tcp/5432 [default: all]
@@ -53,12 +55,13 @@ impl Why {
         LINK.chosen(global)?;
         let mut client = Client::open(global)?;
         let home = client.tenant_path(global).await?;
-        let from = find(&mut client, &node::NOUN, &home, &self.from).await?;
-        let to = find_destination(&mut client, &node::NOUN, &home, &self.to).await?;
+        let from = endpoint(&mut client, &home, &self.from).await?;
+        let to = endpoint(&mut client, &home, &self.to).await?;
         let port = encoded(&self.port.unwrap_or_default());
-        let (from, to) = (text(&from, "id"), encoded(&to));
+        let (from, to) = (encoded(&from), encoded(&to));
         let chain = client.get(&format!("{home}/chain?from={from}&to={to}&port={port}")).await?;
         let links = chain.get("links").and_then(Value::as_array).cloned().unwrap_or_default();
+        warn(&warnings(&chain));
         match global.output {
             Format::Json | Format::Yaml => document(global.output, &chain),
             Format::Name => {

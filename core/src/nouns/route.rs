@@ -84,7 +84,7 @@ pub enum RouteCommand {
 
 impl Route {
     /// True for a network that other machines reach without being told to: no exit, and no offer.
-    pub(crate) fn is_network(&self) -> bool {
+    pub fn is_network(&self) -> bool {
         !is_internet(&self.prefix) && !self.waits
     }
 
@@ -124,7 +124,7 @@ impl TenantState {
     }
 
     /// Routes that name this machine, and whether each is in force.
-    pub(crate) fn routes_via(&self, node: NodeId) -> impl Iterator<Item = (&Arc<Route>, bool)> {
+    pub fn routes_via(&self, node: NodeId) -> impl Iterator<Item = (&Arc<Route>, bool)> {
         let all = (node, RouteId::default())..=(node, RouteId(Uuid::max()));
         let all = self.route_machines.range(all);
         all.filter_map(|((_, id), in_force)| Some((self.routes.get(id)?, *in_force)))

@@ -137,6 +137,11 @@ impl Names<'_> {
         name.unwrap_or_else(|| term.to_string())
     }
 
+    /// Warnings about all machines, gateways and sites that do not enforce the policy.
+    pub fn unenforced(&self) -> Vec<String> {
+        enforcement::warnings(self.state, self.home, self.policy, |_| true)
+    }
+
     /// The policy, as people and scripts see it.
     pub fn policy_proto(&self) -> v1::Policy {
         let policy = self.policy;
@@ -149,11 +154,7 @@ impl Names<'_> {
             updated_at: (policy.revision > Seq(0)).then(|| timestamp(policy.updated_ms)),
             revision: policy.revision.0,
             enforced: true,
-            warnings: [
-                enforcement::warnings(self.state, self.home, policy, |_| true),
-                self.networks_elsewhere(),
-            ]
-            .concat(),
+            warnings: [self.unenforced(), self.networks_elsewhere()].concat(),
             confirm_by: policy.trial.as_ref().map(|trial| timestamp(trial.until_ms)),
             subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
             routers: policy.routers.unless_default(),

@@ -1,48 +1,29 @@
-//! Why one machine does not reach another: all that a connection between the two goes through, in order, and what to do
-//! where it is broken.
+//! Why one endpoint does not reach another: every link of the connection in order, with a remedy where it is broken.
 //!
 //! ```text
-//!  sender ─► rules ─► way ─► receiver ─► network behind it ─► program
+//!  subnet behind it ─► sender ─► rules ─► path ─► receiver ─► subnet or internet behind it ─► program
 //! ```
 
 use crate::base::problem::Problem;
-use crate::service::destination::Destination;
+use crate::service::chain_end::{Addresses, End};
+use crate::service::chain_link::{Found, broken, ok, unknown};
+use crate::service::chain_rules::Connection;
 use crate::service::device_config::{Finding, check_connection};
 use crate::service::list::Params;
-use crate::service::{App, Caller, Output, node, policy};
+use crate::service::policy::View;
+use crate::service::policy_query::{Named, asked_ports, optional_list};
+use crate::service::{App, Caller, Output, policy};
 use cvlan_core::State;
 use cvlan_core::fault::GATEWAY_UNREACHED;
+use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
-use cvlan_core::state::{Reached, Route, Status, TenantState};
+use cvlan_core::policy::reach::{External, explain_external};
+use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-const OK: &str = "ok";
-const BROKEN: &str = "broken";
-const UNKNOWN: &str = "unknown";
-
-/// A link without its kind.
-struct Found {
-    state: &'static str,
-    text: String,
-    remedy: String,
-}
-
-fn ok(text: impl Into<String>) -> Found {
-    Found { state: OK, text: text.into(), remedy: String::new() }
-}
-
-fn unknown(text: impl Into<String>) -> Found {
-    Found { state: UNKNOWN, text: text.into(), remedy: String::new() }
-}
-
-fn broken(text: impl Into<String>, remedy: impl Into<String>) -> Found {
-    Found { state: BROKEN, text: text.into(), remedy: remedy.into() }
-}
-
-/// The chain between the machines that the parameters `from` and `to` name.
+/// The chain between the endpoints that the parameters `from` and `to` name.
 pub fn get(
     app: &App,
     caller: &Caller,
@@ -50,40 +31,95 @@ pub fn get(
     home: &TenantState,
     params: &Params,
 ) -> Result<Output<v1::Chain>, Problem> {
-    let answer = policy::explain(caller, head, home, params)?;
-    let from = node::find(home, params.get("from").unwrap_or_default())?;
-    let reached = Destination::find(home, from, params.get("to").unwrap_or_default())?;
-    let to = reached.node;
-    let (state, explained) = (&head.machine, answer.body);
-    let links = [
-        Some(("sender", end(state, home, from))),
-        check_connection(state, home, from, (to, reached.behind.map(|(address, _)| address)))
-            .map(|found| ("config", config(found))),
-        // Rules are about active machines of one CVLAN.
-        ([from, to].iter().all(|node| node.status == Status::Active) && from.cvlan == to.cvlan)
-            .then(|| ("rules", rules(&explained, from, to))),
-        Some(("way", way(app, state, home, from, to))),
-        Some(("receiver", end(state, home, to))),
-        check_connection(state, home, to, (from, None))
-            .map(|found| ("receiver_config", config(found))),
-        reached.behind.map(|(address, route)| ("network", network(home, to, address, route))),
-        Some(("program", program(&reached.name()))),
-    ];
-    let link = |(kind, found): (&str, Found)| v1::ChainLink {
-        kind: kind.to_owned(),
-        state: found.state.to_owned(),
-        text: found.text,
-        remedy: found.remedy,
+    let explained = policy::explain(caller, head, home, params)?.body;
+    let (state, view) = (&head.machine, View::new(caller, head.clone(), home.record.id)?);
+    let from = Named::parse(&view, params.get("from"), true)?;
+    let to = Named::parse(&view, params.get("to"), false)?;
+    let open_exits = open_exits(&view, [&from, &to], &explained, params)?;
+    let cvlan = cvlan_of(home, [&from, &to], &explained);
+    let source = match &from {
+        Named::Machine(node) => End::machine(node),
+        Named::External { text, selector, .. } => {
+            Addresses { name: text, selector, cvlan }.source(&view, to.endpoint().node())
+        }
     };
-    let links: Vec<_> = links.into_iter().flatten().map(link).collect();
-    let passes = links.iter().all(|link| link.state != BROKEN);
-    let (one, other, ports) = (&from.name, reached.name(), ports(&explained.asked));
+    let destination = match &to {
+        Named::Machine(node) => End::machine(node),
+        Named::External { text, selector, .. } => {
+            Addresses { name: text, selector, cvlan }.destination(&view, source.node, &open_exits)
+        }
+    };
+
+    let nodes = source.node.zip(destination.node).filter(|(one, other)| one.id != other.id);
+    // Rules are about enabled machines of one CVLAN, and about addresses that a route carries in this direction.
+    let is_carried = |end: &v1::PolicyNode| end.external.is_none() || end.via.is_some();
+    let ruled = nodes.filter(|(one, other)| {
+        [one, other].iter().all(|node| node.status == Status::Active)
+            && one.cvlan == other.cvlan
+            && explained.from.iter().chain(&explained.to).all(is_carried)
+    });
+    let rules = ruled.map(|(one, other)| {
+        let (ends, nodes, is_exit_open) =
+            ([&from, &to], [one, other], open_exits.contains(&other.id));
+        Connection { state, view: &view, ends, nodes, explained: &explained, is_exit_open }
+            .rules_link()
+    });
+    let (rules, warning) = rules.unzip();
+    let file =
+        |device, peer, address| check_connection(state, home, device, (peer, address)).map(config);
+    let links = [
+        ("sender_network", source.network),
+        ("sender", source.node.map(|node| end(state, home, node))),
+        ("config", nodes.and_then(|(one, other)| file(one, other, destination.address))),
+        ("rules", rules),
+        ("way", nodes.map(|(one, other)| way(app, state, home, one, other))),
+        ("receiver", destination.node.map(|node| end(state, home, node))),
+        ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
+        ("network", destination.network),
+        ("program", Some(program(to.name()))),
+    ];
+    let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(Found::is_broken));
+    let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
+    let (one, other, ports) = (from.name(), to.name(), ports(&explained.asked));
     let summary = match passes {
         true => format!("nothing that the controller knows of keeps {one} from {other}{ports}"),
         false => format!("{one} does not reach {other}{ports}"),
     };
-    let v1::PolicyExplanation { from, to, asked, .. } = explained;
-    Ok(Output::read(head, v1::Chain { from, to, asked, passes, summary, links }))
+    let v1::PolicyExplanation { from, to, asked, mut warnings, .. } = explained;
+    warnings.extend(warning.flatten());
+    let (links, warnings) = (links.collect(), optional_list(warnings));
+    Ok(Output::read(head, v1::Chain { from, to, asked, passes, summary, links, warnings }))
+}
+
+/// The CVLAN of the machine at either end, or else of a router.
+fn cvlan_of(
+    home: &TenantState,
+    ends: [&Named; 2],
+    explained: &v1::PolicyExplanation,
+) -> Option<CvlanId> {
+    let of_machine = ends.iter().find_map(|end| end.endpoint().node()).map(|node| node.cvlan);
+    let mut carried = explained.from.iter().chain(&explained.to);
+    of_machine.or_else(|| carried.find_map(|end| home.cvlan_names.get(end.cvlan.as_str()).copied()))
+}
+
+/// If the verdict differs between exit nodes: those through which all asked ports are open.
+fn open_exits(
+    view: &View,
+    [from, to]: [&Named; 2],
+    explained: &v1::PolicyExplanation,
+    params: &Params,
+) -> Result<Vec<NodeId>, Problem> {
+    if explained.verdict != "partly" || to.endpoint().node().is_some() {
+        return Ok(Vec::new());
+    }
+    let (ends, asked) = ((from.endpoint(), to.endpoint()), asked_ports(&view.policy, params)?);
+    let parts = explain_external(&view.home, &view.policy, ends, &asked, view.now_ms).parts;
+    let (open, closed): (Vec<&External>, Vec<&External>) =
+        parts.iter().partition(|it| it.open.all.covers(&asked));
+    // A subnet has one active router, so addresses that are open and closed at once are behind exit nodes.
+    let is_shared = |part: &&External| closed.iter().any(|it| it.addresses == part.addresses);
+    let exits = open.into_iter().filter(is_shared).flat_map(|part| &part.via);
+    Ok(exits.filter(|exit| !closed.iter().any(|it| it.via.contains(exit))).copied().collect())
 }
 
 fn ports(asked: &str) -> String {
@@ -118,39 +154,7 @@ fn end(state: &State, home: &TenantState, node: &Node) -> Found {
 
 /// The WireGuard file of a device at one end.
 fn config(Finding { blocks, text, remedy }: Finding) -> Found {
-    Found { state: if blocks { BROKEN } else { UNKNOWN }, text, remedy }
-}
-
-fn rules(explained: &v1::PolicyExplanation, from: &Node, to: &Node) -> Found {
-    let names: Vec<&str> = explained.rules.iter().map(|rule| rule.name.as_str()).collect();
-    let named = match &names[..] {
-        [] => String::new(),
-        [name] => format!("rule {name}"),
-        names => format!("rules {}", names.join(", ")),
-    };
-    match explained.verdict.as_str() {
-        "allow" => ok(format!("open, by {named}")),
-        // All ports are seldom meant.
-        "partly" if explained.asked == "all" => {
-            ok(format!("only these ports are open: {}, by {named}", explained.open))
-        }
-        "partly" => broken(
-            format!("closed in part, by {named}; open: {}", explained.open),
-            "open the rest with `cvlanctl policy allow`, or change the rule on the page Access",
-        ),
-        _ if names.is_empty() => {
-            // As the command takes it.
-            let asked = explained.asked.replace(", ", ",");
-            let port = if asked == "all" { "PORT" } else { &asked };
-            let command =
-                format!("cvlanctl policy allow node:{} node:{} {port}", from.name, to.name);
-            broken("no rule opens it", format!("add a rule: `{command}`"))
-        }
-        _ => {
-            let remedy = "change the rule, or name an exception in it, with `cvlanctl policy apply` or on the page Access";
-            broken(format!("closed, by {named}"), remedy)
-        }
-    }
+    if blocks { broken(text, remedy) } else { unknown(text).with_remedy(remedy) }
 }
 
 /// The way between the two machines.
@@ -198,23 +202,6 @@ fn through_gateway(state: &State, home: &TenantState, ends: [&Node; 2]) -> Found
     match cut_off.into_iter().find(|fault| *fault.code == *GATEWAY_UNREACHED) {
         Some(fault) => broken("the gateway gets no answer there", &*fault.detail),
         None => ok(format!("packets go through the gateway on {}", gateway.active)),
-    }
-}
-
-/// The way from a machine to an address behind it.
-fn network(home: &TenantState, to: &Node, address: IpAddr, route: &Route) -> Found {
-    let (name, shown) = (&to.name, route.to_proto(home));
-    let prefix = &shown.prefix;
-    match (shown.state.as_str(), shown.fault) {
-        (_, Some(fault)) => broken(
-            format!("{name} does not get into {prefix}: {}", fault.code.replace('_', " ")),
-            fault.detail,
-        ),
-        ("disabled", None) => broken(
-            format!("{address} is behind {name}, which is disabled"),
-            format!("let it in again: `cvlanctl node enable {name}`"),
-        ),
-        _ => ok(format!("{address} is behind {name}, by the route to {prefix}")),
     }
 }
 

@@ -11,6 +11,7 @@ use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::check::check;
 use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::enforcement;
 use cvlan_core::policy::explain::{Match, Subject, Verdict, explain as explain_pair};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
@@ -38,7 +39,7 @@ pub(super) fn optional_list(texts: Vec<String>) -> Option<StringList> {
 }
 
 /// An end of a connection, as a request names it.
-enum Named {
+pub(super) enum Named {
     Machine(Arc<Node>),
     External {
         /// As the request has it.
@@ -51,7 +52,7 @@ enum Named {
 
 impl Named {
     /// Reads a node's name or id, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
-    fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
+    pub(super) fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
         let (home, text) = (&view.home, text.unwrap_or_default());
         let address: Option<IpAddr> = text.parse().ok();
         if let Some(machine) = address.and_then(|address| machine_at(home, address)) {
@@ -87,14 +88,14 @@ impl Named {
         Ok(Self::External { text: text.to_owned(), selector, address })
     }
 
-    fn endpoint(&self) -> Endpoint<'_> {
+    pub(super) fn endpoint(&self) -> Endpoint<'_> {
         match self {
             Self::Machine(node) => Endpoint::Machine(node),
             Self::External { selector, .. } => Endpoint::External(selector),
         }
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Machine(node) => &node.name,
             Self::External { text, .. } => text,
@@ -182,7 +183,7 @@ fn disabled_warning(node: &Node) -> String {
 }
 
 /// The ports that a query is about: all, if it names none.
-fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
+pub(super) fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
     let Some(text) = params.get("port").filter(|text| !text.is_empty()) else {
         return Ok(Ports::all());
     };
@@ -193,14 +194,15 @@ fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
 }
 
 /// Warnings about nodes on the path that do not enforce rules. A gateway enforces them for its devices.
-fn unenforced(home: &TenantState, machines: &[&Node], carriers: &[&Coverage]) -> Vec<String> {
+fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<String> {
+    let (state, home) = (view.names().state, &view.home);
     let has_device = machines.iter().any(|node| node.reached == Reached::ThroughGateway);
     let cvlan = machines.last().map(|node| node.cvlan);
     let is_between = |id: NodeId| {
         let gateway = home.nodes.get(&id).filter(|node| node.reached == Reached::AsGateway);
         has_device && gateway.is_some_and(|gateway| Some(gateway.cvlan) == cvlan)
     };
-    home.rules_ignored(|id| {
+    enforcement::warnings(state, home, &view.policy, |id| {
         let is_carrier = carriers.iter().any(|coverage| coverage.via.contains(&id));
         is_carrier || machines.iter().any(|node| node.id == id) || is_between(id)
     })
@@ -236,7 +238,7 @@ fn explain_machines(
     let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
     let [one, other] = [from, to].map(|node| Subject::new(home, node));
     let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
-    let mut warnings = unenforced(home, &[from, to], &[]);
+    let mut warnings = unenforced(view, &[from, to], &[]);
     if from.cvlan != to.cvlan {
         (found.rules, found.open) = Default::default();
         warnings.push(format!(
@@ -273,7 +275,7 @@ fn explain_addresses(
         explain_external(home, &view.policy, ends, &asked, view.now_ms);
     let machines: Vec<&Node> = ends.0.node().into_iter().chain(ends.1.node()).collect();
     let cvlan = machines.first().map(|node| node.cvlan);
-    let mut warnings = unenforced(home, &machines, &[&source, &destination]);
+    let mut warnings = unenforced(view, &machines, &[&source, &destination]);
     warnings.extend(from.coverage_warnings(home, &source, (true, cvlan))?);
     warnings.extend(to.coverage_warnings(home, &destination, (false, cvlan))?);
     let is_carried =
@@ -432,6 +434,7 @@ fn reach_page(
     let external: Vec<_> =
         external.map(|it| reach_proto(external_proto(home, it), &it.open, asked)).collect();
     let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
+    warnings.extend(view.names().unenforced());
     let warnings = optional_list(warnings);
     Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings }))
 }
@@ -461,7 +464,7 @@ pub async fn report(
     let view = View::new(caller, head.clone(), tenant)?;
     let checked = view.answer(|view| {
         let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
-        warnings.extend(view.home.rules_ignored(|_| true));
+        warnings.extend(view.names().unenforced());
         Ok(v1::PolicyCheck { tests, warnings, enforced: true })
     });
     checked.await
@@ -505,7 +508,7 @@ pub(super) fn preview_proto(
         ports: found.ports.to_string(),
     };
     let (tests, more) = test_results(&names, view.now_ms);
-    warnings.extend(more);
+    warnings.extend(more.into_iter().chain(names.unenforced()));
     v1::PolicyPreview {
         gains: found.gains.iter().map(difference).collect(),
         losses: found.losses.iter().map(difference).collect(),

@@ -15,6 +15,7 @@ mod api_key;
 mod archive;
 mod bad_input;
 mod ca;
+mod chain;
 mod cluster;
 mod common;
 mod consequences;

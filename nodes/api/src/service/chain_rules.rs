@@ -1,0 +1,144 @@
+//! The link `rules` of a chain: the verdict, and whether any node on the path enforces it.
+
+use crate::service::chain_link::{Found, broken, ok, unknown};
+use crate::service::policy::View;
+use crate::service::policy_query::Named;
+use cvlan_core::State;
+use cvlan_core::node::Node;
+use cvlan_core::policy::enforcement::{ignores_rules, warnings};
+use cvlan_core::policy::explain::{Subject, explain};
+use cvlan_core::policy::selector::Term;
+use cvlan_core::policy::subnet::Routers;
+use cvlan_core::state::{Reached, Route};
+use cvlan_proto::v1;
+
+/// As an exception, these selectors limit a rule to machines.
+const ALL_EXTERNAL: &str = "subnet:0.0.0.0/0,subnet:::/0";
+
+/// A connection, and what the rules say about it.
+pub(super) struct Connection<'c> {
+    pub state: &'c State,
+    pub view: &'c View,
+    pub ends: [&'c Named; 2],
+    /// The machine, router or exit node at each end.
+    pub nodes: [&'c Node; 2],
+    pub explained: &'c v1::PolicyExplanation,
+    /// The rules allow the connection through the exit node in `nodes`.
+    pub is_exit_open: bool,
+}
+
+impl Connection<'_> {
+    /// The link, and a warning if plain WireGuard devices are all that could enforce a closed verdict.
+    pub fn rules_link(&self) -> (Found, Option<String>) {
+        let verdict = self.verdict();
+        let path = self.path();
+        let ignores = |node: &&Node| ignores_rules(self.state, &self.view.home, node.id);
+        let has_filter =
+            |node: &&Node| node.enrolment.is_some() || node.reached == Reached::AsGateway;
+        if !verdict.is_broken() || path.iter().any(|node| has_filter(node) && !ignores(node)) {
+            return (verdict, None);
+        }
+        if !path.iter().any(ignores) {
+            let [from, to] = self.nodes.map(|node| &node.name);
+            let warning = format!(
+                "{from} and {to} are plain WireGuard devices without a gateway, so access rules are not \
+                 enforced between them; packets pass if their files name each other"
+            );
+            return (verdict, Some(warning));
+        }
+        // Without a gateway, the controller still keeps two machines apart by hiding them from each other.
+        if !path.iter().any(|node| node.reached == Reached::AsGateway) && !self.are_peers() {
+            return (verdict, None);
+        }
+        let is_on_path = |id| path.iter().any(|node| node.id == id);
+        let causes = warnings(self.state, &self.view.home, &self.view.policy, is_on_path);
+        let text = match self.rule_names() {
+            None => "no rule opens it, but packets pass".to_owned(),
+            Some(rules) => format!("closed, by {rules}, but packets pass"),
+        };
+        (unknown(text).with_remedy(causes.join("; ")), None)
+    }
+
+    /// The nodes that handle the packets unencrypted.
+    fn path(&self) -> Vec<&Node> {
+        let home = &self.view.home;
+        let device = self.nodes.iter().find(|node| node.reached == Reached::ThroughGateway);
+        let gateway =
+            device.and_then(|node| home.nodes.get(&home.gateways.get(&node.cvlan)?.node?));
+        self.nodes.into_iter().chain(gateway.map(|node| &**node)).collect()
+    }
+
+    /// Returns true if some port is open between the two nodes, in either direction.
+    fn are_peers(&self) -> bool {
+        let View { home, policy, now_ms, .. } = self.view;
+        let [from, to] = self.nodes.map(|node| Subject::new(home, node));
+        let is_open = |(a, b)| !explain(policy, a, b, *now_ms).open.is_empty();
+        self.explained.open != "nothing" || [(&from, &to), (&to, &from)].into_iter().any(is_open)
+    }
+
+    fn rule_names(&self) -> Option<String> {
+        let names: Vec<&str> = self.explained.rules.iter().map(|rule| rule.name.as_str()).collect();
+        match &names[..] {
+            [] => None,
+            [name] => Some(format!("rule {name}")),
+            names => Some(format!("rules {}", names.join(", "))),
+        }
+    }
+
+    fn verdict(&self) -> Found {
+        let v1::PolicyExplanation { verdict, asked, open, .. } = self.explained;
+        let Some(named) = self.rule_names() else {
+            return broken("no rule opens it", format!("add a rule: `{}`", self.allow_command()));
+        };
+        let is_range = |end: &&Named| matches!(end, Named::External { address: None, .. });
+        let rest =
+            "open the rest with `cvlanctl policy allow`, or change the rule on the page Access";
+        match verdict.as_str() {
+            "allow" => ok(format!("open, by {named}")),
+            "partly" if self.is_exit_open => {
+                let [_, exit] = self.nodes;
+                unknown(format!(
+                    "open through {}, but not through every exit node, by {named}",
+                    exit.name
+                ))
+            }
+            // All ports are seldom meant.
+            "partly" if asked == "all" => {
+                ok(format!("only these ports are open: {open}, by {named}"))
+            }
+            "partly" if self.ends.iter().any(is_range) => {
+                broken(format!("open for only some of these addresses or ports, by {named}"), rest)
+            }
+            "partly" => broken(format!("closed in part, by {named}; open: {open}"), rest),
+            _ => {
+                let remedy = "change the rule, or name an exception in it, with `cvlanctl policy apply` or on the page Access";
+                broken(format!("closed, by {named}"), remedy)
+            }
+        }
+    }
+
+    /// The command for the narrowest rule that opens the connection.
+    fn allow_command(&self) -> String {
+        let (names, View { home, policy, .. }) = (self.view.names(), self.view);
+        let [from, to] = self.ends.map(|end| match end {
+            Named::Machine(node) => names.text(&Term::Node(node.id)),
+            Named::External { selector, .. } => selector.text(|term| names.text(term)),
+        });
+        let asked = self.explained.asked.replace(", ", ",");
+        let port = if asked == "all" { "PORT" } else { &asked };
+        let mut command = format!("cvlanctl policy allow {from} {to} {port}");
+        // With include-subnets, the selector of a router would also open the addresses behind it.
+        let flags = [("--except", true), ("--to-except", false)];
+        for (end, (flag, is_source)) in self.ends.iter().zip(flags) {
+            let Named::Machine(node) = end else { continue };
+            let is_gateway = node.reached == Reached::AsGateway;
+            let counts =
+                |route: &Route| !route.waits && (!is_source || route.inbound || is_gateway);
+            let is_router = home.routes_via(node.id).any(|(route, _)| counts(route));
+            if is_router && policy.routers == Routers::IncludeSubnets {
+                command.extend([" ", flag, " ", ALL_EXTERNAL]);
+            }
+        }
+        command
+    }
+}
