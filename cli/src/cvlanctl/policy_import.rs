@@ -13,6 +13,9 @@ use serde_saphyr::{FlowMap, FlowSeq};
 
 /// A selector that no machine has.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
+/// In Tailscale, `*` opens every address behind an exit node.
+const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
+                         multicast or cloud metadata addresses; a private subnet needs a route";
 
 /// `cvlanctl policy import`
 #[derive(Args)]
@@ -39,8 +42,13 @@ impl Import {
     /// Converts the file, and reports what is otherwise than it was.
     pub fn read(&self) -> Result<Converted, Failure> {
         let file = &self.file;
-        let converted = convert(&read_text(file)?)
+        let mut converted = convert(&read_text(file)?)
             .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
+        for rule in converted.rules.iter().filter(|rule| rule.limited_by.is_none()) {
+            if rule.to.iter().any(|selector| selector == "any") {
+                converted.notes.insert((rule.line, EXIT_NOTE.to_owned()));
+            }
+        }
         for (line, note) in &converted.notes {
             talk(&plain(&format!("{file}, line {line}: {note}")));
         }

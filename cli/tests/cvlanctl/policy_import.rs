@@ -30,6 +30,9 @@ fn the_printed_file_and_apply_store_the_same_subnets() {
     assert_eq!(applied["rules"][0]["to"], to);
     assert_eq!(applied["tests"][1]["to"], json!(["subnet:192.168.5.9/32"]));
 
+    let open = shell.with_stdin(&["policy", "import", "-"], "{}").ok().err;
+    assert!(open.contains("line 1: the destination * becomes any, but exit nodes"), "{open}");
+
     for format in ["yaml", "json"] {
         let reset = "{routers: include-subnets, subnets: {}, rules: []}";
         shell.with_stdin(&["policy", "apply", "-f", "-"], reset).ok();
