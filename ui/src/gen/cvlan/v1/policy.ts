@@ -237,7 +237,7 @@ export interface PolicyMatch {
   to: string;
 }
 
-/** Chain answers GET tenants/{t}/chain: all that a connection from one machine to another goes through. */
+/** Chain answers GET tenants/{t}/chain: all that a connection from one endpoint to another goes through. */
 export interface Chain {
   from?: PolicyNode | undefined;
   to?:
@@ -251,12 +251,15 @@ export interface Chain {
   summary: string;
   /** In the order in which a packet meets them. */
   links: ChainLink[];
+  /** Strings: as in PolicyExplanation. Absent if there are none. */
+  warnings?: Array<any> | undefined;
 }
 
 /** ChainLink is a part of the way that works, or does not. */
 export interface ChainLink {
   /**
-   * sender, rules, way, receiver, network (behind the receiver), program.
+   * sender_network (behind the sender), sender, rules, way, receiver, network (behind the receiver), program.
+   * For external addresses, sender and receiver are about the router or the exit node.
    * config and receiver_config: the WireGuard file of a device, if it is outdated or not on record.
    */
   kind: string;
