@@ -1,5 +1,7 @@
 /** Access rules: who may reach what, and what a change of that does before it is saved. As page.test.mjs. */
 import assert from "node:assert/strict";
+import { after } from "node:test";
+import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
 import {
   complaints,
@@ -8,6 +10,7 @@ import {
   fitsWidth,
   live,
   logIn,
+  menu,
   page,
   run,
   said,
@@ -24,6 +27,16 @@ const rule = (text) => page.getByRole("listitem").filter({ hasText: text }).firs
 const form = (name) => page.getByRole("form", { name });
 const effect = (of) => of.getByRole("region", { name: "What it does" });
 const tab = (name) => page.getByRole("navigation", { name: "Parts of this page" }).getByRole("link", { name });
+const policy = () => elsewhere("GET", `/tenants/${slug}/policy`);
+const ruleNamed = async (name) => (await policy()).rules.find((each) => each.name === name);
+const keepChange = async () => {
+  const trial = page.getByRole("region", { name: "Unconfirmed change" });
+  await trial.getByRole("button", { name: "Keep it" }).click();
+  await trial.waitFor({ state: "detached" });
+};
+
+let router;
+after(() => router?.stop());
 
 /** Asks the field at the top. */
 async function ask(question, answer) {
@@ -194,6 +207,122 @@ step("a service gives ports a name", async () => {
   await live(rule("postgres is tcp/5432"));
   complaints.length = 0;
 });
+
+step("a machine that joins breaks a test, and the overview says so", async () => {
+  await keepChange();
+  await tab("Tests").click();
+  await page.getByRole("button", { name: "Test", exact: true }).click();
+  const add = form("Add test");
+  await add.getByLabel("Machines", { exact: true }).fill("tag:router");
+  await add.getByLabel("reach", { exact: true }).fill("node:db");
+  await add.getByLabel("on", { exact: true }).fill("22");
+  await effect(add).getByRole("list", { name: "Warnings" }).getByText("tag:router").waitFor();
+  await add.getByRole("button", { name: "Add test" }).click();
+  await add.waitFor({ state: "detached" });
+  await menu("Machines").click();
+  const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, tags: ["router"] };
+  router = await agentStart("nas", (await elsewhere("POST", `/tenants/${slug}/tokens`, token)).secret);
+  const failing = page.getByRole("region", { name: "Failing tests" });
+  await live(failing);
+  await menu("Access").getByRole("img", { name: "1 access test fails" }).waitFor();
+  await shot("access-failing-overview");
+  await failing.getByRole("link", { name: "1 access test fails" }).click();
+  await page.getByRole("button", { name: /^Delete the test: tag router/ }).click();
+  await axeCheck(page, "access-failing", shot);
+  await form("Delete test").getByRole("button", { name: "Delete test" }).click();
+  await live(failing, { state: "detached" });
+});
+
+step("a subnet gets a name, and a rule takes a bare name and port", async () => {
+  await elsewhere("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
+  await tab("Subnets").click();
+  await page.getByRole("button", { name: "Subnet", exact: true }).click();
+  const add = form("Add subnet");
+  await add.getByLabel("Name").fill("printer");
+  await add.getByLabel("Prefixes").fill("192.168.7.77/24");
+  await add.getByText("write 192.168.7.0/24").waitFor();
+  assert.equal(await add.getByLabel("Prefixes").getAttribute("aria-invalid"), "true");
+  await add.getByLabel("Prefixes").fill("192.168.7.77");
+  await add.getByRole("button", { name: "Add subnet" }).click();
+  await live(rule("printer is 192.168.7.77"));
+  await live(said("changed the subnets of the access rules"));
+  await tab("Rules").click();
+  await page.getByRole("button", { name: "Rule", exact: true }).click();
+  const deny = form("Add rule");
+  await deny.getByText("Never reach", { exact: true }).click();
+  for (const offered of ["internet", "subnet:printer", "subnet:192.168.7.0/24"]) {
+    await deny.locator(`option[value="${offered}"]`).first().waitFor({ state: "attached" });
+  }
+  await deny.getByLabel("Machines", { exact: true }).fill("app");
+  await deny.getByLabel("never reach", { exact: true }).fill("subnet:printer");
+  await deny.getByLabel("on", { exact: true }).fill("631");
+  await deny.getByLabel("Name").fill("no-print");
+  await effect(deny)
+    .getByText(/web loses access to .*(printer|192\.168\.7\.77).* on tcp\/631/)
+    .waitFor();
+  await shot("access-subnet-rule");
+  await deny.getByRole("button", { name: "Add rule" }).click();
+  await live(rule("tag app 1 machine never reach subnet printer on tcp/631"));
+  await keepChange();
+  complaints.splice(0, Infinity, ...complaints.filter((text) => !text.includes("status of 400")));
+});
+
+step("a route leads to who can reach it, and questions take subnets", async () => {
+  await menu("Networks").click();
+  await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
+  await page
+    .getByRole("region", { name: "May reach subnet 192.168.7.0/24 + network prod" })
+    .getByRole("link", { name: "ci" })
+    .waitFor();
+  await page.getByRole("link", { name: "Who can reach printer" }).click();
+  const reach = page.getByRole("region", { name: "May reach subnet printer" });
+  const web = reach.getByRole("listitem").filter({ hasText: "web on all ports but tcp/631" });
+  await web.getByRole("link", { name: "no-print" }).waitFor();
+  await axeCheck(page, "access-who", shot);
+  await ask("can web reach subnet:printer on tcp/631?", "No, not on tcp/631. Rule no-print closes it.");
+  await page.keyboard.press("Escape");
+  const goTo = await ask("why can web not reach 192.168.7.77 on tcp/631?", /does not reach/);
+  await goTo.getByRole("option", { name: /does not reach/ }).click();
+  await page
+    .getByRole("list", { name: /^From web to / })
+    .getByText("no-print")
+    .first()
+    .waitFor();
+  await page
+    .getByRole("region", { name: "It may reach" })
+    .getByRole("link", { name: /^subnet / })
+    .first()
+    .waitFor();
+  await shot("access-why-subnet");
+});
+
+step(
+  "an allow that names a router suggests separating routers; later edits keep the mode and the subnets",
+  async () => {
+    await menu("Access").click();
+    const routers = page.getByRole("region", { name: "Routers" });
+    await routers.getByText("routers: include-subnets").waitFor();
+    const ssh = { name: "ssh-nas", allow: ["tcp/22"], from: ["tag:ci"], to: ["node:nas"] };
+    await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [ssh] });
+    await live(routers.getByText(/ssh-nas.* names? (a router|routers)/));
+    await shot("access-routers");
+    await routers.getByRole("button", { name: "Separate routers" }).click();
+    const dialog = page.getByRole("dialog", { name: "Separate routers from their subnets" });
+    await dialog.getByRole("region", { name: "Changed rules" }).getByText("subnet 192.168.7.0/24").first().waitFor();
+    await effect(dialog).getByText("no machine gains or loses access").waitFor();
+    assert.equal((await policy()).routers, undefined, "a dry run changes nothing");
+    await axeCheck(page, "access-separate", shot);
+    await dialog.getByRole("button", { name: "Separate routers" }).click();
+    await live(routers.getByText("routers: separate"));
+    await keepChange();
+    await page.getByRole("button", { name: "Delete ssh-nas", exact: true }).click();
+    await form("Delete ssh-nas").getByRole("button", { name: "Delete ssh-nas" }).click();
+    await keepChange();
+    assert.equal(await ruleNamed("ssh-nas"), undefined);
+    const { routers: mode, subnets } = await policy();
+    assert.deepEqual([mode, subnets.items.map(({ name }) => name)], ["separate", ["printer"]]);
+  },
+);
 
 step("the page is for everybody, on desks and phones", async () => {
   for (const name of ["Rules", "Groups", "Services", "Subnets", "Tests"]) {

@@ -80,7 +80,7 @@ interface LineProps extends EndProps {
   shown: readonly string[];
 }
 
-function Line({ tenant, end, direction, shown, reach: { node: other, open } }: LineProps) {
+function Line({ tenant, end, direction, shown, reach: { node: other, open, partly } }: LineProps) {
   const { name = "", external, via = [] } = other ?? {};
   const [from, to] = direction === "to" ? [endOf(other), end] : [end, endOf(other)];
   const found = useExplanation(tenant.id, from, to).data?.items[0];
@@ -94,6 +94,7 @@ function Line({ tenant, end, direction, shown, reach: { node: other, open } }: L
           {external ? wordsOf(name) : name}
         </a>{" "}
         {openText(open)}
+        {partly && ", for only some of the addresses"}
         {via.length > 0 && <span className="text-muted"> via {either(via)}</span>}
       </span>
       <span className="max-w-1/2 text-xs text-muted">

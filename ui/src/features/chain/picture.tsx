@@ -46,7 +46,7 @@ export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
           <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefs[link.kind]} />
         ))}
       </ol>
-      <Warnings all={data?.items[0]?.warnings} className="mt-3 rounded-md" />
+      <Warnings all={chain.warnings} className="mt-3 rounded-md" />
     </>
   );
 }
