@@ -320,7 +320,7 @@ impl Noun for PolicyCommand {
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
         let is_edit = match &event.body {
             Some(Body::Group(_)) => true,
-            // Such tests need feature level 8, so earlier logs fold as before.
+            // Such a policy needs feature level 8, so earlier logs fold as before.
             Some(Body::Route(_)) => {
                 let policy = state.tenants.get(&tenant).and_then(|home| home.policy.as_ref());
                 policy.is_some_and(|policy| policy.tests_addresses())

@@ -1,12 +1,13 @@
 //! Whether the tests of a policy hold for every pair of endpoints that they name.
 //!
-//! A test covers external addresses only through `subnet:` and `internet`. It has to hold with every router and exit
-//! node that carries them, so a failover cannot break it.
+//! A deny test matches external addresses as an allow rule does, and an allow test only through `subnet:` and `internet`.
+//! A test has to hold with every router and exit node that carries them, so a failover cannot break it.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, first_pair};
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open;
+use crate::policy::memo::Memo;
 use crate::policy::pieces::{Piece, Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
@@ -18,10 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// Maximum number of expiry times that are tried for one pair, besides the last.
+const EXPIRIES_MAX: usize = 8;
+
 /// The results of a policy's tests.
 pub struct Report {
     /// Tests that fail, by index, each with a sentence about one failing pair.
     pub broken: BTreeMap<usize, String>,
+    /// Deny tests that pass only until a deny expires, by index, each with the name of that deny.
+    pub expiring: BTreeMap<usize, Arc<str>>,
     /// Rules that are about no endpoint at one end.
     pub idle_rules: Vec<Arc<Rule>>,
     /// Indexes of such tests.
@@ -41,10 +47,10 @@ pub struct Moment<'s> {
 
 impl<'s> Moment<'s> {
     /// The live rules, then the tests.
-    fn entries(self, now_ms: u64) -> Vec<Entry<'s>> {
+    pub(super) fn entries(self, now_ms: u64) -> Vec<Entry<'s>> {
         let policy = self.policy;
         let rules = policy.live(now_ms).map(|rule| Entry::rule(policy, rule));
-        rules.chain(policy.tests.iter().map(|test| Entry::query(policy, &test.pairs))).collect()
+        rules.chain(policy.tests.iter().map(|test| Entry::test(policy, test))).collect()
     }
 }
 
@@ -74,8 +80,8 @@ impl<'s> Run<'s> {
     }
 
     /// The failures of a pair that these entries are about. Many pairs share their entries, hence the cache.
-    fn failures(&self, about: Bits, cache: &mut BTreeMap<Bits, Failures>) -> Failures {
-        let failures = cache.entry(about).or_insert_with_key(|about| {
+    fn failures(&self, about: Bits, cache: &mut Memo<Failures>) -> Failures {
+        let failures = cache.get(about, |about| {
             let rules = about.iter().filter_map(|at| self.rules.get(at));
             let open = open(rules.map(|(rule, ports)| (rule.effect, ports)));
             let failure = |at: usize| {
@@ -96,7 +102,7 @@ impl<'s> Run<'s> {
     /// Visits each pair of classes, by index, for which a test fails.
     fn each_failure(&self, mut visit: impl FnMut(usize, usize, &[(usize, Ports)])) {
         let len = self.rules.len() + self.tests.len();
-        let (mut wanted, mut cache) = (Bits::with_room(len), BTreeMap::new());
+        let (mut wanted, mut cache) = (Bits::with_room(len), Memo::new());
         (self.rules.len()..len).for_each(|at| wanted.insert(at));
         self.classes.each_pair(&wanted, |from, to, about| {
             let failures = self.failures(about, &mut cache);
@@ -104,6 +110,39 @@ impl<'s> Run<'s> {
                 visit(from, to, &failures);
             }
         });
+    }
+
+    /// The deny tests that fail once a deny has expired, each with the name of such a deny.
+    fn expiring(&self) -> BTreeMap<usize, Arc<str>> {
+        let mut found = BTreeMap::new();
+        let is_expiring = |rule: &Rule| rule.effect == Effect::Deny && rule.until_ms.is_some();
+        if !self.rules.iter().any(|(rule, _)| is_expiring(rule)) {
+            return found;
+        }
+        let mut wanted = Bits::with_room(self.rules.len() + self.tests.len());
+        let denies = self.tests.iter().enumerate().filter(|(_, it)| it.0.expect == Effect::Deny);
+        denies.for_each(|(at, _)| wanted.insert(self.rules.len() + at));
+        let mut seen = Memo::new();
+        self.classes.each_pair(&wanted, |_, _, about| {
+            seen.get(about, |about| {
+                let rules = || about.iter().filter_map(|at| self.rules.get(at));
+                let denies = || rules().filter(|(rule, _)| is_expiring(rule));
+                let ends: BTreeSet<u64> = denies().filter_map(|(rule, _)| rule.until_ms).collect();
+                for end_ms in ends.iter().take(EXPIRIES_MAX).chain(ends.last()) {
+                    let live = rules().filter(|(rule, _)| rule.is_live(*end_ms));
+                    let open = open(live.map(|(rule, ports)| (rule.effect, ports)));
+                    for at in about.common(&wanted).map(|at| at - self.rules.len()) {
+                        let Some((_, asked)) = self.tests.get(at) else { continue };
+                        let opened = asked.without(&asked.without(&open));
+                        let mut ended = denies().filter(|(rule, _)| !rule.is_live(*end_ms));
+                        if let Some((rule, _)) = ended.find(|(_, ports)| ports.overlaps(&opened)) {
+                            found.entry(at).or_insert_with(|| rule.name.clone());
+                        }
+                    }
+                }
+            });
+        });
+        found
     }
 
     fn name(&self, member: Member) -> Option<String> {
@@ -164,8 +203,11 @@ pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
     });
     let idle = run.classes.idle(entries.len());
     let idle_rules = idle.iter().filter_map(|at| rules.get(*at)).map(|rule| (*rule).clone());
+    let mut expiring = run.expiring();
+    expiring.retain(|test, _| !broken.contains_key(test));
     Report {
         broken,
+        expiring,
         idle_rules: idle_rules.collect(),
         idle_tests: idle.iter().filter_map(|at| at.checked_sub(rules.len())).collect(),
         unmatched: found
@@ -181,7 +223,7 @@ type Parts = BTreeMap<Vec<usize>, Vec<Member>>;
 /// The failures before a change.
 struct Baseline<'s> {
     run: Run<'s>,
-    cache: BTreeMap<Bits, Failures>,
+    cache: Memo<Failures>,
     /// The class of each machine.
     machines: BTreeMap<NodeId, usize>,
     /// The carriers of each block with their classes, by CVLAN and whether the block is a source.
@@ -207,7 +249,7 @@ impl<'s> Baseline<'s> {
                 classes.insert(member.node, at);
             }
         }
-        Self { run, cache: BTreeMap::new(), machines, blocks, tests }
+        Self { run, cache: Memo::new(), machines, blocks, tests }
     }
 
     fn parts(&self, class: &Class) -> Parts {

@@ -311,10 +311,10 @@ struct Externals<'e, 'p> {
     conditions: &'e [Condition<'p>],
     known: &'e KnownTerms<'e>,
     selectors: &'e mut Selectors<'p>,
-    /// The rules in which a router's selectors include its subnets.
+    /// The rules and deny tests in which a router's selectors include its subnets.
     inheriting: Bits,
     denies: Bits,
-    /// The rules with the selector `any`.
+    /// The rules and deny tests with the selector `any`.
     any: Matched,
     /// What the addresses behind a router inherit from it.
     routers: BTreeMap<NodeId, Matched>,
@@ -332,7 +332,7 @@ impl<'e, 'p> Externals<'e, 'p> {
         let mut inheriting = Bits::with_room(entries.len());
         let mut denies = inheriting.clone();
         for (at, entry) in entries.iter().enumerate() {
-            if entry.effect.is_some() && entry.policy.routers == Routers::IncludeSubnets {
+            if !entry.is_explicit && entry.policy.routers == Routers::IncludeSubnets {
                 inheriting.insert(at);
             }
             if entry.effect == Some(Effect::Deny) {
@@ -341,8 +341,8 @@ impl<'e, 'p> Externals<'e, 'p> {
         }
         let mut any = Matched::none(entries.len());
         for Place { position, .. } in &selectors.places {
-            let is_rule = entries.get(position.at).is_some_and(|entry| entry.effect.is_some());
-            if is_rule && position.selector.is_any() {
+            let is_explicit = entries.get(position.at).is_none_or(|entry| entry.is_explicit);
+            if !is_explicit && position.selector.is_any() {
                 any.insert(position);
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::classes::Bits;
-use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{Pairs, Selector, Term};
 use crate::state::{Group, Node, TenantState};
 use ipnet::IpNet;
@@ -21,19 +21,25 @@ pub(crate) struct Entry<'p> {
     pub(crate) pairs: &'p Pairs,
     /// Has its named subnets and its `routers` mode.
     pub(crate) policy: &'p Policy,
-    /// `None` for a test or a query, which matches external addresses only with `subnet:` and `internet`.
+    /// `None` for a test or a query.
     pub(crate) effect: Option<Effect>,
+    /// It matches external addresses only with `subnet:` and `internet`, as a query or an allow test does.
+    pub(crate) is_explicit: bool,
     /// Its policy is the second of two that are compared.
     pub(crate) is_draft: bool,
 }
 
 impl<'p> Entry<'p> {
     pub(crate) fn rule(policy: &'p Policy, rule: &'p Rule) -> Self {
-        Self { pairs: &rule.pairs, policy, effect: Some(rule.effect), is_draft: false }
+        Self { effect: Some(rule.effect), is_explicit: false, ..Self::query(policy, &rule.pairs) }
+    }
+
+    pub(crate) fn test(policy: &'p Policy, test: &'p Test) -> Self {
+        Self { is_explicit: test.expect == Effect::Allow, ..Self::query(policy, &test.pairs) }
     }
 
     pub(crate) fn query(policy: &'p Policy, pairs: &'p Pairs) -> Self {
-        Self { pairs, policy, effect: None, is_draft: false }
+        Self { pairs, policy, effect: None, is_explicit: true, is_draft: false }
     }
 
     /// All its selectors. `at` is its index.

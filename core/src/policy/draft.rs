@@ -89,7 +89,30 @@ impl Draft {
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
         let draft = Self { rules: read, services: Arc::new(services), subnets, routers, tests };
         draft.check_size(names.policy)?;
+        if request.routers.is_none() {
+            draft.check_mode_implied(names.policy, now_ms)?;
+        }
         Ok(draft)
+    }
+
+    /// Refuses rules that may have been written for `include-subnets`. Under `separate` their denies would close less.
+    fn check_mode_implied(&self, current: &Policy, now_ms: u64) -> Result<(), Rejection> {
+        let rules = self.rules.iter().map(|rule| &rule.pairs);
+        let pairs = rules.chain(self.tests.iter().map(|test| &test.pairs));
+        if self.routers != Routers::Separate || pairs.flat_map(Pairs::terms).any(Term::is_external)
+        {
+            return Ok(());
+        }
+        let known: BTreeMap<&str, &Arc<Rule>> =
+            current.live(now_ms).map(|rule| (&*rule.name, rule)).collect();
+        let is_known = |rule: &Arc<Rule>| known.get(&*rule.name) == Some(&rule);
+        if known.len() == self.rules.len() && self.rules.iter().all(is_known) {
+            return Ok(());
+        }
+        let detail = "the policy has `routers: separate`, but these rules name no mode, no subnet: and no internet. \
+                      If they predate the switch, their denies would not cover subnets. \
+                      Add `routers: separate` or `routers: include-subnets`";
+        Err(Rejection::conflict("policy_routers_missing", detail))
     }
 
     /// The policy that there is, with the changes of a request.

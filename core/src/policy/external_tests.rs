@@ -41,7 +41,7 @@ fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
 }
 
 /// Nodes n1 to n5 in one CVLAN and n6 in another. All can be routers.
-fn base() -> World {
+pub(super) fn base() -> World {
     let mut w = given();
     w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
     w.register(machine(1)).unwrap();
@@ -65,11 +65,11 @@ fn copy(w: &World) -> World {
     World { state: w.state.clone(), ..*w }
 }
 
-fn home(w: &World) -> &TenantState {
+pub(super) fn home(w: &World) -> &TenantState {
     &w.state.tenants[&tenant(1)]
 }
 
-fn add_route(w: &mut World, prefix: &str, via: u128, inbound: bool) {
+pub(super) fn add_route(w: &mut World, prefix: &str, via: u128, inbound: bool) {
     let inbound = (inbound && !prefix.ends_with("/0")).then_some(true);
     let (prefix, via) = (prefix.to_owned(), node(via).text());
     let request = v1::RouteCreateRequest { prefix, via, inbound, ..Default::default() };
@@ -133,7 +133,7 @@ fn random_request(rng: &mut Rng) -> v1::PolicySetRequest {
 }
 
 /// The policy after a first change. Its revision matters, because a later change omits what stays.
-fn stored(w: &World, request: &v1::PolicySetRequest) -> Policy {
+pub(super) fn stored(w: &World, request: &v1::PolicySetRequest) -> Policy {
     Policy { revision: Seq(1), ..changed(w, &Policy::default(), request).unwrap() }
 }
 
@@ -178,14 +178,17 @@ fn failures(home: &TenantState, policy: &Policy) -> BTreeMap<(usize, (Key, Key))
     let mut failures = BTreeMap::new();
     let open = table(home, policy, Failover::Included);
     for (at, test) in policy.tests.iter().enumerate() {
-        // A test names what a rule with its selectors opens, except that `any` means machines.
-        let mut pairs = test.pairs.clone();
-        let selectors = pairs.from.any_of.iter_mut().chain(&mut pairs.to.any_of);
-        let machines = Selector::of("0.0.0.0/0");
-        selectors.filter(|selector| selector.is_any()).for_each(|any| *any = machines.clone());
+        // A test names what an allow with its selectors opens. An allow test names addresses only explicitly.
+        let (mut pairs, mut routers) = (test.pairs.clone(), policy.routers);
+        if test.expect == Effect::Allow {
+            let selectors = pairs.from.any_of.iter_mut().chain(&mut pairs.to.any_of);
+            let machines = Selector::of("0.0.0.0/0");
+            selectors.filter(|selector| selector.is_any()).for_each(|any| *any = machines.clone());
+            routers = Routers::Separate;
+        }
         let rule = Rule { ports: vec!["all".into()], pairs, ..Rule::default() };
         let rules = imbl::OrdMap::unit(1, Arc::new(rule));
-        let alone = Policy { rules, routers: Routers::Separate, ..policy.clone() };
+        let alone = Policy { rules, routers, ..policy.clone() };
         let asked = policy.ports(&test.ports);
         for (pair, named) in table(home, &alone, Failover::Included) {
             let closed = asked.without(&open[&pair]);

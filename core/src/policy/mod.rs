@@ -16,6 +16,7 @@
 //! say.
 
 pub mod access;
+pub mod budget;
 pub mod check;
 mod classes;
 pub(crate) mod compiled;
@@ -25,6 +26,7 @@ pub mod enforcement;
 pub mod explain;
 pub mod external;
 mod fallback;
+mod memo;
 pub mod names;
 pub mod pieces;
 pub mod port;
@@ -43,6 +45,8 @@ pub mod unmatched;
 
 #[cfg(test)]
 mod external_tests;
+#[cfg(test)]
+mod guard_tests;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]

@@ -159,6 +159,10 @@ impl Space {
         index.and_then(|index| Some(index..self.0.get(index)?.end)).unwrap_or_default()
     }
 
+    pub(crate) fn block_count(&self) -> usize {
+        self.0.len()
+    }
+
     /// An address of the block; `None` if the block is empty.
     pub(crate) fn address(&self, block: usize) -> Option<IpAddr> {
         self.0.get(block)?.address
@@ -172,6 +176,15 @@ impl Space {
 
     /// The blocks that approved routes carry, sorted by CVLAN and block.
     pub(crate) fn pieces(&self, home: &TenantState, topologies: &[Topology]) -> Vec<Piece> {
+        self.each_piece(home, topologies).collect()
+    }
+
+    /// The same, one at a time.
+    pub(crate) fn each_piece(
+        &self,
+        home: &TenantState,
+        topologies: &[Topology],
+    ) -> impl Iterator<Item = Piece> {
         let is_gateway =
             |node: &NodeId| home.nodes.get(node).is_some_and(|n| n.reached == Reached::AsGateway);
         let is_inbound = |route: &&Arc<Route>| {
@@ -179,18 +192,18 @@ impl Space {
         };
         let inbound: BTreeSet<(NodeId, IpNet)> =
             home.routes.values().filter(is_inbound).map(|r| (r.via, r.prefix)).collect();
-        let mut pieces = Vec::new();
-        for topology in topologies {
+        let blocks = topologies.iter().flat_map(move |topology| {
             let exits = topology.exits.iter().map(|(default, _)| default);
             let prefixes: BTreeSet<&IpNet> = exits.chain(topology.prefixes.keys()).collect();
             let mut next = 0;
-            for blocks in prefixes.into_iter().map(|prefix| self.within(prefix)) {
+            prefixes.into_iter().flat_map(move |prefix| {
+                let blocks = self.within(prefix);
                 let unseen = blocks.start.max(next)..blocks.end;
-                pieces.extend(unseen.filter_map(|block| self.piece(topology, block, &inbound)));
                 next = next.max(blocks.end);
-            }
-        }
-        pieces
+                unseen.map(move |block| (topology, block))
+            })
+        });
+        blocks.filter_map(move |(topology, block)| self.piece(topology, block, &inbound))
     }
 
     fn piece(

@@ -9,6 +9,7 @@ use crate::id::NodeId;
 use crate::policy::classes::{Bits, Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open;
+use crate::policy::memo::Memo;
 use crate::policy::pieces::{Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Policy, Rule};
@@ -21,6 +22,10 @@ use std::sync::Arc;
 const TOLD_MAX: usize = 100;
 /// Machines of a set that are named.
 const NAMED_MAX: usize = 5;
+/// Maximum number of differences that are collected to find the largest. Later ones only count in the totals.
+const COLLECTED_MAX: usize = 100_000;
+/// Maximum number of class indexes in the collected differences.
+const COLLECTED_CLASSES_MAX: usize = 4_000_000;
 
 /// A set of machines, or of external addresses.
 #[derive(Debug)]
@@ -90,9 +95,49 @@ fn compared<'p>(before: &'p Policy, after: &'p Policy, now_ms: u64) -> Vec<Compa
     all.into_values().collect()
 }
 
-/// Gains or losses, by ports and by whether source and destination are external. Each source class has its
-/// destination classes.
-type Found = BTreeMap<(Ports, bool, bool), BTreeMap<usize, Vec<usize>>>;
+/// The ports of a difference, and whether its source and its destination are external.
+type Kind = (Ports, (bool, bool));
+
+/// Gains or losses, collected one source class at a time.
+#[derive(Default)]
+struct Found {
+    /// The current source class, and its destination classes.
+    source: usize,
+    destinations: BTreeMap<Kind, Vec<usize>>,
+    /// The source classes that have the same difference towards the same destination classes.
+    collected: BTreeMap<(Kind, Vec<usize>), Vec<usize>>,
+    /// The number of class indexes in `collected`.
+    size: usize,
+    /// The pairs of the differences that did not fit.
+    other_pairs: u64,
+}
+
+impl Found {
+    /// Pairs arrive sorted.
+    fn add(&mut self, summary: &Summary<'_>, (from, to): (usize, usize), kind: Kind) {
+        if from != self.source {
+            self.finish_source(summary);
+            self.source = from;
+        }
+        self.destinations.entry(kind).or_default().push(to);
+    }
+
+    fn finish_source(&mut self, summary: &Summary<'_>) {
+        for key in std::mem::take(&mut self.destinations) {
+            let has_room = self.size < COLLECTED_CLASSES_MAX;
+            let ((_, is_external), to) = &key;
+            if has_room && let Some(sources) = self.collected.get_mut(&key) {
+                sources.push(self.source);
+                self.size += 1;
+            } else if has_room && self.collected.len() < COLLECTED_MAX {
+                self.size += 1 + to.len();
+                self.collected.insert(key, vec![self.source]);
+            } else if summary.counts(*is_external) {
+                self.other_pairs += summary.count_pairs(&[self.source], to, *is_external);
+            }
+        }
+    }
+}
 
 /// What differs between two policies at `now_ms`, with the active routers. `after` comes from `before` by
 /// [`Policy::with`].
@@ -121,12 +166,13 @@ pub fn preview_with(
     let scope = Scope { machines: None, space: &space, pieces: &pieces, failover };
     let classes = Classes::of(home, &entries, scope);
 
-    let (mut gains, mut losses) = (Found::new(), Found::new());
-    // Few sets of rules are about many pairs.
-    let mut known: BTreeMap<Bits, [Ports; 2]> = BTreeMap::new();
+    let counts_external = before.names_addresses() || after.names_addresses();
+    let summary = Summary::new(home, &space, &classes, counts_external);
+    let (mut gains, mut losses) = (Found::default(), Found::default());
+    let mut known: Memo<[Ports; 2]> = Memo::new();
     let is_external = |at: usize| classes.all.get(at).is_some_and(Class::is_external);
     classes.each_pair(&changed, |from, to, about| {
-        let [gained, lost] = known.entry(about).or_insert_with_key(|about| {
+        let [gained, lost] = known.get(about, |about| {
             let left_open = |counts: fn(&Compared<'_>) -> bool| {
                 let about = about.iter().filter_map(|at| rules.get(at)).filter(|rule| counts(rule));
                 open(about.map(|compared| (compared.rule.effect, &compared.ports)))
@@ -134,15 +180,13 @@ pub fn preview_with(
             let (before, after) = (left_open(|rule| rule.before), left_open(|rule| rule.after));
             [after.without(&before), before.without(&after)]
         });
-        for (found, ports) in [(&mut gains, &*gained), (&mut losses, &*lost)] {
+        for (found, ports) in [(&mut gains, gained), (&mut losses, lost)] {
             if !ports.is_empty() {
-                let kind = (ports.clone(), is_external(from), is_external(to));
-                found.entry(kind).or_default().entry(from).or_default().push(to);
+                let kind = (ports.clone(), (is_external(from), is_external(to)));
+                found.add(&summary, (from, to), kind);
             }
         }
     });
-    let counts_external = before.names_addresses() || after.names_addresses();
-    let summary = Summary::new(home, &space, &classes, counts_external);
     let (gains, pairs_gaining) = summary.differences(gains);
     let (losses, pairs_losing) = summary.differences(losses);
     Preview { gains, losses, pairs_gaining, pairs_losing }
@@ -207,21 +251,21 @@ impl<'s> Summary<'s> {
         size(from) as u64 * size(to) as u64 - same_node as u64
     }
 
-    /// Joins classes with the same differences towards the same classes. Also returns the number of all pairs.
-    fn differences(&self, found: Found) -> (Vec<Difference>, u64) {
-        let (mut sets, mut total) = (Vec::new(), 0);
-        for ((ports, from_is_external, to_is_external), pairs) in found {
-            let mut alike: BTreeMap<Vec<usize>, Vec<usize>> = BTreeMap::new();
-            for (from, to) in pairs {
-                alike.entry(to).or_default().push(from);
+    /// Whether such pairs count in the totals.
+    fn counts(&self, is_external: (bool, bool)) -> bool {
+        self.counts_external || is_external == (false, false)
+    }
+
+    /// The largest differences, and the number of all pairs.
+    fn differences(&self, mut found: Found) -> (Vec<Difference>, u64) {
+        found.finish_source(self);
+        let (mut sets, mut total) = (Vec::new(), found.other_pairs);
+        for (((ports, is_external), to), from) in found.collected {
+            let pairs = self.count_pairs(&from, &to, is_external);
+            if self.counts(is_external) {
+                total += pairs;
             }
-            for (to, from) in alike {
-                let pairs = self.count_pairs(&from, &to, (from_is_external, to_is_external));
-                if self.counts_external || !(from_is_external || to_is_external) {
-                    total += pairs;
-                }
-                sets.push((pairs, ports.clone(), from, to));
-            }
+            sets.push((pairs, ports, from, to));
         }
         sets.sort_by_key(|(pairs, ..)| std::cmp::Reverse(*pairs));
         let differences = sets.into_iter().take(TOLD_MAX).map(|(pairs, ports, from, to)| {

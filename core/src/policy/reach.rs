@@ -6,6 +6,7 @@ use crate::policy::classes::{
 };
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::{Match, Subject, Verdict, match_rule, open};
+use crate::policy::memo::Memo;
 use crate::policy::pieces::{Addresses, Space, routed, topologies};
 use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule};
@@ -68,13 +69,19 @@ pub struct Open {
 impl Open {
     /// `None` if there is no pair.
     fn of<'p>(mut pairs: impl Iterator<Item = &'p Ports>) -> Option<Self> {
-        let first = pairs.next()?;
-        let mut open = Self { some: first.clone(), all: first.clone() };
-        for ports in pairs {
-            open.some.add(ports);
-            open.all = open.all.without(&open.all.without(ports));
-        }
+        let mut open = Self::uniform(pairs.next()?);
+        pairs.for_each(|ports| open.add(ports));
         Some(open)
+    }
+
+    fn uniform(ports: &Ports) -> Self {
+        Self { some: ports.clone(), all: ports.clone() }
+    }
+
+    /// Adds a pair.
+    fn add(&mut self, ports: &Ports) {
+        self.some.add(ports);
+        self.all = self.all.without(&self.all.without(ports));
     }
 
     /// `Allow` and `Deny` hold for all addresses.
@@ -182,14 +189,14 @@ pub fn reach<'s>(
     let is_source = direction == Direction::From;
     let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
 
-    let mut cache: BTreeMap<Bits, Ports> = BTreeMap::new();
+    let mut cache: Memo<Ports> = Memo::new();
     let mut reached: Vec<(CvlanId, Member, Open)> = Vec::new();
     for class in classes.all.iter().filter(|class| class.has_role(!is_source)) {
         let mut results: BTreeSet<(Option<NodeId>, Ports)> = BTreeSet::new();
         for own in own.iter().filter(|own| own.can_pair(class)) {
             let about =
                 if is_source { classes.about(own, class) } else { classes.about(class, own) };
-            let open = cache.entry(about).or_insert_with_key(|about| query.open(about));
+            let open = cache.get(about, |about| query.open(about));
             results.insert((sole_node(&own.members), open.clone()));
         }
         let without = |node: Option<NodeId>| {
@@ -307,11 +314,11 @@ pub fn explain_external<'p>(
     let scope = Scope { machines, space: &space, pieces: &pieces, failover };
     let classes = Classes::of(home, &query.entries, scope);
 
-    let mut cache: BTreeMap<Bits, Ports> = BTreeMap::new();
+    let mut cache: Memo<Ports> = Memo::new();
     let mut deciding: BTreeMap<usize, (CvlanId, Member, Member)> = BTreeMap::new();
-    let mut by_class: BTreeMap<usize, BTreeSet<Ports>> = BTreeMap::new();
+    let mut by_class: BTreeMap<usize, Open> = BTreeMap::new();
     classes.each_pair(&query.wanted, |from_at, to_at, about| {
-        let open = cache.entry(about).or_insert_with_key(|about| {
+        let open = cache.get(about, |about| {
             let open = query.open(about);
             let pair = classes.all.get(from_at).zip(classes.all.get(to_at)).and_then(|(a, b)| {
                 let (source, destination) = first_pair(&a.members, &b.members)?;
@@ -324,7 +331,7 @@ pub fn explain_external<'p>(
             open
         });
         let described = if to.node().is_some() { from_at } else { to_at };
-        by_class.entry(described).or_default().insert(open.clone());
+        by_class.entry(described).or_insert_with(|| Open::uniform(open)).add(open);
     });
 
     let subject = |cvlan: CvlanId, member: Member| match member.block {
@@ -337,20 +344,19 @@ pub fn explain_external<'p>(
     let rules = deciding.into_iter().take(DECIDING_MAX).filter_map(|(at, (cvlan, a, b))| {
         match_rule(policy, candidates.get(at).copied()?, &subject(cvlan, a)?, &subject(cvlan, b)?)
     });
-    let opens =
-        by_class.iter().filter_map(|(at, open)| classes.all.get(*at).zip(Open::of(open.iter())));
-    let opens: Vec<(&Class, Open)> = opens.collect();
+    let opens = by_class.iter().filter_map(|(at, open)| classes.all.get(*at).zip(Some(open)));
+    let opens: Vec<(&Class, &Open)> = opens.collect();
     let machine = from.node().or(to.node()).map(|node| node.id);
     let members = opens.iter().flat_map(|(class, open)| {
         let members = class.members.iter().filter(move |member| Some(member.node) != machine);
-        members.map(move |member| (class.cvlan(), *member, open))
+        members.map(move |member| (class.cvlan(), *member, *open))
     });
     let coverage = [(from, true), (to, false)].map(|(end, is_source)| {
         let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
         Coverage::of(policy, &space, end, &own)
     });
     ExternalExplanation {
-        open: Open::of(by_class.values().flatten()),
+        open: Open::of(by_class.values().flat_map(|open| [&open.some, &open.all])),
         rules: rules.collect(),
         parts: externals(&space, members.collect()),
         coverage,

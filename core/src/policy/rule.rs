@@ -259,9 +259,11 @@ impl Policy {
         self.routers == Routers::Separate || terms.any(Term::is_external)
     }
 
-    /// Whether a test names a subnet or the internet, so that a change of routes can break it.
+    /// Whether a change of routes can break a test. That takes something that needs feature level 8: otherwise an
+    /// external address fails a deny test only if its router does.
     pub fn tests_addresses(&self) -> bool {
         self.tests.iter().flat_map(|test| test.pairs.terms()).any(Term::is_external)
+            || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.names_addresses()
     }
 
     /// The policy after a change. The first change of a tenant has all rules.
@@ -333,7 +335,7 @@ impl Policy {
 }
 
 /// Whether a change has subnets, the internet or the `routers` setting, which need feature level 8.
-pub(crate) fn has_external(change: &v1::PolicyChanged) -> bool {
+pub fn has_external(change: &v1::PolicyChanged) -> bool {
     let rules = change.added.iter().filter_map(|added| added.rule.as_ref());
     let tests = change.tests.iter().flat_map(|tests| &tests.items);
     let mut pairs = rules.map(|rule| Rule::of(rule).pairs).chain(tests.map(|t| Test::of(t).pairs));

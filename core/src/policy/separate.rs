@@ -285,7 +285,11 @@ impl Translator<'_> {
     fn test(&mut self, test: &Test) -> Test {
         let mut after = test.clone();
         for (end, is_source) in [(&mut after.pairs.from, true), (&mut after.pairs.to, false)] {
-            let general = if is_source { Vec::new() } else { wildcards(&end.any_of) };
+            let is_covered = match test.expect {
+                Effect::Allow => is_source,
+                Effect::Deny => end.any_of.iter().any(Selector::is_any),
+            };
+            let general = if is_covered { Vec::new() } else { wildcards(&end.any_of) };
             let any_of = end.any_of.iter().filter(|it| !is_general(it)).cloned().collect();
             let role = Role { effect: Effect::Allow, is_source, also_allowed: None };
             let (named, _) = self.end(&End { any_of, except: Vec::new() }, role);

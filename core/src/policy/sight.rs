@@ -7,7 +7,8 @@
 //! A router also stands for the addresses that it carries, in both directions.
 
 use crate::id::{CvlanId, Epoch, NodeId, Seq};
-use crate::policy::access::{Class, Sides};
+use crate::policy::access::{Access, Class, Sides};
+use crate::policy::classes::Bits;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::state::{CvlanState, TenantState};
@@ -31,21 +32,45 @@ pub(crate) enum Viewer {
 #[derive(Debug)]
 struct Member {
     own: Sides,
-    carried: Option<Arc<[Sides]>>,
+    carried: Arc<[Sides]>,
+    /// Indexes of the carried addresses that differ as sources, and of those that differ as destinations.
+    sources: Vec<usize>,
+    destinations: Vec<usize>,
 }
 
 impl Member {
+    fn new(own: Sides, carried: Arc<[Sides]>) -> Self {
+        let distinct = |side: fn(&Sides) -> &Bits| -> Vec<usize> {
+            let indexes: BTreeMap<&Bits, usize> = carried.iter().map(side).zip(0..).collect();
+            indexes.into_values().collect()
+        };
+        let (sources, destinations) = (distinct(|sides| &sides.from), distinct(|sides| &sides.to));
+        Self { own, carried, sources, destinations }
+    }
+
     fn endpoints(&self) -> impl Iterator<Item = &Sides> {
-        [&self.own].into_iter().chain(self.carried.as_deref().unwrap_or_default())
+        [&self.own].into_iter().chain(self.carried.iter())
+    }
+
+    /// The machine, and these of its addresses.
+    fn subset(&self, carried: &[usize]) -> impl Iterator<Item = &Sides> {
+        [&self.own].into_iter().chain(carried.iter().filter_map(|at| self.carried.get(*at)))
+    }
+
+    fn reaches(&self, other: &Self, access: &Access) -> bool {
+        self.subset(&self.sources).any(|from| {
+            other.subset(&other.destinations).any(|to| access.opens(from, to).is_some())
+        })
     }
 
     fn sees(&self, other: &Self, sight: &Sight) -> bool {
         let access = &sight.compiled.exact().access;
         let is_open = |a, b| access.opens(a, b).is_some() || access.opens(b, a).is_some();
-        let mut pairs = self.endpoints().flat_map(|a| other.endpoints().map(move |b| (a, b)));
         match sight.viewer {
-            Viewer::Filtering => pairs.any(|(a, b)| is_open(a, b)),
-            Viewer::Unfiltered => pairs.all(|(a, b)| is_open(a, b)),
+            Viewer::Filtering => self.reaches(other, access) || other.reaches(self, access),
+            Viewer::Unfiltered => {
+                self.endpoints().all(|a| other.endpoints().all(|b| is_open(a, b)))
+            }
         }
     }
 }
@@ -77,7 +102,7 @@ impl Sight {
                 let key = (rules.class(home, node), carried.map(|_| node.id));
                 let index = *known.entry(key).or_insert_with_key(|(class, _)| {
                     let own = rules.access.sides(class);
-                    members.push(Member { own, carried: carried.cloned() });
+                    members.push(Member::new(own, carried.cloned().unwrap_or_default()));
                     members.len() - 1
                 });
                 (node.id, index)
