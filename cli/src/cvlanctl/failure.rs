@@ -102,6 +102,7 @@ impl Failure {
             // The web UI shows the same details, so the flags are named here.
             "login_failed" => "a user of a tenant logs in with -t TENANT",
             "role_place" => "-t TENANT names a tenant, and --global the whole cluster",
+            "policy_loses_access" => "--dry-run lists all losses, and --force accepts them",
             "policy_on_trial" => {
                 "`cvlanctl policy confirm`, `cvlanctl policy confirm --take-back`, or add --confirm-within 5m"
             }

@@ -6,7 +6,7 @@ use crate::complete::nodes;
 use crate::deleted_names::annotate;
 use crate::failure::Failure;
 use crate::policy_file::{PolicyFile, names_external};
-use crate::policy_import::{Import, NO_MACHINE};
+use crate::policy_import::{Import, NO_MACHINE, refuses_only_mode, without_mode};
 use crate::policy_output::{
     RULE, SUBNET, advise_on_routers, items, print_policy, subnets, warn, warnings,
 };
@@ -419,7 +419,18 @@ async fn import(
     let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let draft = import.policy(&converted, &new_names);
     // A controller that cannot take this policy refuses it before any group exists.
-    let mut found = preview_file(client, &path, &draft).await?;
+    let mut file = import.policy(&converted, &[]);
+    let mut found = match preview_file(client, &path, &draft).await {
+        Err(failure) if refuses_only_mode(&failure, &draft) => {
+            file = without_mode(file);
+            talk(
+                "warning: this cluster is too old for `routers: separate`, so networks and the internet \
+                 behind a node count as that node: look at the rules that open nodes with routes",
+            );
+            preview_file(client, &path, &without_mode(draft)).await?
+        }
+        found => found?,
+    };
     if !import.yes {
         // The file does not have the selector that stands in for the new groups.
         if let Some(warnings) = found.get_mut("warnings").and_then(Value::as_array_mut) {
@@ -441,8 +452,7 @@ async fn import(
     if let Some(revision) = global.if_revision {
         client.expect(revision);
     }
-    let applied =
-        apply(client, global, &path, &import.policy(&converted, &[]), &Trial::default()).await;
+    let applied = apply(client, global, &path, &file, &Trial::default()).await;
     applied.map_err(|failure| match failure.code.as_str() {
         "policy_test_fails" => failure.hint("without --apply, the rules and tests go into a file"),
         _ => failure,

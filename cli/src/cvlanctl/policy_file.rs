@@ -214,7 +214,7 @@ struct Written {
     revision: Option<Spanned<String>>,
     #[serde(default, rename = "tenantId")]
     tenant_id: Option<String>,
-    // What `policy show -o yaml` prints besides.
+    // What `policy show` prints besides, as YAML or JSON.
     #[serde(default, rename = "updatedAt")]
     _updated_at: IgnoredAny,
     #[serde(default, rename = "routersNamed")]
@@ -359,11 +359,16 @@ impl PolicyFile {
 
     /// Returns true if only a controller with subnets can accept the file.
     pub fn needs_subnets(&self) -> bool {
+        ["subnets", "routers"].iter().any(|key| self.body.get(key).is_some())
+            || self.names_addresses()
+    }
+
+    /// Returns true if a rule or a test has `subnet:` or `internet`.
+    pub fn names_addresses(&self) -> bool {
         let items = self.items("rules").chain(self.items("tests"));
         let mut lists =
             items.flat_map(|item| ["from", "except", "to", "toExcept"].map(|key| text(item, key)));
-        ["subnets", "routers"].iter().any(|key| self.body.get(key).is_some())
-            || lists.any(|list| names_external(&list))
+        lists.any(|list| names_external(&list))
     }
 
     /// For a controller that does not compare revisions: why the file must not replace `current`.

@@ -114,6 +114,20 @@ impl Import {
     }
 }
 
+/// The import for a cluster that has neither named subnets nor `routers: separate`.
+pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
+    if let Some(body) = file.body.as_object_mut() {
+        body.remove("routers");
+        body.remove("subnets");
+    }
+    file
+}
+
+/// Returns true if a cluster refused an import only for its mode: it is too old, and the import names no address.
+pub fn refuses_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
+    (failure.code == "feature_level" || failure.code == "body_invalid") && !file.names_addresses()
+}
+
 /// Lines for `policy apply -f`, each with its line in the other file.
 fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
     let mut all = vec![format!("# From {}, with its lines.", plain(file))];
@@ -147,4 +161,27 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
 fn one_line(item: &impl Serialize) -> Result<String, Failure> {
     let text = serde_saphyr::to_string(item);
     Ok(text.map_err(|error| Failure::new("yaml", error.to_string()))?.trim_end().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_import_without_addresses_falls_back_for_an_older_cluster() {
+        let import = Import { file: String::new(), apply: true, yes: true };
+        for (to, code, falls_back) in [
+            ("tag:db", "feature_level", true),
+            ("*", "body_invalid", true),
+            ("192.168.1.7", "feature_level", false),
+            ("tag:db", "policy_invalid", false),
+        ] {
+            let acls =
+                json!({"acls": [{"action": "accept", "src": ["*"], "dst": [format!("{to}:22")]}]});
+            let file = import.policy(&convert(&acls.to_string()).unwrap(), &[]);
+            let failure = Failure::new(code, String::new());
+            assert_eq!(refuses_only_mode(&failure, &file), falls_back, "{to} {code}");
+            assert_eq!(without_mode(file).needs_subnets(), to.contains('.'));
+        }
+    }
 }

@@ -84,9 +84,18 @@ async fn query(
     }
 }
 
+/// The name of an end. For a single address the response has its router's name, and the address in `external`.
+fn end_name(end: &Value) -> String {
+    let external = text(end, "external");
+    match external.strip_prefix("subnet:").and_then(|prefix| prefix.split_once('/')) {
+        Some((address, _)) if !text(end, "id").is_empty() => address.to_owned(),
+        _ => text(end, "name"),
+    }
+}
+
 /// The answer to `policy explain`, as a sentence.
 fn sentence(found: &Value) -> String {
-    let [from, to] = ["from", "to"].map(|end| text(field(found, end), "name"));
+    let [from, to] = ["from", "to"].map(|end| end_name(field(found, end)));
     let ports = |name: &str| match text(found, name) {
         all if all.starts_with("all") => all.replacen("all", "all ports", 1),
         some => some,
@@ -133,7 +142,7 @@ pub async fn explain(
             for end in ["from", "to"].map(|end| field(&found, end)) {
                 let via = text(end, "via");
                 if !via.is_empty() {
-                    talk(&format!("{} is routed via {via}", text(end, "name")));
+                    talk(&format!("{} is routed via {via}", end_name(end)));
                 }
             }
         }
@@ -225,6 +234,13 @@ fn numbered(tests: Vec<Value>) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_single_address_is_not_called_by_its_routers_name() {
+        let to = json!({"id": "7", "name": "nas", "external": "subnet:fd00::7/128"});
+        let found = json!({"from": {"name": "a"}, "to": to, "verdict": "allow", "asked": "tcp/22"});
+        assert_eq!(sentence(&found), "a may reach fd00::7 on tcp/22");
+    }
 
     #[test]
     fn an_answer_is_a_sentence() {

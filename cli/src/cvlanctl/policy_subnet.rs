@@ -59,6 +59,9 @@ pub struct SeparateRouters {
     /// Show the new rules and their effect, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Switch even if some access is lost
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     trial: Trial,
 }
@@ -124,7 +127,7 @@ impl SeparateRouters {
         path: &str,
     ) -> Result<Vec<Value>, Failure> {
         RULE.chosen(global)?;
-        let request = self.trial.put_into(json!({"dryRun": self.dry_run}));
+        let request = self.trial.put_into(json!({"dryRun": self.dry_run, "force": self.force}));
         let found = match client.post(&format!("{path}/separate-routers"), Some(request)).await {
             Ok(found) => found,
             Err(failure) => return Err(explain_unsupported(client, path, failure).await),

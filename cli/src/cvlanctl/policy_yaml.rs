@@ -9,6 +9,8 @@ const KEY_ORDER: [&str; 16] = [
     "revision", "routers", "services", "subnets", "rules", "tests", "name", "allow", "deny",
     "from", "except", "to", "toExcept", "ports", "expect", "until",
 ];
+/// Findings in a response. They are no part of the policy, and an earlier cvlanctl refuses a file that has them.
+const OMITTED: [&str; 2] = ["routersNamed", "failingTests"];
 /// Words that some parsers read as a boolean, a number or null.
 const RESERVED: [&str; 12] =
     ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "inf", "infinity", "nan"];
@@ -17,6 +19,9 @@ const RESERVED: [&str; 12] =
 pub fn lines(policy: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, value) in policy.as_object().map(ordered).unwrap_or_default() {
+        if OMITTED.contains(&key) {
+            continue;
+        }
         let subnets = value.get("items").and_then(Value::as_array).filter(|_| key == "subnets");
         match (subnets, value) {
             (Some(subnets), _) => {
@@ -71,6 +76,12 @@ fn scalar(text: &str) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn findings_are_left_out() {
+        let policy = json!({"rules": [], "routersNamed": ["a"], "failingTests": 1});
+        assert_eq!(lines(&policy), ["rules: []"]);
+    }
 
     #[test]
     fn each_rule_has_one_line_and_reads_back() {

@@ -53,7 +53,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Of now. It blocks while policy tests run.
+    /// Of now, with the last results of the policy tests.
     pub fn of(app: &App) -> Self {
         let sink = |sink: &Arc<crate::service::sinks::Sink>| {
             let name = sink.name().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");

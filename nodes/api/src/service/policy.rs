@@ -2,12 +2,14 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::list::Params;
 use crate::service::policy_findings::changed_policy;
 use crate::service::policy_test::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::access::{Permission, permit, tenant_unknown};
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
+use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{Moment, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
@@ -78,6 +80,25 @@ impl View {
         let found = spawn_blocking(move || find(&self)).await.map_err(Problem::internal)??;
         Ok(Output::read(&head, found))
     }
+}
+
+/// Runs a query about two endpoints on a blocking thread, because a subnet may have many address ranges.
+pub async fn query_off_thread<T, Q>(
+    caller: &Caller,
+    head: &Arc<Head<State>>,
+    tenant: TenantId,
+    params: &Params,
+    query: Q,
+) -> Result<T, Problem>
+where
+    T: Send + 'static,
+    Q: FnOnce(&Caller, &Arc<Head<State>>, &TenantState, &Params) -> Result<T, Problem>,
+    Q: Send + 'static,
+{
+    let home = head.machine.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+    let (caller, head, params) = (caller.clone(), head.clone(), params.clone());
+    let result = spawn_blocking(move || query(&caller, &head, &home, &params));
+    result.await.map_err(Problem::internal)?
 }
 
 fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
@@ -203,6 +224,7 @@ async fn changed(
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
             let before = Moment { home: &view.home, policy: &view.policy };
             let after = Moment { policy: &view.policy.with(change), ..before };
+            check_budget(before, after, view.now_ms)?;
             check_change(before, after, view.now_ms)?;
         }
         Ok((change.unwrap_or_default(), warnings))

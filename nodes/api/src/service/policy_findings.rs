@@ -3,22 +3,21 @@
 //! The web UI, `cvlanctl status` and Prometheus poll for the first two, so they are cached until their inputs change.
 
 use crate::base::clock::now_ms;
-use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::policy_query::optional_list;
 use cvlan_core::State;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::name::plural;
-use cvlan_core::policy::check::check;
+use cvlan_core::policy::check::{Report, check};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::separate::routers_named;
-use cvlan_core::policy::unmatched::Unmatched;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 /// Maximum number of failing tests that a policy's warnings describe.
@@ -27,6 +26,8 @@ const FAILING_SHOWN_MAX: usize = 10;
 const UNMATCHED_SHOWN_MAX: usize = 1_000;
 /// Maximum number of tenants that the cluster's warnings name.
 const TENANTS_SHOWN_MAX: usize = 10;
+/// How long the metrics and the cluster's status wait for current findings. Then they use the last ones.
+const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// The failing tests of a policy, and its allow rules that name routers.
 #[derive(Default)]
@@ -51,10 +52,15 @@ impl Findings {
     }
 }
 
-/// A sentence for each selector that matches nothing.
-pub(super) fn unmatched_warnings(names: &Names<'_>, unmatched: &[Unmatched]) -> Vec<String> {
-    let shown = unmatched.iter().take(UNMATCHED_SHOWN_MAX);
-    let mut warnings: Vec<String> = shown.map(|it| it.text(|term| names.text(term))).collect();
+/// A sentence for each test that an expiry will break, and for each selector that matches nothing.
+pub(super) fn report_warnings(names: &Names<'_>, report: &Report) -> Vec<String> {
+    let Report { expiring, unmatched, .. } = report;
+    let expiring = expiring.iter().map(|(at, rule)| {
+        format!("test {} passes only until deny rule {rule} expires; add a deny without `until`, or narrow the allow", at + 1)
+    });
+    let shown =
+        unmatched.iter().take(UNMATCHED_SHOWN_MAX).map(|it| it.text(|term| names.text(term)));
+    let mut warnings: Vec<String> = expiring.chain(shown).collect();
     if unmatched.len() > UNMATCHED_SHOWN_MAX {
         let more = unmatched.len() - UNMATCHED_SHOWN_MAX;
         warnings.push(format!("{more} more selectors match nothing"));
@@ -66,16 +72,59 @@ pub(super) fn unmatched_warnings(names: &Names<'_>, unmatched: &[Unmatched]) -> 
 pub(super) fn changed_policy(names: &Names<'_>, now_ms: u64) -> v1::Policy {
     let (mut body, report) = (names.policy_proto(), check(names.home, names.policy, now_ms));
     let routers_named = routers_named(names.home, names.policy, now_ms);
+    let warnings = report_warnings(names, &report);
     Findings { failing: report.broken, routers_named }.add_to(&mut body);
-    body.warnings.extend(unmatched_warnings(names, &report.unmatched));
+    body.warnings.extend(warnings);
     body
 }
 
-/// Each tenant's findings, with the state that they were computed from. It has at most one entry per tenant.
+/// Each tenant's findings. It has at most one entry per tenant.
 #[derive(Default)]
-pub struct FindingsCache(Mutex<Entries>);
+pub struct FindingsCache {
+    entries: Mutex<BTreeMap<TenantId, Arc<Entry<Arc<TenantState>>>>>,
+    /// Held while all tenants are refreshed.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
+}
 
-type Entries = BTreeMap<TenantId, (Arc<TenantState>, Arc<Findings>)>;
+struct Entry<S> {
+    /// Held while the tests run, so that concurrent requests share one run.
+    computing: Mutex<()>,
+    /// The last findings, with the state that they were computed from.
+    last: Mutex<Option<(S, Arc<Findings>)>>,
+}
+
+impl<S> Default for Entry<S> {
+    fn default() -> Self {
+        Self { computing: Mutex::default(), last: Mutex::default() }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<S: Clone> Entry<S> {
+    fn get(
+        &self,
+        state: &S,
+        is_same: impl Fn(&S, &S) -> bool,
+        compute: impl FnOnce() -> Findings,
+    ) -> Arc<Findings> {
+        let _computing = lock(&self.computing);
+        let last = lock(&self.last).clone();
+        if let Some((_, findings)) = last.filter(|(known, _)| is_same(known, state)) {
+            return findings;
+        }
+        let findings = Arc::new(compute());
+        *lock(&self.last) = Some((state.clone(), findings.clone()));
+        findings
+    }
+
+    /// Does not wait for a run of the tests.
+    fn last_failing(&self) -> Option<usize> {
+        lock(&self.last).as_ref().map(|(_, findings)| findings.failing.len())
+    }
+}
 
 /// Returns true if two states share all that findings depend on. Presence and failovers are not among it.
 fn has_same_inputs(one: &TenantState, other: &TenantState) -> bool {
@@ -90,43 +139,60 @@ fn has_tests(home: &TenantState) -> bool {
 }
 
 impl FindingsCache {
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A tenant's findings. A cache miss runs the tests, and so blocks.
     pub(super) fn get(&self, home: &Arc<TenantState>, now_ms: u64) -> Arc<Findings> {
         if home.policy.is_none() || !has_tests(home) && home.routes.is_empty() {
             return Arc::default();
         }
-        let cached = self.entries().get(&home.record.id).cloned();
-        if let Some((_, findings)) = cached.filter(|(known, _)| has_same_inputs(known, home)) {
-            return findings;
-        }
-        let policy = home.policy();
-        let failing = has_tests(home).then(|| check(home, &policy, now_ms).broken);
-        let routers_named = routers_named(home, &policy, now_ms);
-        let findings = Arc::new(Findings { failing: failing.unwrap_or_default(), routers_named });
-        self.entries().insert(home.record.id, (home.clone(), findings.clone()));
-        findings
+        let entry = lock(&self.entries).entry(home.record.id).or_default().clone();
+        entry.get(
+            home,
+            |one, other| has_same_inputs(one, other),
+            || {
+                let policy = home.policy();
+                let failing = has_tests(home).then(|| check(home, &policy, now_ms).broken);
+                let routers_named = routers_named(home, &policy, now_ms);
+                Findings { failing: failing.unwrap_or_default(), routers_named }
+            },
+        )
     }
 
-    /// The slug and the number of failing tests of each tenant that has tests. A cache miss blocks.
+    /// The slug of each tenant whose tests have run, and the number that failed in the last run. It does not block.
     pub fn failing_tests(&self, head: &Head<State>) -> Vec<(Arc<str>, usize)> {
-        let (tenants, now_ms) = (&head.machine.tenants, present_ms(head.time_ms, now_ms()));
-        self.entries().retain(|id, _| tenants.contains_key(id));
-        let tested = tenants.values().filter(|home| has_tests(home));
-        tested
-            .map(|home| (home.record.slug.clone(), self.get(home, now_ms).failing.len()))
-            .collect()
+        let entries = lock(&self.entries);
+        let tested = head.machine.tenants.values().filter(|home| has_tests(home));
+        let count = |home: &Arc<TenantState>| {
+            Some((home.record.slug.clone(), entries.get(&home.record.id)?.last_failing()?))
+        };
+        tested.filter_map(count).collect()
+    }
+}
+
+/// Runs the tests of every tenant whose findings are outdated. After a short wait they continue in the background.
+pub async fn refresh(app: &App) {
+    let cache = app.policy_findings.clone();
+    let run = async move {
+        let refreshing = cache.refreshing.clone().lock_owned().await;
+        let head = app.log.head();
+        let run = spawn_blocking(move || {
+            let (tenants, now_ms) = (&head.machine.tenants, present_ms(head.time_ms, now_ms()));
+            lock(&cache.entries).retain(|id, _| tenants.contains_key(id));
+            for home in tenants.values().filter(|home| has_tests(home)) {
+                cache.get(home, now_ms);
+            }
+            drop(refreshing);
+        });
+        run.await
+    };
+    if let Ok(Err(error)) = tokio::time::timeout(REFRESH_WAIT, run).await {
+        tracing::warn!(%error, "the policy tests did not finish");
     }
 }
 
 /// A sentence for each tenant with failing tests, for those who may read the cluster's status.
-pub async fn cluster_warnings(app: &App, head: &Arc<Head<State>>) -> Result<Vec<String>, Problem> {
-    let (cache, head) = (app.policy_findings.clone(), head.clone());
-    let counts = spawn_blocking(move || cache.failing_tests(&head)).await;
-    let mut counts = counts.map_err(Problem::internal)?;
+pub async fn cluster_warnings(app: &App, head: &Head<State>) -> Vec<String> {
+    refresh(app).await;
+    let mut counts = app.policy_findings.failing_tests(head);
     counts.retain(|(_, count)| *count > 0);
     let warning = |(tenant, count): &(Arc<str>, usize)| {
         let tests = plural(*count, "failing policy test");
@@ -136,5 +202,31 @@ pub async fn cluster_warnings(app: &App, head: &Arc<Head<State>>) -> Result<Vec<
     if counts.len() > TENANTS_SHOWN_MAX {
         warnings.push(format!("{} tenants have failing policy tests", counts.len()));
     }
-    Ok(warnings)
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn a_run_of_the_tests_is_shared_and_blocks_no_reader_of_the_last_result() {
+        let (old, new, entry) = (1, 2, Entry::<u8>::default());
+        entry.get(&old, u8::eq, Findings::default);
+        let ((start, started), (finish, finished)) = (channel(), channel());
+        std::thread::scope(|scope| {
+            let slow = move || {
+                start.send(()).unwrap();
+                finished.recv().unwrap();
+                Findings { failing: [(0, String::new())].into(), ..Findings::default() }
+            };
+            scope.spawn(|| entry.get(&new, u8::eq, slow));
+            started.recv().unwrap();
+            let second = scope.spawn(|| entry.get(&new, u8::eq, Findings::default));
+            let meanwhile = entry.last_failing();
+            finish.send(()).unwrap();
+            assert_eq!((meanwhile, second.join().unwrap().failing.len()), (Some(0), 1));
+        });
+    }
 }

@@ -3,12 +3,13 @@
 use crate::base::problem::Problem;
 use crate::service::list::Params;
 use crate::service::policy::View;
-use crate::service::policy_findings::unmatched_warnings;
+use crate::service::policy_findings::report_warnings;
 use crate::service::{Caller, Output, node};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
+use cvlan_core::policy::budget::check_preview_budget;
 use cvlan_core::policy::check::check;
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::enforcement;
@@ -19,8 +20,11 @@ use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as comp
 use cvlan_core::policy::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, Open, explain_external, reach,
 };
+use cvlan_core::policy::rule::has_external;
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
+use cvlan_core::rejection::level_needed;
+use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::{StringList, v1};
 use cvlan_raft::Head;
@@ -102,15 +106,18 @@ impl Named {
         }
     }
 
-    fn to_proto(&self, view: &View, coverage: &Coverage) -> v1::PolicyNode {
+    fn to_proto(&self, view: &View, coverage: &Coverage, is_destination: bool) -> v1::PolicyNode {
         let (home, names) = (&view.home, view.names());
         match self {
             Self::Machine(node) => node_proto(home, node),
-            Self::External { text, selector, .. } => {
+            Self::External { text, selector, address } => {
                 let carrier = coverage.via.first().and_then(|id| home.nodes.get(id));
+                // Released clients read the router of a single destination from `id` and `name`.
+                let is_single = is_destination && address.is_some() && coverage.via.len() == 1;
+                let router = carrier.filter(|_| is_single);
                 v1::PolicyNode {
-                    id: String::new(),
-                    name: text.clone(),
+                    id: router.map(|node| node.id.text()).unwrap_or_default(),
+                    name: router.map_or_else(|| text.clone(), |node| node.name.to_string()),
                     cvlan: carrier.map(|node| cvlan_name(home, node.cvlan)).unwrap_or_default(),
                     external: Some(selector.text(|term| names.text(term))),
                     via: optional_list(node_names(home, coverage.via.iter())),
@@ -309,8 +316,8 @@ fn explain_addresses(
     }
     let names = view.names();
     Ok(v1::PolicyExplanation {
-        from: Some(from.to_proto(view, &source)),
-        to: Some(to.to_proto(view, &destination)),
+        from: Some(from.to_proto(view, &source, false)),
+        to: Some(to.to_proto(view, &destination, true)),
         asked: asked.to_string(),
         verdict: open.verdict(&asked).as_str().to_owned(),
         open: open.some.to_string(),
@@ -452,7 +459,7 @@ fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, V
     // Released versions of cvlanctl search for "has no effect yet".
     let idle = idle
         .map(|what| format!("{what} has no effect yet: no machine matches its `from` or its `to`"));
-    (tests.collect(), idle.chain(unmatched_warnings(names, &report.unmatched)).collect())
+    (tests.collect(), idle.chain(report_warnings(names, &report)).collect())
 }
 
 /// Whether the tests hold at this moment.
@@ -478,9 +485,15 @@ pub async fn preview(
     request: v1::PolicySetRequest,
 ) -> Result<Output<v1::PolicyPreview>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
+    let level = head.feature_level;
     let found = view.answer(move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
-        let after = view.policy.with(&draft.change(&view.policy).unwrap_or_default());
+        let change = draft.change(&view.policy).unwrap_or_default();
+        if has_external(&change) {
+            level_needed(level, LEVEL_8)?;
+        }
+        let after = view.policy.with(&change);
+        check_preview_budget(&view.home, (&*view.policy, &after), view.now_ms)?;
         let found = compare(&view.home, &view.policy, &after, view.now_ms);
         let warnings = view.replacement(&request, &after).preview_warnings();
         Ok(preview_proto(view, &after, &found, warnings))

@@ -6,6 +6,7 @@ use crate::service::policy_query::preview_proto;
 use crate::service::policy_test::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::TenantId;
+use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{Moment, check_change};
 use cvlan_core::policy::preview::preview_with;
 use cvlan_core::policy::separate::{Separation, separate_routers};
@@ -16,8 +17,10 @@ use cvlan_proto::v1;
 
 /// Maximum number of rules that the warnings name as inexact.
 const INEXACT_SHOWN_MAX: usize = 100;
+/// Maximum number of losses that a refusal describes.
+const LOSSES_SHOWN_MAX: usize = 5;
 
-/// Switches the mode, or with `dry_run` only computes the result. A dry run is refused where the switch would be.
+/// Switches the mode, or with `dry_run` only computes the result. A dry run is refused where a forced switch would be.
 pub async fn separate(
     app: &App,
     caller: &Caller,
@@ -49,11 +52,38 @@ async fn attempt(
         let policy = shown_off_thread(state, tenant, caller).await?;
         return Ok(Output::read(&head, v1::PolicySeparation { policy: Some(policy), ..body }));
     }
+    if !request.force {
+        check_lossless(body.preview.as_ref().map_or(&[][..], |preview| &preview.losses))?;
+    }
     let answer = app.write(caller, command).await?;
     let policy = shown_off_thread(app.log.head().machine.clone(), tenant, caller).await?;
     let revision = policy.revision;
     let body = v1::PolicySeparation { policy: Some(policy), ..body };
     Ok(app.written(&answer, body).revision(revision))
+}
+
+/// Refuses a switch that closes something.
+fn check_lossless(losses: &[v1::PolicyDifference]) -> Result<(), Rejection> {
+    if losses.is_empty() {
+        return Ok(());
+    }
+    let endpoints = |set: &Option<v1::PolicyMachines>| {
+        let Some(v1::PolicyMachines { count, names, .. }) = set else { return String::new() };
+        match (*count as usize).saturating_sub(names.len()) {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
+        }
+    };
+    let describe = |loss: &v1::PolicyDifference| {
+        format!("{} to {} on {}", endpoints(&loss.from), endpoints(&loss.to), loss.ports)
+    };
+    let mut shown: Vec<String> = losses.iter().take(LOSSES_SHOWN_MAX).map(describe).collect();
+    shown.extend((losses.len() > LOSSES_SHOWN_MAX).then(|| "and more".to_owned()));
+    let detail = format!(
+        "the switch would close: {}. Nothing was changed; let the rules name all routers or exit nodes, or force the switch",
+        shown.join("; ")
+    );
+    Err(Rejection::conflict("policy_loses_access", detail))
 }
 
 /// The change, and the response without its policy.
@@ -69,6 +99,7 @@ fn plan(
         change.map(|change| v1::PolicyChanged { confirm_by, ..change }).unwrap_or_default();
     let after = view.policy.with(&change);
     let before = Moment { home, policy: &view.policy };
+    check_budget(before, Moment { home, policy: &after }, now_ms)?;
     check_change(before, Moment { home, policy: &after }, now_ms)?;
 
     let found = preview_with(home, (&*view.policy, &after), Failover::Included, now_ms);

@@ -7,6 +7,7 @@ use crate::service::{App, Caller};
 use cvlan_core::access::tenant_unknown;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
+use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{Moment, check_change};
 use cvlan_core::policy::{EDITED, PolicyCommand};
 use cvlan_core::{Command, Rejection, Rules, State};
@@ -16,8 +17,7 @@ use tokio::task::spawn_blocking;
 /// How often the tests run for one request, while other people edit rules, groups and tags.
 pub const RUNS_MAX: usize = 20;
 
-/// Writes a person's edit of a group, of tags or of routes, unless it adds a test failure. Without tests it is written as it
-/// is.
+/// Writes a person's edit of a group, of tags or of routes, unless it adds a test failure or exceeds the analysis budget.
 pub async fn write(
     app: &App,
     caller: &Caller,
@@ -25,7 +25,13 @@ pub async fn write(
     command: Command,
 ) -> Result<Answer<Rules>, Problem> {
     let mut runs = 1;
-    while has_tests(&app.log.head().machine, tenant) {
+    let is_checked = |state: &State| {
+        let policy = state.tenants.get(&tenant).and_then(|home| home.policy.as_ref());
+        has_tests(state, tenant)
+            || matches!(command, Command::Route(_) | Command::Site(_))
+                && policy.is_some_and(|policy| policy.names_addresses())
+    };
+    while is_checked(&app.log.head().machine) {
         match tested(app, caller, tenant, &command).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
@@ -79,7 +85,9 @@ fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Re
     let (before, after) = before.zip(after).ok_or_else(tenant_unknown)?;
     let policies = (before.policy(), after.policy());
     let moment = Moment { home: before, policy: &policies.0 };
-    check_change(moment, Moment { home: after, policy: &policies.1 }, now_ms)?;
+    let changed = Moment { home: after, policy: &policies.1 };
+    check_budget(moment, changed, now_ms)?;
+    check_change(moment, changed, now_ms)?;
     // A rollback is never refused, so the policy that it restores has to pass its own tests at all times.
     let Some(policy) = policies.0.trial.as_ref().map(|trial| &trial.before) else { return Ok(()) };
     let [before, after] = [before, after].map(|home| Moment { home, policy });

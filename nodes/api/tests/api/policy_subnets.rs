@@ -84,6 +84,11 @@ async fn queries_take_addresses_subnets_and_the_internet() {
         get(query).await.problem(status, code);
     }
 
+    let to = get("explain?from=dev&to=192.168.1.77").await.expect(200).json()["to"].clone();
+    let nas = admin.get("/tenants/acme/nodes/nas").await.expect(200).json();
+    assert_eq!((&to["id"], &to["name"]), (&nas["id"], &nas["name"]));
+    assert_eq!(to["external"], "subnet:192.168.1.77/32");
+
     let outbound = get("who?from=dev").await.expect(200).json();
     let items = outbound["external"]["items"].as_array().unwrap().iter();
     let items: Value =
@@ -138,6 +143,13 @@ async fn a_test_about_a_subnet_survives_route_changes_and_the_switch_to_separate
     assert_eq!(lossy["policy"]["routers"], "separate");
     assert_eq!(admin.get(POLICY).await.json()["routersNamed"], json!(["ssh", "files"]));
 
+    let refused = admin.post(&format!("{POLICY}/separate-routers"), json!({})).await;
+    let refused = refused.problem(409, "policy_loses_access").text;
+    assert!(refused.contains("dev to 192.168.1.0/24 on tcp/445"), "{refused}");
+    let forced = separate(json!({"force": true, "confirmWithinSeconds": "300"})).await;
+    assert_eq!(forced["policy"]["routers"], "separate");
+    admin.post(&format!("{POLICY}/confirm"), json!({"takeBack": true})).await.expect(200);
+
     admin.delete("/tenants/acme/nodes/gw").await.expect(204);
     let done = separate(json!({"confirmWithinSeconds": "300"})).await;
     assert_eq!((&done["preview"]["gains"], &done["preview"]["losses"]), (&json!([]), &json!([])));
@@ -150,4 +162,23 @@ async fn a_test_about_a_subnet_survives_route_changes_and_the_switch_to_separate
     );
     let back = admin.post(&format!("{POLICY}/confirm"), json!({"takeBack": true})).await;
     assert!(back.expect(200).json().get("routers").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_test_that_depends_on_an_expiring_deny_gets_a_warning() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    let (from, until) = (["node:dev"], "2099-01-01T00:00:00Z");
+    let deny = json!({"name": "b", "deny": ["all"], "from": from, "to": ["any"], "until": until});
+    let test = json!({"from": from, "to": ["any"], "ports": ["tcp/22"], "expect": "deny"});
+    let policy = json!({"rules": [allow("a", "all", "internet"), deny], "tests": [test]});
+    for response in [
+        admin.post(&format!("{POLICY}/preview"), policy.clone()).await,
+        admin.put(POLICY, policy).await,
+        admin.get(&format!("{POLICY}/check")).await,
+    ] {
+        let text = response.expect(200).text;
+        assert!(text.contains("test 1 passes only until deny rule b expires"), "{text}");
+    }
 }

@@ -104,10 +104,25 @@ async fn again(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Re
         reply::none(all(app, first).await?.map(drop))?
     } else {
         let past = past(app, first).await?;
-        answer(app, route, actor, &past).ok_or_else(|| gone(first))??
+        let tested = tested_policy(actor, &past).await?;
+        answer(app, route, actor, &past, tested).ok_or_else(|| gone(first))??
     };
     response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
     Ok(response)
+}
+
+/// The policy that a request changed, if it changed one. Its tests run on a blocking thread.
+async fn tested_policy(actor: &Actor, past: &Past) -> Result<Option<v1::Policy>, Problem> {
+    let Key::Policy(tenant) = past.key else { return Ok(None) };
+    let Some(policy) = past.state.tenants.get(&tenant).map(|home| home.policy()) else {
+        return Ok(None);
+    };
+    let (head, actor) = (past.head.clone(), Actor::clone(actor));
+    let shown = tokio::task::spawn_blocking(move || {
+        let home = head.machine.tenants.get(&tenant)?;
+        Some(service::policy::shown(&head.machine, home, &policy, &actor))
+    });
+    shown.await.map_err(Problem::internal)
 }
 
 /// As the route answered; `None` where the thing cannot be told any more.
@@ -116,6 +131,7 @@ fn answer(
     route: &Route,
     actor: &Actor,
     past: &Past,
+    policy: Option<v1::Policy>,
 ) -> Option<Result<Response, Problem>> {
     let (state, now) = (&past.state, &past.head.machine);
     let home = |tenant| state.tenants.get(tenant);
@@ -195,8 +211,7 @@ fn answer(
             sent(route, past, format!("/tenants/{t}/sites/{id}"), revision, body)
         }
         Key::Policy(t) => {
-            let (policy, now_home) = (home(t)?.policy(), now.tenants.get(t)?);
-            let body = service::policy::shown(now, now_home, &policy, actor);
+            let body = policy?;
             if route.answer == "PolicySeparation" {
                 let revision = body.revision;
                 let body = v1::PolicySeparation { policy: Some(body), ..Default::default() };

@@ -243,8 +243,12 @@ pub static ROUTES: &[Route] = routes! {
     POST "/tenants/{t}/policy/confirm" May(P::PolicyWrite, Tenant), &[], "PolicyConfirmRequest" => "Policy" "policy.changed" c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
     POST "/tenants/{t}/policy/separate-routers" May(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => "PolicySeparation" "policy.changed" c reply::ok(service::policy_separate::separate(&c.app, c.caller()?, c.home()?.record.id, c.json()?).await?);
     POST "/tenants/{t}/policy/preview" May(P::NetworkRead, Tenant), &[], "PolicySetRequest" => "PolicyPreview" "" c reply::ok(service::policy::preview(c.caller()?, &c.head, c.home()?.record.id, c.json()?).await?);
-    GET "/tenants/{t}/policy/explain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::explain(c.caller()?, &c.head, c.home()?, &c.query)?);
-    GET "/tenants/{t}/chain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c reply::ok(service::chain::get(&c.app, c.caller()?, &c.head, c.home()?, &c.query)?);
+    GET "/tenants/{t}/policy/explain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "PolicyExplanation" "" c reply::ok(service::policy::query_off_thread(c.caller()?, &c.head, c.home()?.record.id, &c.query, service::policy::explain).await?);
+    GET "/tenants/{t}/chain" May(P::NetworkRead, Tenant), &["from", "to", "port"], "" => "Chain" "" c {
+        let app = c.app.clone();
+        let chain = service::policy::query_off_thread(c.caller()?, &c.head, c.home()?.record.id, &c.query, move |caller, head, home, params| service::chain::get(&app, caller, head, home, params));
+        reply::ok(chain.await?)
+    };
     GET "/tenants/{t}/policy/who" May(P::NetworkRead, Tenant), &["limit", "cursor", "from", "to", "port"], "" => "PolicyReachList" "" c reply::ok(service::policy::who(c.caller()?, &c.head, c.home()?, &c.query).await?);
     GET "/tenants/{t}/policy/check" May(P::NetworkRead, Tenant), &[], "" => "PolicyCheck" "" c reply::ok(service::policy::report(c.caller()?, &c.head, c.home()?.record.id).await?);
 

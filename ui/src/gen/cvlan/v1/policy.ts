@@ -93,8 +93,8 @@ export interface PolicySubnet {
 }
 
 /**
- * PolicyTest has to hold for every pair that it names. It names external addresses only with subnet: and internet. A change of
- * rules, groups, tags or routes that adds a failure is refused.
+ * PolicyTest has to hold for every pair that it names. A deny test matches external addresses as a rule does, and an allow
+ * test only with subnet: and internet. A change of rules, groups, tags or routes that adds a failure is refused.
  */
 export interface PolicyTest {
   /** As in PolicyRule. */
@@ -122,7 +122,10 @@ export interface PolicySetRequest {
   subnets?:
     | PolicySubnets
     | undefined;
-  /** include-subnets or separate. Absent: the mode stays. */
+  /**
+   * include-subnets or separate. Absent: the mode stays. Under separate, a request without it is refused with
+   * policy_routers_missing if it changes the rules and has no subnet: or internet selector.
+   */
   routers?:
     | string
     | undefined;
@@ -164,6 +167,8 @@ export interface PolicySeparateRoutersRequest {
   dryRun: boolean;
   /** As in PolicySetRequest. */
   confirmWithinSeconds: string;
+  /** Switch even if the preview has losses. Without it, such a switch is refused with policy_loses_access. */
+  force: boolean;
 }
 
 /** PolicySeparation is the response to POST tenants/{t}/policy/separate-routers. */
@@ -193,7 +198,8 @@ export interface PolicyNode {
   /**
    * Absent for a machine. For external addresses it is their selector, such as subnet:192.168.1.77/32 or internet. Then `id`
    * is empty, and `name` is the selector or the address from the request. In a list `name` may end in exclusions:
-   * subnet:192.168.1.0/24 except 192.168.1.77/32.
+   * subnet:192.168.1.0/24 except 192.168.1.77/32. If the destination is a bare address with one router or exit node, `id` and
+   * `name` are that node's.
    */
   external?:
     | string
