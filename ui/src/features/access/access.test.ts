@@ -4,7 +4,7 @@ import { event, nodeCreated, TENANT_ID } from "../fixtures";
 import { POLICY_NOUN } from "../policy";
 import { type Machines, machinesNamed } from "./count";
 import { type Edit, editApply, editIsStale, faultOf, nameFree } from "./edit";
-import { endHref, endOf, externalSelectors, prefixSelector } from "./external";
+import { endHref, endName, endOf, externalSelectors, prefixSelector } from "./external";
 import { selectorsKnown } from "./known";
 import { answerText, questionIsWhy, questionRead } from "./question";
 import { differenceText, itemText, previewText, ruleText, termHref, testText } from "./words";
@@ -65,7 +65,8 @@ it.each([
 
 it("external addresses are identified by their selector, and lead to who can reach them", () => {
   const machine = { id: "7", name: "web", cvlan: "prod" };
-  const host = { id: "", name: "192.168.1.77", cvlan: "prod", external: "subnet:192.168.1.77/32" };
+  const host = { id: "8", name: "nas", cvlan: "prod", external: "subnet:192.168.1.77/32" };
+  expect([machine, host].map(endName)).toEqual(["web", "192.168.1.77"]);
   expect([machine, host].map(endOf)).toEqual(["7", "subnet:192.168.1.77/32"]);
   expect([machine, host].map((end) => endHref("acme", end))).toEqual([
     "#/acme/prod/web",
@@ -198,7 +199,7 @@ describe("an edit", () => {
     expect(names(edit(rule({ name: "gone" })))).toEqual(["first", "second", "third"]);
   });
 
-  it("leaves the mode to the controller, and the subnets unless it edits them", () => {
+  it("repeats the mode separate, and leaves the subnets to the controller unless it edits them", () => {
     const office = { name: "office", prefixes: ["192.168.1.0/24"] };
     const subnets = (edit: Edit) => editApply(policy, edit).subnets?.items;
     expect(subnets({ list: "rules", before: first, after: third })).toBeUndefined();
@@ -209,6 +210,7 @@ describe("an edit", () => {
     expect(request).toEqual({
       ...{ rules: [first, second], services: [], tests: [] },
       confirmWithinSeconds: "0",
+      routers: "separate",
       subnets: { items: [] },
     });
   });

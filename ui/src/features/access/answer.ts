@@ -7,7 +7,7 @@ import { useChain } from "../chain/api";
 import { chainTarget } from "../chain/target";
 import type { Target } from "../find";
 import { explain, type Question } from "./api";
-import { endHref } from "./external";
+import { endHref, endName } from "./external";
 import { answerText, questionIsWhy, questionRead } from "./question";
 import { ruleHref } from "./rule-links";
 
@@ -30,7 +30,7 @@ function ruleTarget(tenant: Tenant, found: PolicyExplanation): Target {
   return {
     kind: "answer",
     name: answerText(found),
-    more: [`${from?.name} → ${to?.name}, ${tenant.slug} / ${to?.cvlan}`, ...warnings].join(" · "),
+    more: [`${from?.name} → ${endName(to)}, ${tenant.slug} / ${to?.cvlan}`, ...warnings].join(" · "),
     href: rule ? ruleHref(tenant.slug, rule.name) : endHref(tenant.slug, to ?? { id: "", name: "", cvlan: "" }),
   };
 }

@@ -139,12 +139,12 @@ export function usePolicyConfirm(tenantId: string) {
   };
 }
 
-/** `revision` is that of the policy that the dry run was made from. */
+/** `revision` is that of the policy that the dry run was made from. `force` accepts the losses that it showed. */
 export function useSeparateRouters(tenantId: string) {
   const refresh = usePolicyRefresh(tenantId);
-  return async (confirmWithinS: number, revision: string) => {
+  return async (confirmWithinS: number, revision: string, force: boolean) => {
     try {
-      const body = { confirmWithinSeconds: String(confirmWithinS) };
+      const body = { confirmWithinSeconds: String(confirmWithinS), force };
       await request("POST", `${path(tenantId)}/separate-routers`, { body, ifMatch: revision });
     } finally {
       await refresh();

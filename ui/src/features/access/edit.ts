@@ -35,8 +35,8 @@ export const editIndex = (policy: Policy, { list, before }: Edit): number =>
   before ? itemsOf(policy, list).findIndex((item) => keyOf(item) === keyOf(before)) : -1;
 
 /**
- * The request omits the `routers` mode, and the subnets unless they are edited, so the controller keeps them. An item that
- * was deleted meanwhile is added again.
+ * The request omits the subnets unless they are edited, so the controller keeps them. It repeats the mode `separate`, which
+ * the controller requires. An item that was deleted meanwhile is added again.
  */
 export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): PolicySetRequest {
   const { rules, services, tests } = policy;
@@ -46,7 +46,8 @@ export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): Polic
   if (at < 0) items.push(...after);
   else items.splice(at, 1, ...after);
   const edited = { [edit.list]: edit.list === "subnets" ? { items } : items };
-  return { rules, services, tests, confirmWithinSeconds: String(confirmWithinS), ...edited };
+  const mode = policy.routers === "separate" && { routers: policy.routers };
+  return { rules, services, tests, confirmWithinSeconds: String(confirmWithinS), ...mode, ...edited };
 }
 
 /** The stored version of the edited item; undefined if it is new or was deleted. */

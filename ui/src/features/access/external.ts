@@ -26,8 +26,12 @@ export const externalSelectors = (policy: Policy | undefined, routes: readonly P
   ...routedPrefixes(routes).map(prefixSelector),
 ];
 
-/** Identifies an end in a request. External addresses have no id, and their name may list exclusions. */
-export const endOf = (node: PolicyNode | undefined): string => node?.id || node?.external || "";
+/** Identifies an end in a request. The name of external addresses may list exclusions, and their id is their router's. */
+export const endOf = (node: PolicyNode | undefined): string => node?.external || node?.id || "";
+
+/** The name of an end. For a single address the response has its router's name, and the address in `external`. */
+export const endName = (node: PolicyNode | undefined): string =>
+  node?.external && node.id ? node.external.replace(/^subnet:|\/\d+$/g, "") : (node?.name ?? "");
 
 /** The page that lists who can reach external addresses. Several CVLANs may route a prefix, so `cvlan` narrows it. */
 export function whoHref(tenant: string, selector: string, cvlan = ""): string {

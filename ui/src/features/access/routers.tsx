@@ -67,7 +67,8 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       ready={data !== undefined}
       onClose={onClose}
       onSubmit={async () => {
-        await separate(rollsBack ? TRIAL_S : 0, revision).catch((failed) => Promise.reject(changedOr(failed)));
+        const force = Boolean(data?.preview?.losses.length);
+        await separate(rollsBack ? TRIAL_S : 0, revision, force).catch((failed) => Promise.reject(changedOr(failed)));
         onClose();
       }}
     >

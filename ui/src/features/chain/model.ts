@@ -1,6 +1,7 @@
 /** The chain between two machines, as the page draws and says it. Pure. */
 import type { Chain, ChainLink, PolicyNode } from "../../gen/cvlan/v1/policy";
 import type { Tone } from "../../kit/state";
+import { endName } from "../access/external";
 
 interface Look {
   tone: Tone;
@@ -31,7 +32,7 @@ export function nameOfLink({ from, to }: Chain, { kind }: ChainLink): string {
   const machine = { sender: from, receiver: to }[kind];
   if (machine?.external) return routerOf(machine) ?? "Router";
   const addresses = { sender_network: from, network: to }[kind];
-  return machine?.name ?? (addresses?.external ? addresses.name : (NAMES[kind] ?? kind));
+  return machine?.name ?? (addresses?.external ? endName(addresses) : (NAMES[kind] ?? kind));
 }
 
 /**

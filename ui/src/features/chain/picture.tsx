@@ -10,7 +10,7 @@ import { CopyIcon } from "../../kit/copy";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { useExplanation } from "../access/api";
-import { endHref, endOf } from "../access/external";
+import { endHref, endName, endOf } from "../access/external";
 import { ruleHref } from "../access/rule-links";
 import { Warnings } from "../access/warnings";
 import { commandsSplit, lookOf, nameOfLink, routerOf, type Wire, wiresOf } from "./model";
@@ -41,7 +41,7 @@ export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
   };
   return (
     <>
-      <ol aria-label={`From ${from?.name} to ${to?.name}`} className="mt-3 flex flex-col @3xl:flex-row">
+      <ol aria-label={`From ${from?.name} to ${endName(to)}`} className="mt-3 flex flex-col @3xl:flex-row">
         {links.map((link, at) => (
           <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefs[link.kind]} />
         ))}

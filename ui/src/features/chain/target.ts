@@ -1,5 +1,5 @@
 import type { Chain, PolicyNode } from "../../gen/cvlan/v1/policy";
-import { endHref } from "../access/external";
+import { endHref, endName } from "../access/external";
 import type { Target } from "../find";
 import { chainHref, nameIn } from "./address";
 import { chainText, commandsSplit, stopOf } from "./model";
@@ -9,7 +9,7 @@ const NO_END: PolicyNode = { id: "", name: "", cvlan: "" };
 /** The chain is on the page of the destination, or of the source if the destination is not a machine. */
 function hrefOf(tenant: string, { from = NO_END, to = NO_END }: Chain, port: string): string {
   if (!to.external) return chainHref(tenant, to, { end: "from", other: nameIn(to.cvlan, from), port });
-  return from.external ? endHref(tenant, to) : chainHref(tenant, from, { end: "to", other: to.name, port });
+  return from.external ? endHref(tenant, to) : chainHref(tenant, from, { end: "to", other: endName(to), port });
 }
 
 /** A line of the field at the top that leads to the chain. */
