@@ -143,13 +143,6 @@ async fn a_test_about_a_subnet_survives_route_changes_and_the_switch_to_separate
     assert_eq!(lossy["policy"]["routers"], "separate");
     assert_eq!(admin.get(POLICY).await.json()["routersNamed"], json!(["ssh", "files"]));
 
-    let refused = admin.post(&format!("{POLICY}/separate-routers"), json!({})).await;
-    let refused = refused.problem(409, "policy_loses_access").text;
-    assert!(refused.contains("dev to 192.168.1.0/24 on tcp/445"), "{refused}");
-    let forced = separate(json!({"force": true, "confirmWithinSeconds": "300"})).await;
-    assert_eq!(forced["policy"]["routers"], "separate");
-    admin.post(&format!("{POLICY}/confirm"), json!({"takeBack": true})).await.expect(200);
-
     admin.delete("/tenants/acme/nodes/gw").await.expect(204);
     let done = separate(json!({"confirmWithinSeconds": "300"})).await;
     assert_eq!((&done["preview"]["gains"], &done["preview"]["losses"]), (&json!([]), &json!([])));
@@ -181,4 +174,19 @@ async fn a_test_that_depends_on_an_expiring_deny_gets_a_warning() {
         let text = response.expect(200).text;
         assert!(text.contains("test 1 passes only until deny rule b expires"), "{text}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_switch_to_separate_that_loses_access_needs_force() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    admin.post(ROUTES, json!({"prefix": "0.0.0.0/0", "via": "nas-2"})).await.expect(201);
+    admin.put(POLICY, json!({"rules": [allow("browse", "tcp/443", "node:gw")]})).await.expect(200);
+    let path = format!("{POLICY}/separate-routers");
+    let refused = admin.post(&path, json!({})).await.problem(409, "policy_loses_access").text;
+    assert!(refused.contains("dev to internet (IPv4) on tcp/443"), "{refused}");
+    assert!(admin.get(POLICY).await.json().get("routers").is_none());
+    let forced = admin.post(&path, json!({"force": true})).await.expect(200).json();
+    assert_eq!(forced["policy"]["routers"], "separate");
 }
