@@ -167,7 +167,7 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
   const end = new Date(Date.now() + 7.5 * 3_600_000).toISOString();
   const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until: end };
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
-  await live(edit.getByText("Somebody else has changed this meanwhile"));
+  await live(edit.getByText("Another user has changed this meanwhile"));
   await edit.getByText("Their version: tag ci never reach tag db on tcp/22, until").waitFor();
   // The preview is there, so only the conflict holds the button.
   await effect(edit).waitFor();

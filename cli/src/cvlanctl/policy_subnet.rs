@@ -156,6 +156,9 @@ impl SeparateRouters {
             return Ok(Vec::new());
         }
         talk("routers: separate");
+        if !changed.is_empty() {
+            talk("to close subnets or the internet, remove their selectors from the changed rules");
+        }
         Ok(warnings(policy))
     }
 }

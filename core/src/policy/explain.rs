@@ -1,5 +1,5 @@
-//! What is open from one endpoint to another, and by which rules. It looks at two endpoints and all rules, and
-//! so takes no longer in a large tenant. This is the reference that classes and packet filters are tested against.
+//! What is open from one endpoint to another, and by which rules. It looks at two endpoints and all rules, so
+//! its cost does not grow with the tenant. This is the reference that classes and packet filters are tested against.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
 use crate::policy::port::Ports;

@@ -62,6 +62,7 @@ impl<'r> Replacement<'r> {
             ("overwrite the tests", before.tests != after.tests),
             ("switch the routers mode", before.routers != after.routers),
         ];
+        effects.extend(self.deleted_subnets().map(|subnets| format!("delete {subnets}")));
         effects.extend(sections.iter().filter(|(_, differs)| *differs).map(|s| s.0.to_owned()));
         if effects.is_empty() {
             return Ok(());
@@ -75,14 +76,22 @@ impl<'r> Replacement<'r> {
         Err(Rejection::conflict("policy_stale", detail))
     }
 
-    /// Warnings for the response: the expired rules, and the denies that the request removes or edits.
+    /// Warnings for the response: the expired rules, the denies that the request removes or edits, and the subnets that it removes.
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.unmatched(self.before, self.after);
         let denies =
             [("deleted", lost.missing), ("edited", lost.different)].map(|(verb, rules)| {
                 list_rules(Effect::Deny, &rules).map(|rules| format!("this change {verb} {rules}"))
             });
-        self.skipped().into_iter().chain(denies.into_iter().flatten()).collect()
+        let subnets =
+            self.deleted_subnets().map(|subnets| format!("this change deleted {subnets}"));
+        self.skipped().into_iter().chain(denies.into_iter().flatten()).chain(subnets).collect()
+    }
+
+    fn deleted_subnets(&self) -> Option<String> {
+        let names =
+            self.before.subnets.keys().filter(|name| !self.after.subnets.contains_key(*name));
+        list_names("subnet", &names.map(String::as_str).collect::<Vec<_>>())
     }
 
     /// Warnings for a preview: the expired rules, and the reasons for which the request itself would be refused.
@@ -101,7 +110,7 @@ impl<'r> Replacement<'r> {
     fn skipped(&self) -> Option<String> {
         let expired = self.request.rules.iter().filter(|rule| is_expired(rule, self.now_ms));
         let names: Vec<&str> = expired.map(|rule| rule.name.as_str()).collect();
-        list_names(&names).map(|rules| format!("skipped {rules}: `until` is in the past"))
+        list_names("rule", &names).map(|rules| format!("skipped {rules}: `until` is in the past"))
     }
 
     fn unmatched(&self, policy: &'r Policy, other: &Policy) -> Unmatched<'r> {
@@ -127,16 +136,16 @@ impl<'r> Replacement<'r> {
 fn list_rules(effect: Effect, rules: &[&Rule]) -> Option<String> {
     let rules = rules.iter().filter(|rule| rule.effect == effect);
     let names: Vec<&str> = rules.map(|rule| &*rule.name).collect();
-    list_names(&names).map(|rules| format!("{} {rules}", effect.as_str()))
+    list_names("rule", &names).map(|rules| format!("{} {rules}", effect.as_str()))
 }
 
-fn list_names(names: &[&str]) -> Option<String> {
+fn list_names(noun: &str, names: &[&str]) -> Option<String> {
     let named = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => None,
-        1 => Some(format!("rule {named}")),
-        2..=NAMED_MAX => Some(format!("rules {named}")),
-        count => Some(format!("rules {named} and {} more", count - NAMED_MAX)),
+        1 => Some(format!("{noun} {named}")),
+        2..=NAMED_MAX => Some(format!("{noun}s {named}")),
+        count => Some(format!("{noun}s {named} and {} more", count - NAMED_MAX)),
     }
 }
 

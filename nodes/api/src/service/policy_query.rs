@@ -70,6 +70,9 @@ impl Named {
             && matches!(home.node_find(text), Ok(None))
         {
             view.names().selector(text).map_err(invalid)?
+        } else if view.policy.subnets.contains_key(text) && matches!(home.node_find(text), Ok(None))
+        {
+            Selector(vec![Term::Subnet(text.into())])
         } else {
             return Ok(Self::Machine(Arc::new(node::find(home, text)?.clone())));
         };

@@ -45,8 +45,9 @@ fn show(status: &Status, format: Format) -> anyhow::Result<()> {
         return print_json(&exits);
     }
     if exits.is_empty() {
-        let say = "No machine of this CVLAN is an exit. An administrator makes gw one with\n  \
-                   cvlanctl route add 0.0.0.0/0 --via gw\n";
+        let say = "This machine sees no exit node. An administrator makes gw one, and lets machines use it:\n  \
+                   cvlanctl route add 0.0.0.0/0 --via gw\n  \
+                   cvlanctl policy allow any internet all\n";
         let _ = std::io::stderr().write_all(say.as_bytes());
     } else {
         print(&text(&exits));

@@ -215,7 +215,7 @@ describe("an edit", () => {
     });
   });
 
-  it("knows that somebody else has changed its subnet, and can show their version", () => {
+  it("knows that another user has changed its subnet, and can show their version", () => {
     const older = { ...PRINTER, prefixes: ["192.168.1.7/32"] };
     const isStale = (before: typeof PRINTER) => editIsStale(policy, { list: "subnets", before, after: undefined });
     expect([PRINTER, older].map(isStale)).toEqual([false, true]);

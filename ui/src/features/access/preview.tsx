@@ -101,7 +101,7 @@ export function EditBox(props: EditBoxProps) {
       {isStale && (
         <div className="grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5">
           <p role="status" className="wrap-anywhere">
-            <strong className="font-semibold">Somebody else has changed this meanwhile.</strong>{" "}
+            <strong className="font-semibold">Another user has changed this meanwhile.</strong>{" "}
             {stored ? `Their version: ${itemText(stored)}.` : "It is deleted."} Cancel to keep their change.
           </p>
           <Checkbox value={!isConflict} onChange={(value) => setOverwritten(value ? version : undefined)}>
