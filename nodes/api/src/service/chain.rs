@@ -11,7 +11,7 @@ use crate::service::chain_rules::Connection;
 use crate::service::device_config::{Finding, check_connection};
 use crate::service::list::Params;
 use crate::service::policy::View;
-use crate::service::policy_query::{Named, asked_ports, optional_list};
+use crate::service::policy_query::{NO_TRANSIT, Named, asked_ports, optional_list};
 use crate::service::{App, Caller, Output, policy};
 use cvlan_core::State;
 use cvlan_core::fault::GATEWAY_UNREACHED;
@@ -67,12 +67,19 @@ pub fn get(
     let (rules, warning) = rules.unzip();
     let file =
         |device, peer, address| check_connection(state, home, device, (peer, address)).map(config);
+    let is_transit = [&from, &to].iter().all(|end| end.endpoint().node().is_none());
+    let path = |(one, other)| match is_transit {
+        true => {
+            broken(NO_TRANSIT.to_owned(), "install the agent on one of the two hosts".to_owned())
+        }
+        false => way(app, state, home, one, other),
+    };
     let links = [
         ("sender_network", source.network),
         ("sender", source.node.map(|node| end(state, home, node))),
         ("config", nodes.and_then(|(one, other)| file(one, other, destination.address))),
         ("rules", rules),
-        ("way", nodes.map(|(one, other)| way(app, state, home, one, other))),
+        ("way", nodes.map(path)),
         ("receiver", destination.node.map(|node| end(state, home, node))),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
         ("network", destination.network),

@@ -37,6 +37,10 @@ const EXTERNAL_MAX: usize = 1_000;
 /// Maximum number of address ranges that the warnings of one kind name.
 const RANGES_SHOWN_MAX: usize = 10;
 
+/// Applies to every connection between two external addresses.
+pub(super) const NO_TRANSIT: &str =
+    "subnet routers and exit nodes forward only to and from machines, whatever the rules allow";
+
 /// `None` for an empty list, which responses omit.
 pub(super) fn optional_list(texts: Vec<String>) -> Option<StringList> {
     (!texts.is_empty()).then(|| texts.into())
@@ -305,6 +309,9 @@ fn explain_addresses(
         && let [router] = node_names(home, destination.via.iter()).as_slice()
     {
         warnings.push(format!("{address} is behind {router}, and rules for that machine count"));
+    }
+    if machines.is_empty() {
+        warnings.push(NO_TRANSIT.to_owned());
     }
     let mut open = open.unwrap_or_default();
     if let Some(node) = machines.iter().find(|node| node.status != Status::Active) {

@@ -47,6 +47,10 @@ impl Plane {
         };
         let table = self.peers();
         let Some(peer) = table.by_address(to).cloned() else {
+            // The kernel sends router solicitations and multicast reports to every device.
+            if to.is_multicast() {
+                return;
+            }
             let (is_gone, filter) = (table.is_gone(to), table.filter.clone());
             let is_rejected = table.is_rejected(to);
             drop(table);
@@ -59,8 +63,7 @@ impl Plane {
             } else if is_gone && !filter.is_some_and(lets) {
                 self.answer(refusal(packet));
             }
-            // The kernel sends router solicitations and multicast reports to every device.
-            return self.drops.add(DropReason::NoRoute, usize::from(!to.is_multicast()));
+            return self.drops.add(DropReason::NoRoute, 1);
         };
         let lets = |filter: &Arc<Filter>| filter.lets_out(packet, &peer.key, self.now_ms());
         let may_leave = table.filter.as_ref().is_none_or(lets);
