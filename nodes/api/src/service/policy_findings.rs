@@ -2,9 +2,8 @@
 //!
 //! The web UI, `cvlanctl status` and Prometheus poll for the first two, so they are cached until their inputs change.
 
+use crate::Log;
 use crate::base::clock::now_ms;
-use crate::service::App;
-use crate::service::policy_query::optional_list;
 use cvlan_core::State;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
@@ -47,8 +46,8 @@ impl Findings {
             body.warnings.push(format!("{count} tests fail; `cvlanctl policy check` lists them"));
         }
         body.failing_tests = (!self.failing.is_empty()).then_some(self.failing.len() as u32);
-        body.routers_named =
-            optional_list(self.routers_named.iter().map(|n| n.to_string()).collect());
+        let named: Vec<String> = self.routers_named.iter().map(|name| name.to_string()).collect();
+        body.routers_named = (!named.is_empty()).then(|| named.into());
     }
 }
 
@@ -169,11 +168,11 @@ impl FindingsCache {
 }
 
 /// Runs the tests of every tenant whose findings are outdated. After a short wait they continue in the background.
-pub async fn refresh(app: &App) {
-    let cache = app.policy_findings.clone();
+pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
+    let cache = cache.clone();
     let run = async move {
         let refreshing = cache.refreshing.clone().lock_owned().await;
-        let head = app.log.head();
+        let head = log.head();
         let run = spawn_blocking(move || {
             let (tenants, now_ms) = (&head.machine.tenants, present_ms(head.time_ms, now_ms()));
             lock(&cache.entries).retain(|id, _| tenants.contains_key(id));
@@ -190,9 +189,13 @@ pub async fn refresh(app: &App) {
 }
 
 /// A sentence for each tenant with failing tests, for those who may read the cluster's status.
-pub async fn cluster_warnings(app: &App, head: &Head<State>) -> Vec<String> {
-    refresh(app).await;
-    let mut counts = app.policy_findings.failing_tests(head);
+pub async fn cluster_warnings(
+    cache: &Arc<FindingsCache>,
+    log: &Log,
+    head: &Head<State>,
+) -> Vec<String> {
+    refresh(cache, log).await;
+    let mut counts = cache.failing_tests(head);
     counts.retain(|(_, count)| *count > 0);
     let warning = |(tenant, count): &(Arc<str>, usize)| {
         let tests = plural(*count, "failing policy test");

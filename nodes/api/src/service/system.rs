@@ -19,7 +19,8 @@ pub async fn status(
     app: &App,
     head: &Arc<Head<State>>,
 ) -> Result<Output<v1::ClusterStatus>, Problem> {
-    let failing_tests = super::policy_findings::cluster_warnings(app, head).await;
+    let failing_tests =
+        super::policy_findings::cluster_warnings(&app.policy_findings, &app.log, head).await;
     let (state, raft) = (&head.machine, app.log.status());
     let tenants = state.tenants.values();
     let (cvlans, tokens) =
