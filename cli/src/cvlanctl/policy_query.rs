@@ -66,7 +66,15 @@ pub async fn endpoint(client: &mut Client, home: &str, wanted: &str) -> Result<S
         return Ok(format!("subnet:{wanted}"));
     }
     let name = wanted.strip_prefix("node:").unwrap_or(wanted);
-    find_destination(client, &node::NOUN, home, name).await
+    let found = find_destination(client, &node::NOUN, home, name).await;
+    if found.as_ref().is_err_and(|failure| &*failure.code == "node_not_found") {
+        let policy = client.get(&format!("{home}/policy")).await.unwrap_or_default();
+        let subnets = items(field(&policy, "subnets"), "items");
+        if subnets.iter().any(|subnet| text(subnet, "name") == wanted) {
+            return Ok(format!("subnet:{wanted}"));
+        }
+    }
+    found
 }
 
 /// Sends a query about these endpoints.

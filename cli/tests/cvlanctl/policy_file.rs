@@ -73,6 +73,8 @@ fn named_subnets_are_set_used_and_deleted() {
 
     shell.run("policy subnet delete lan --yes").fails(1, "(subnet_in_use)");
     apply(&shell, "rules: []", &[]).ok();
+    let who = |subnet: &str| shell.run(&format!("policy who {subnet} -o json")).ok().out;
+    assert_eq!(who("lan"), who("subnet:lan"));
     assert_eq!(shell.run("policy subnet list -o name").ok().out, "lan\n");
     shell.run("policy subnet delete lan --yes --confirm-within 1h").ok();
     assert_eq!(shell.run("policy subnet list -o name").ok().out, "");
