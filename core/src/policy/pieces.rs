@@ -235,6 +235,16 @@ impl Space {
         (!carriers.is_empty()).then_some(Piece { cvlan, block, route, carriers })
     }
 
+    /// Describes blocks that routes carry. A private subnet stays apart from the internet, also if one node carries both.
+    pub(crate) fn describe_carried(&self, blocks: &BTreeSet<usize>) -> Vec<Addresses> {
+        let is = |at: &usize, test: fn(&Block) -> bool| self.0.get(*at).is_some_and(test);
+        if !blocks.iter().any(|at| is(at, |block| block.parent.is_none())) {
+            return self.describe(blocks);
+        }
+        let (public, private) = blocks.iter().partition(|at| is(at, |block| block.is_public));
+        [self.describe(&private), self.describe(&public)].concat()
+    }
+
     /// The shortest description of a set of blocks. The internet of both families is one item.
     pub(crate) fn describe(&self, blocks: &BTreeSet<usize>) -> Vec<Addresses> {
         let mut described: Vec<Addresses> = Vec::new();
@@ -291,5 +301,8 @@ mod tests {
             let texts: Vec<String> = described.iter().map(Addresses::to_string).collect();
             assert_eq!(texts.join("; "), expected);
         }
+        let carried = space.describe_carried(&["0.0.0.0/0", "10.0.0.0/8"].map(block).into());
+        let texts: Vec<String> = carried.iter().map(Addresses::to_string).collect();
+        assert_eq!(texts, ["10.0.0.0/8 except 10.1.0.0/16", "internet (IPv4) except 8.8.8.8/32"]);
     }
 }

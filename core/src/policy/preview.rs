@@ -279,7 +279,8 @@ impl<'s> Summary<'s> {
         let members = classes.iter().flat_map(|class| &class.members);
         let terms = self.classes.shared_terms(&classes);
         if classes.iter().any(|class| class.is_external()) {
-            let ranges = self.space.describe(&members.filter_map(|member| member.block).collect());
+            let ranges =
+                self.space.describe_carried(&members.filter_map(|member| member.block).collect());
             let names = ranges.iter().take(NAMED_MAX).map(|range| range.to_string().into());
             return Machines {
                 count: ranges.len(),

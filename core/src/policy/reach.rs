@@ -121,7 +121,7 @@ fn externals(space: &Space, members: Vec<(CvlanId, Member, &Open)>) -> Vec<Exter
     }
     let mut found = Vec::new();
     for ((cvlan, open, via), blocks) in alike {
-        found.extend(space.describe(&blocks).into_iter().map(|addresses| External {
+        found.extend(space.describe_carried(&blocks).into_iter().map(|addresses| External {
             cvlan,
             addresses,
             via: via.iter().copied().collect(),
