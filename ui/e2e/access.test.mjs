@@ -25,13 +25,13 @@ import { until } from "./wait.mjs";
 const slug = `access-${run}`;
 const rule = (text) => page.getByRole("listitem").filter({ hasText: text }).first();
 const form = (name) => page.getByRole("form", { name });
-const effect = (of) => of.getByRole("region", { name: "What it does" });
-const tab = (name) => page.getByRole("navigation", { name: "Parts of this page" }).getByRole("link", { name });
+const effect = (of) => of.getByRole("region", { name: "Preview" });
+const tab = (name) => page.getByRole("navigation", { name: "Policy sections" }).getByRole("link", { name });
 const policy = () => elsewhere("GET", `/tenants/${slug}/policy`);
 const ruleNamed = async (name) => (await policy()).rules.find((each) => each.name === name);
 const keepChange = async () => {
-  const trial = page.getByRole("region", { name: "Unconfirmed change" });
-  await trial.getByRole("button", { name: "Keep it" }).click();
+  const trial = page.getByRole("region", { name: "Change awaiting confirmation" });
+  await trial.getByRole("button", { name: "Confirm" }).click();
   await trial.waitFor({ state: "detached" });
 };
 
@@ -57,9 +57,9 @@ step("every tenant begins with a rule, which is a sentence", async () => {
   const items = Object.entries(tags).map(([name, tag]) => ({ cvlan: "prod", name, tags: [tag], wgPublicKey: wgKey() }));
   await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
   await logIn(page, controller.user, controller.password);
-  await title("Access").waitFor();
+  await title("Access rules").waitFor();
   await rule("all machines 3 machines may reach machines of the same network").waitFor();
-  await ask("can ci reach db?", "Yes, on all ports. Rule within-cvlan opens it.");
+  await ask("can ci reach db?", "Yes, on all ports. Rule within-cvlan allows it.");
   await axeCheck(page, "access-answer", shot);
   await page.keyboard.press("Escape");
 });
@@ -67,8 +67,8 @@ step("every tenant begins with a rule, which is a sentence", async () => {
 step("a new rule is typed, and a fault stands beside its field", async () => {
   await page.keyboard.press("n");
   const add = form("Add rule");
-  await add.getByText("Never reach", { exact: true }).click();
-  const machines = add.getByLabel("Machines", { exact: true });
+  await add.getByText("Deny", { exact: true }).click();
+  const machines = add.getByLabel("Source", { exact: true });
   await machines.fill("group:nightly");
   await add.getByText('There is no group "nightly"').waitFor();
   await until(async () => assert.equal(await machines.getAttribute("aria-invalid"), "true"));
@@ -79,7 +79,7 @@ step("a new rule is typed, and a fault stands beside its field", async () => {
 step("the controller says who loses before the rule is saved, and the answer changes", async () => {
   const add = form("Add rule");
   // By keyboard alone.
-  await add.getByLabel("Machines", { exact: true }).fill("");
+  await add.getByLabel("Source", { exact: true }).fill("");
   await page.keyboard.type("tag:ci");
   await page.keyboard.press("Enter");
   await add.getByRole("button", { name: "Remove tag:ci" }).waitFor();
@@ -88,26 +88,26 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await page.keyboard.press("Tab");
   await page.keyboard.type("all");
   await add.getByLabel("Name").fill("db-closed");
-  await add.getByLabel("Ends").fill("2020-01-01T00:00");
-  await add.getByText("The end is in the past").waitFor();
-  await add.getByLabel("Ends").fill("");
+  await add.getByLabel("Expires").fill("2020-01-01T00:00");
+  await add.getByText("The expiry time is in the past").waitFor();
+  await add.getByLabel("Expires").fill("");
   await effect(add).getByText("ci loses access to db on all ports").waitFor();
   await axeCheck(page, "access-preview", shot);
   await page.keyboard.press("Control+Enter");
-  await live(rule("tag ci 1 machine never reach tag db 1 machine"));
+  await live(rule("tag ci 1 machine may not reach tag db 1 machine"));
   await add.waitFor({ state: "detached" });
   await live(said("db-closed, on trial"));
-  const trial = page.getByRole("region", { name: "Unconfirmed change" });
+  const trial = page.getByRole("region", { name: "Change awaiting confirmation" });
   await trial.getByText("unless it is confirmed").waitFor();
   await axeCheck(page, "access-trial", shot);
-  await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~people`);
-  await page.getByRole("heading", { name: "People", level: 1 }).waitFor();
+  await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~users`);
+  await page.getByRole("heading", { name: "Users", level: 1 }).waitFor();
   assert.match(await trial.getByRole("timer").textContent(), /^[0-5]:\d\d$/, "on every page");
   await trial.getByRole("link", { name: `access rules of ${slug}` }).click();
-  await trial.getByRole("button", { name: "Keep it" }).click();
+  await trial.getByRole("button", { name: "Confirm" }).click();
   await trial.waitFor({ state: "detached" });
   await live(said("confirmed the access rules"));
-  const goTo = await ask("can ci reach db", "No. Rule db-closed closes it.");
+  const goTo = await ask("can ci reach db", "No. Rule db-closed denies it.");
   await page.keyboard.press("Enter");
   await goTo.waitFor({ state: "detached" });
   await page.waitForURL(/rule=db-closed$/);
@@ -121,14 +121,14 @@ step("the controller says who loses before the rule is saved, and the answer cha
 
 step("a machine's page says who may reach it, and by which rule", async () => {
   await page.goto(`${controller.url}#/${slug}/prod/db`);
-  const reached = page.getByRole("region", { name: "May reach it" });
+  const reached = page.getByRole("region", { name: "Inbound access" });
   await reached
     .getByRole("listitem")
     .filter({ hasText: "web on all ports" })
     .getByRole("link", { name: "within-cvlan" })
     .waitFor();
   await until(async () => assert.equal(await reached.getByRole("listitem").count(), 1));
-  await page.getByRole("region", { name: "It may reach" }).getByRole("link", { name: "ci" }).waitFor();
+  await page.getByRole("region", { name: "Outbound access" }).getByRole("link", { name: "ci" }).waitFor();
   await axeCheck(page, "access-machine", shot);
 });
 
@@ -138,9 +138,9 @@ step("a test keeps a rule from being deleted", async () => {
   await page.getByRole("button", { name: "Test" }).click();
   const add = form("Add test");
   await add.getByText("Must reach", { exact: true }).click();
-  await add.getByLabel("Machines", { exact: true }).fill("tag:app");
-  await add.getByLabel("reach", { exact: true }).fill("tag:db");
-  await add.getByLabel("on", { exact: true }).fill("tcp/5432");
+  await add.getByLabel("Source", { exact: true }).fill("tag:app");
+  await add.getByLabel("Destination", { exact: true }).fill("tag:db");
+  await add.getByLabel("Ports", { exact: true }).fill("tcp/5432");
   await effect(add).getByText("The test passes.").waitFor();
   await add.getByRole("button", { name: "Add test" }).click();
   await live(tab("Tests").getByText("all pass"));
@@ -163,12 +163,12 @@ step("a test keeps a rule from being deleted", async () => {
 step("a stale edit or deletion does not overwrite a newer rule", async () => {
   await page.getByRole("button", { name: "Edit db-closed" }).click();
   const edit = form("Save");
-  await edit.getByLabel("on", { exact: true }).waitFor();
+  await edit.getByLabel("Ports", { exact: true }).waitFor();
   const end = new Date(Date.now() + 7.5 * 3_600_000).toISOString();
   const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until: end };
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
-  await live(edit.getByText("Another user has changed this meanwhile"));
-  await edit.getByText("Their version: tag ci never reach tag db on tcp/22, until").waitFor();
+  await live(edit.getByText("Another user changed this while you were editing"));
+  await edit.getByText("Their version: tag ci may not reach tag db on tcp/22, until").waitFor();
   // The preview is there, so only the conflict holds the button.
   await effect(edit).waitFor();
   const save = edit.getByRole("button", { name: "Save" });
@@ -189,14 +189,14 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
   await effect(remove).waitFor();
   assert(await remove.getByRole("button", { name: "Delete db-closed" }).isDisabled());
   await page.keyboard.press("Escape");
-  await rule("tag ci 1 machine never reach tag db 1 machine on tcp/22")
-    .getByText(/ends .*, in 7h/)
+  await rule("tag ci 1 machine may not reach tag db 1 machine on tcp/22")
+    .getByText(/expires .*, in 7h/)
     .waitFor();
 });
 
 step("a service gives ports a name", async () => {
   await tab("Services").click();
-  await page.getByText("A service is a name for ports").waitFor();
+  await page.getByText("A service is a named set of ports").waitFor();
   await page.keyboard.press("n");
   const add = form("Add service");
   await add.getByLabel("Name").fill("postgres");
@@ -213,9 +213,9 @@ step("a machine that joins breaks a test, and the overview says so", async () =>
   await tab("Tests").click();
   await page.getByRole("button", { name: "Test", exact: true }).click();
   const add = form("Add test");
-  await add.getByLabel("Machines", { exact: true }).fill("tag:router");
-  await add.getByLabel("reach", { exact: true }).fill("node:db");
-  await add.getByLabel("on", { exact: true }).fill("22");
+  await add.getByLabel("Source", { exact: true }).fill("tag:router");
+  await add.getByLabel("Destination", { exact: true }).fill("node:db");
+  await add.getByLabel("Ports", { exact: true }).fill("22");
   await effect(add).getByRole("list", { name: "Warnings" }).getByText("tag:router").waitFor();
   await add.getByRole("button", { name: "Add test" }).click();
   await add.waitFor({ state: "detached" });
@@ -249,20 +249,20 @@ step("a subnet gets a name, and a rule takes a bare name and port", async () => 
   await tab("Rules").click();
   await page.getByRole("button", { name: "Rule", exact: true }).click();
   const deny = form("Add rule");
-  await deny.getByText("Never reach", { exact: true }).click();
+  await deny.getByText("Deny", { exact: true }).click();
   for (const offered of ["internet", "subnet:printer", "subnet:192.168.7.0/24"]) {
     await deny.locator(`option[value="${offered}"]`).first().waitFor({ state: "attached" });
   }
-  await deny.getByLabel("Machines", { exact: true }).fill("app");
-  await deny.getByLabel("never reach", { exact: true }).fill("subnet:printer");
-  await deny.getByLabel("on", { exact: true }).fill("631");
+  await deny.getByLabel("Source", { exact: true }).fill("app");
+  await deny.getByLabel("Destination", { exact: true }).fill("subnet:printer");
+  await deny.getByLabel("Ports", { exact: true }).fill("631");
   await deny.getByLabel("Name").fill("no-print");
   await effect(deny)
     .getByText(/web loses access to .*(printer|192\.168\.7\.77).* on tcp\/631/)
     .waitFor();
   await shot("access-subnet-rule");
   await deny.getByRole("button", { name: "Add rule" }).click();
-  await live(rule("tag app 1 machine never reach subnet printer on tcp/631"));
+  await live(rule("tag app 1 machine may not reach subnet printer on tcp/631"));
   await keepChange();
   complaints.splice(0, Infinity, ...complaints.filter((text) => !text.includes("status of 400")));
 });
@@ -271,15 +271,15 @@ step("a route leads to who can reach it, and questions take subnets", async () =
   await menu("Networks").click();
   await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
   await page
-    .getByRole("region", { name: "May reach subnet 192.168.7.0/24 + network prod" })
+    .getByRole("region", { name: "Access to subnet 192.168.7.0/24 + network prod" })
     .getByRole("link", { name: "ci" })
     .waitFor();
   await page.getByRole("link", { name: "Who can reach printer" }).click();
-  const reach = page.getByRole("region", { name: "May reach subnet printer" });
+  const reach = page.getByRole("region", { name: "Access to subnet printer" });
   const web = reach.getByRole("listitem").filter({ hasText: "web on all ports but tcp/631" });
   await web.getByRole("link", { name: "no-print" }).waitFor();
   await axeCheck(page, "access-who", shot);
-  await ask("can web reach subnet:printer on tcp/631?", "No, not on tcp/631. Rule no-print closes it.");
+  await ask("can web reach subnet:printer on tcp/631?", "No, not on tcp/631. Rule no-print denies it.");
   await page.keyboard.press("Escape");
   const goTo = await ask("why can web not reach 192.168.7.77 on tcp/631?", /does not reach/);
   await goTo.getByRole("option", { name: /does not reach/ }).click();
@@ -289,7 +289,7 @@ step("a route leads to who can reach it, and questions take subnets", async () =
     .first()
     .waitFor();
   await page
-    .getByRole("region", { name: "It may reach" })
+    .getByRole("region", { name: "Outbound access" })
     .getByRole("link", { name: /^subnet / })
     .first()
     .waitFor();
@@ -340,7 +340,7 @@ step("who may only look finds no buttons", async () => {
   await page.getByRole("button", { name: "Log out" }).click();
   await logIn(page, user.name, user.password, slug);
   await page.goto(`${controller.url}#/${slug}/~access`);
-  await rule("never reach").waitFor();
+  await rule("may not reach").waitFor();
   for (const name of [/^Edit/, /^Delete/, "Rule"]) assert.equal(await page.getByRole("button", { name }).count(), 0);
 });
 

@@ -7,7 +7,8 @@ const slug = `keys-${run}`;
 const password = "correct horse battery";
 let secret;
 
-const keys = (name = slug, of = page) => of.getByRole("region", { name: `Keys of ${name}` });
+const keys = (name = slug, of = page) =>
+  of.getByRole("region", { name: name ? `API keys of ${name}` : "Cluster-wide API keys" });
 const line = (name, of = page) => keys(slug, of).getByRole("listitem").filter({ hasText: name });
 const dialog = () => page.getByRole("dialog");
 const withKey = (method, path, data) =>
@@ -18,7 +19,7 @@ step("a key is created with its role and lifetime, and works", async () => {
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
   await menu("API keys").click();
-  await keys().getByText("No key yet").waitFor();
+  await keys().getByText("No API keys yet").waitFor();
   await keys().getByRole("button", { name: "New API key" }).click();
   await dialog().getByLabel("Name").fill("deploy");
   await dialog().getByText("tenantadmin").click();
@@ -40,7 +41,7 @@ step("a key is created with its role and lifetime, and works", async () => {
 step("keys that are created elsewhere appear in their own list", async () => {
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await elsewhere("POST", "/api-keys", { name: `monitor-${run}`, role: "auditor", expiresInSeconds: 86_000 });
-  await live(keys("the whole cluster").getByText(`monitor-${run}`));
+  await live(keys("").getByText(`monitor-${run}`));
   assert.equal(await line("monitor").count(), 0);
   await axeCheck(page, "api-keys", shot);
 });
@@ -51,9 +52,9 @@ step("a tenant's auditor sees only that tenant's keys, without buttons; a member
     const tab = await (await contextNew()).newPage();
     await tab.goto(`${controller.url}#/${slug}/~api-keys`);
     await logIn(tab, role, password, slug);
-    await (role === "auditor" ? line("deploy", tab) : tab.getByText("Your role may not see API keys")).waitFor();
+    await (role === "auditor" ? line("deploy", tab) : tab.getByText("Your role cannot view API keys")).waitFor();
     assert.equal(await menu("API keys", tab).count(), role === "auditor" ? 1 : 0);
-    assert.equal(await keys("the whole cluster", tab).count(), 0);
+    assert.equal(await keys("", tab).count(), 0);
     assert.equal(await tab.getByRole("main").getByRole("button").count(), 0);
     await tab.close();
   }

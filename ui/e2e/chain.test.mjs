@@ -19,7 +19,7 @@ import {
 import { until } from "./wait.mjs";
 
 const slug = `chain-${run}`;
-const question = () => page.getByRole("region", { name: "Can another machine reach it?" });
+const question = () => page.getByRole("region", { name: "Connectivity check" });
 const other = () => question().getByRole("combobox", { name: "Other machine" });
 const chain = (from, to) => question().getByRole("list", { name: `From ${from} to ${to}` });
 const link = (of, name) => of.getByRole("listitem").filter({ hasText: new RegExp(`^${name}`) });
@@ -62,10 +62,10 @@ step("one click and a name say why a machine does not reach another", async () =
   await page.keyboard.press("Enter");
   await question().getByText("No. ci does not reach db on tcp/5432.").waitFor();
   const rules = link(chain("ci", "db"), "Rules");
-  await rules.getByText("Broken").waitFor();
+  await rules.getByText("Failed").waitFor();
   await rules.getByText("closed, by rule db-closed").waitFor();
   await rules.getByText("name an exception in it").waitFor();
-  await link(chain("ci", "db"), "Program").getByText("Not known").waitFor();
+  await link(chain("ci", "db"), "Application").getByText("Unknown").waitFor();
   assert.equal(await page.evaluate(() => globalThis.clicks), 1);
   await axeCheck(page, "chain", shot);
 });
@@ -93,7 +93,7 @@ step("the picture goes down on a phone, and to the right on a desk", async () =>
 });
 
 step("one click turns the question round, and the address has it", async () => {
-  await question().getByRole("button", { name: "Turn round" }).click();
+  await question().getByRole("button", { name: "Swap direction" }).click();
   await link(chain("db", "ci"), "Rules").getByText("open, by rule within-cvlan").waitFor();
   await page.waitForURL(/\/prod\/db\?to=ci&port=tcp%2F5432$/);
   await page.reload();
@@ -103,7 +103,7 @@ step("one click turns the question round, and the address has it", async () => {
 
 step("the chain mends while it is looked at", async () => {
   await open("db", "?from=ci&port=tcp/5432");
-  await link(chain("ci", "db"), "Rules").getByText("Broken").waitFor();
+  await link(chain("ci", "db"), "Rules").getByText("Failed").waitFor();
   await elsewhere("PATCH", `/tenants/${slug}/policy`, { removeRules: ["db-closed"] });
   await live(link(chain("ci", "db"), "Rules").getByText("OK"));
   await elsewhere("PATCH", `/tenants/${slug}/nodes/db`, { status: "disabled" });
@@ -130,7 +130,7 @@ step("everything works with the keyboard alone", async () => {
   await page.keyboard.press("Control+a");
   await page.keyboard.type("tcp/5432");
   await question().getByText("No. db does not reach db-2 on tcp/5432.").waitFor();
-  await tabTo("Turn round");
+  await tabTo("Swap direction");
   await page.keyboard.press("Enter");
   await question().getByText("No. db-2 does not reach db on tcp/5432.").waitFor();
   // The browser itself reports the refused port.
@@ -157,7 +157,7 @@ step("the field at the top leads to the chain", async () => {
   await shot("chain-asked");
   await page.keyboard.press("Enter");
   await page.waitForURL(/\/prod\/db\?from=ci&port=tcp%2F22$/);
-  await link(chain("ci", "db"), "db").getByText("Broken").waitFor();
+  await link(chain("ci", "db"), "db").getByText("Failed").waitFor();
 });
 
 step("nothing was blocked, and there were no errors", () => {

@@ -26,7 +26,7 @@ step("the deletion of a machine names its rules and groups, and the rule keeps i
   await dialog.getByRole("button", { name: "Delete machine" }).click();
   await dialog.waitFor({ state: "detached" });
   await page.goto(`${controller.url}#/${slug}/~access`);
-  await live(page.getByRole("listitem").filter({ hasText: "never reach db (deleted)" }));
+  await live(page.getByRole("listitem").filter({ hasText: "may not reach db (deleted)" }));
 });
 
 step("the deletion of a user offers to revoke the user's API key", async () => {
@@ -35,7 +35,7 @@ step("the deletion of a user offers to revoke the user's API key", async () => {
   const login = await page.request.post(`${origin}/api/v1/auth/login`, { data: { ...ada, tenant: slug } });
   const headers = { Authorization: `Bearer ${(await login.json()).accessToken}` };
   await page.request.post(`${origin}/api/v1${tenant}/api-keys`, { headers, data: { name: "ci", role: "member" } });
-  await page.goto(`${controller.url}#/${slug}/~people`);
+  await page.goto(`${controller.url}#/${slug}/~users`);
   await page.getByRole("button", { name: "Delete ada" }).click();
   const dialog = page.getByRole("dialog", { name: "Delete ada?" });
   await dialog.getByText("API key ci (member)").waitFor();

@@ -156,8 +156,8 @@ step("a phone is added: its settings as a QR code, a text and a file, its privat
   await dialog("Add a device to prod").getByLabel("Name").fill("phone");
   await shot("device-add");
   await page.keyboard.press("Enter");
-  const settings = dialog("Settings of phone");
-  await settings.getByRole("img", { name: "QR code with the settings of phone" }).waitFor();
+  const settings = dialog("Configuration of phone");
+  await settings.getByRole("img", { name: "QR code with the configuration of phone" }).waitFor();
   const text = await settings.locator("code").textContent();
   const [, privateKey = ""] = /^PrivateKey = (\S{43}=)$/m.exec(text) ?? [];
   const { items } = await elsewhere("GET", `/tenants/${slug}/nodes`);
@@ -178,7 +178,7 @@ Address = ${ipv4}/24, ${ipv6}/64`,
   await shot("device");
   const [download] = await Promise.all([
     page.waitForEvent("download"),
-    settings.getByRole("button", { name: "Save phone.conf" }).click(),
+    settings.getByRole("button", { name: "Download phone.conf" }).click(),
   ]);
   assert.equal(download.suggestedFilename(), "phone.conf");
   assert.equal(readFileSync(await download.path(), "utf8"), text);
@@ -191,8 +191,8 @@ Address = ${ipv4}/24, ${ipv6}/64`,
 step("a device's settings are there again later, without its key", async () => {
   await page.goto(`${controller.url}#/${slug}`);
   await page.getByRole("row").getByRole("link", { name: "phone" }).click();
-  await details("phone").getByRole("button", { name: "Show for WireGuard" }).click();
-  const settings = dialog("Settings of phone");
+  await details("phone").getByRole("button", { name: "Show configuration" }).click();
+  const settings = dialog("Configuration of phone");
   await settings.getByText(/^PrivateKey = \(the private half of \S{43}=\)$/m).waitFor();
   assert.equal(await settings.getByRole("img").count(), 0, "no QR code without a key");
   await shot("device-again");
@@ -206,8 +206,8 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
   await details("phone").getByRole("status").getByText("Config outdated").waitFor();
   await details("phone").getByRole("button", { name: "New key" }).click();
   await dialog("Issue a new key for phone?").getByRole("button", { name: "Replace the key" }).click();
-  const settings = dialog("Settings of phone");
-  await settings.getByRole("img", { name: "QR code with the settings of phone" }).waitFor();
+  const settings = dialog("Configuration of phone");
+  await settings.getByRole("img", { name: "QR code with the configuration of phone" }).waitFor();
   const text = await settings.locator("code").textContent();
   assert.match(text, /^# scanner$/m);
   assert.equal(publicHalf(/^PrivateKey = (\S+)$/m.exec(text)[1]), (await read()).wgPublicKey);
@@ -216,7 +216,7 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
 
   await elsewhere("PATCH", `/tenants/${slug}/nodes/scanner`, { status: "disabled" });
   await details("phone").getByText("Outdated: peers", { exact: true }).waitFor();
-  await details("phone").getByRole("button", { name: "Show for WireGuard" }).click();
+  await details("phone").getByRole("button", { name: "Show configuration" }).click();
   await settings.getByRole("button", { name: "Mark as current" }).click();
   await settings.getByRole("button", { name: "Marked as current" }).waitFor();
   await settings.getByRole("button", { name: "Done" }).click();
@@ -259,8 +259,8 @@ step("a browser that makes no keys asks for one; with many peers there is a file
   await page.getByRole("button", { name: "Add device" }).click();
   await dialog("Add a device to prod").getByLabel("Name").fill("tablet");
   await page.keyboard.press("Enter");
-  const settings = dialog("Settings of tablet");
-  await settings.getByText("With 33 other machines, the settings are too long for a QR code").waitFor();
+  const settings = dialog("Configuration of tablet");
+  await settings.getByText("With 33 other machines, the configuration is too long for a QR code").waitFor();
   await shot("device-many");
   await settings.getByRole("button", { name: "Done" }).click();
 
@@ -269,7 +269,7 @@ step("a browser that makes no keys asks for one; with many peers there is a file
   });
   await page.getByRole("button", { name: "Add device" }).click();
   const add = dialog("Add a device to prod");
-  await add.getByText("This browser cannot make keys for WireGuard").waitFor();
+  await add.getByText("This browser cannot generate WireGuard keys").waitFor();
   await add.getByLabel("Name").fill("router");
   await until(async () =>
     assert(await add.getByRole("button", { name: "Add device" }).isDisabled(), "not without a key"),
@@ -281,7 +281,7 @@ step("a browser that makes no keys asks for one; with many peers there is a file
   const own = wgKey();
   await add.getByLabel("Public key").fill(own);
   await page.keyboard.press("Enter");
-  await dialog("Settings of router").getByText(`PrivateKey = (the private half of ${own})`).waitFor();
+  await dialog("Configuration of router").getByText(`PrivateKey = (the private half of ${own})`).waitFor();
   await page.keyboard.press("Escape");
 });
 

@@ -34,11 +34,11 @@ step("the second controller dies: a phone says so on the first page, until it is
   const alerts = page.getByRole("region", { name: "Cluster alerts" });
   await title("Machines").waitFor();
   await other.kill();
-  await alerts.getByText("m2 is not reachable.").waitFor();
+  await alerts.getByText("m2 is unreachable.").waitFor();
   await fitsWidth();
   await shot("phone-member-lost");
   await other.start();
-  await alerts.getByText("m2 is not reachable.").waitFor({ state: "detached" });
+  await alerts.getByText("m2 is unreachable.").waitFor({ state: "detached" });
   await page.setViewportSize({ width: 1440, height: 900 });
   await page.goto(`${controller.url}#/${slug}/prod`);
 });

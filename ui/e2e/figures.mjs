@@ -100,7 +100,7 @@ try {
   await page.getByLabel("Name").fill(controller.user);
   await page.getByLabel("Password").fill(controller.password);
   await page.keyboard.press("Enter");
-  const first = page.getByText("No machine is in net yet");
+  const first = page.getByText("No machines in net yet");
   await first.waitFor();
   await figure("page_first_rows", async () => {
     await page.goto(`${controller.url}#/few`);

@@ -59,7 +59,7 @@ step("it plays the gateway of a CVLAN", async () => {
   await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.77.0.0/24" });
   await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "db", wgPublicKey: wgKey() });
   await page.goto(`${controller.url}#/${slug}/office`);
-  await about().getByRole("button", { name: "Set a gateway" }).click();
+  await about().getByRole("button", { name: "Set gateway" }).click();
   await dialog("Gateway of office").getByLabel("Vrouter").selectOption(edge);
   await shot("gateway-set");
   await dialog("Gateway of office").getByRole("button", { name: "Set gateway" }).click();
@@ -71,12 +71,12 @@ step("a phone has the gateway as its only peer, and counts at once", async () =>
   await page.getByRole("button", { name: "Add device" }).click();
   await dialog("Add a device to office").getByLabel("Name").fill("phone");
   await page.keyboard.press("Enter");
-  const text = await dialog("Settings of phone").locator("code").textContent();
+  const text = await dialog("Configuration of phone").locator("code").textContent();
   assert.deepEqual(text.match(/^Endpoint = .*$/gm), [`Endpoint = ${endpoint}`]);
   assert.match(text, /^DNS = 10\.77\.0\.254, office\.internal$/m);
-  await dialog("Settings of phone").getByRole("button", { name: "Done" }).click();
+  await dialog("Configuration of phone").getByRole("button", { name: "Done" }).click();
   await live(about().getByText("1 device behind it"));
-  await live(about().getByRole("region", { name: "Ways in" }).getByText("carries 1 device"));
+  await live(about().getByRole("region", { name: "Gateway" }).getByText("serves 1 device"));
 });
 
 step("a site takes a gateway with VPP, which the dialog says", async () => {
@@ -85,7 +85,7 @@ step("a site takes a gateway with VPP, which the dialog says", async () => {
   const add = dialog(`New site in ${slug}`);
   await add.getByLabel("Name").fill("berlin");
   await add.getByLabel("Public address of the site's router").fill("203.0.113.9");
-  await add.getByLabel("Network of the site").fill("10.99.0.0/24");
+  await add.getByLabel("Remote subnet").fill("10.99.0.0/24");
   await add.getByRole("button", { name: "Add site" }).click();
   await add.getByRole("alert").getByText("vrouter_without_vpp").waitFor();
   await shot("site-refused");
@@ -102,8 +102,8 @@ step("an older device changes to the gateway, and back", async () => {
   await page.getByRole("row").getByRole("link", { name: "db" }).click();
   const details = page.getByRole("region", { name: "Machine db" });
   for (const [action, back] of [
-    ["Use the gateway", "Leave the gateway"],
-    ["Leave the gateway", "Use the gateway"],
+    ["Use the gateway", "Connect directly"],
+    ["Connect directly", "Use the gateway"],
   ]) {
     await details.getByRole("button", { name: action }).click();
     await shot("gateway-use");
@@ -117,8 +117,8 @@ step("a vrouter is drained, and may play gateways again", async () => {
   await page.goto(`${controller.url}#/~vrouters`);
   await line().getByRole("button", { name: edge, expanded: false }).click();
   for (const [open, action, then] of [
-    ["Drain", "Drain vrouter", "draining: its gateways move"],
-    ["End draining", "End draining", "joined"],
+    ["Drain", "Drain vrouter", "draining: its gateways fail over"],
+    ["Stop draining", "Stop draining", "joined"],
   ]) {
     await line().getByRole("button", { name: open, exact: true }).click();
     await shot("vrouter-drain");
@@ -151,12 +151,12 @@ step("nothing scrolls sideways in windows of any width", async () => {
 });
 
 step("taking the gateway away names the devices that lose their way", async () => {
-  await about().getByRole("button", { name: "Take the gateway away" }).click();
-  const unset = dialog("Take the gateway of office away?");
+  await about().getByRole("button", { name: "Remove gateway" }).click();
+  const unset = dialog("Remove the gateway of office?");
   await unset.getByText("Devices that lose their only path into the network: phone.").waitFor();
   await shot("gateway-unset");
-  await unset.getByRole("button", { name: "Take it away" }).click();
-  await live(about().getByRole("button", { name: "Set a gateway" }));
+  await unset.getByRole("button", { name: "Remove gateway" }).click();
+  await live(about().getByRole("button", { name: "Set gateway" }));
   await live(said("took the gateway of office away"));
 });
 

@@ -32,7 +32,7 @@ step("a tenant with machines and users", async () => {
   await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
   await elsewhere("POST", `/tenants/${slug}/users`, { name: "bob", role: "member", password: "correct horse battery" });
   await logIn(page, controller.user, controller.password);
-  await groups().getByText("A group names machines and users").waitFor();
+  await groups().getByText("A group is a named set of machines and users").waitFor();
 });
 
 step("a group is made of nodes and users that exist", async () => {
@@ -102,7 +102,7 @@ step("on a phone nothing scrolls sideways", async () => {
 
 step("a group is deleted, and its members stay", async () => {
   await group("eu").getByRole("button", { name: "Delete group eu" }).click();
-  await dialog("Delete group eu?").getByText("Its 3 machines stay").waitFor();
+  await dialog("Delete group eu?").getByText("Its 3 machines are not deleted").waitFor();
   await dialog("Delete group eu?").getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog("Delete group eu?").getByRole("button", { name: "Delete group" }).click();
   await live(group("eu"), { state: "detached" });

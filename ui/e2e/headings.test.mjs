@@ -9,9 +9,9 @@ const PAGES = [
   "/~access",
   "/~access?show=groups",
   "/~access?show=subnets",
-  "/~people",
+  "/~users",
   "/~api-keys",
-  "/~changes",
+  "/~events",
   "/nowhere",
 ];
 
@@ -25,7 +25,7 @@ step("headings do not skip a level, before there is a tenant", async () => {
   await page.goto(controller.url);
   await logIn(page, controller.user, controller.password);
   await page.getByRole("heading", { level: 1 }).waitFor();
-  for (const path of ["", "~cluster", "~vrouters", "~people", "~changes", "nowhere"]) await check(path);
+  for (const path of ["", "~cluster", "~vrouters", "~users", "~events", "nowhere"]) await check(path);
 });
 
 step("nor on the pages of a tenant, be it full or empty", async () => {

@@ -23,9 +23,9 @@ const PAGES = [
   "/~networks",
   "/~access",
   "/~access?show=groups",
-  "/~people",
+  "/~users",
   "/~api-keys",
-  "/~changes",
+  "/~events",
 ];
 const STOPS_MAX = 150;
 
@@ -98,7 +98,7 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
     for (const button of await buttons.all()) {
       const name = ((await button.getAttribute("aria-label")) ?? (await button.textContent())).trim();
       // These open a form in their place, or none. Column headers only sort, and list items expand.
-      if (/^(Copy|Raw record|Rule$|(Edit|Delete) within)/.test(name)) continue;
+      if (/^(Copy|Event JSON|Rule$|(Edit|Delete) within)/.test(name)) continue;
       await button.focus();
       await page.keyboard.press("Enter");
       const dialog = page.locator("dialog:modal");

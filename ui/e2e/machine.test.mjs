@@ -29,7 +29,7 @@ step("the menu counts the machines, until it has to count faults", async () => {
   agent = await agentStart("nas", secret);
   await page.getByRole("row").filter({ hasText: "nas" }).getByText("Works", { exact: true }).waitFor();
   await agent.stopProgram("cvland");
-  await menu("Machines").getByRole("img", { name: "1 need you" }).waitFor();
+  await menu("Machines").getByRole("img", { name: "1 needs attention" }).waitFor();
   assert.equal(await menu("Machines").textContent(), "Machines1");
 });
 
@@ -41,8 +41,8 @@ step("its fault names the remedy, and no error number", async () => {
 });
 
 step("its own routes, groups and history follow the log", async () => {
-  await section("Routes").getByText("It routes no subnet.").waitFor();
-  await section("Groups").getByText("It is in no group.").waitFor();
+  await section("Routes").getByText("Not a subnet router or exit node.").waitFor();
+  await section("Groups").getByText("Not in any group.").waitFor();
   await lines("History").first().waitFor();
   await elsewhere("POST", `${tenant}/groups`, { name: "others", nodes: ["a"] });
   await elsewhere("POST", `${tenant}/groups`, { name: "storage", description: "File servers", nodes: ["nas"] });
@@ -60,7 +60,7 @@ step("its own routes, groups and history follow the log", async () => {
   await section("History").scrollIntoViewIfNeeded();
   await axeCheck(page, "machine", shot);
   await elsewhere("PATCH", `${tenant}/groups/storage`, { removeNodes: ["nas"] });
-  await live(section("Groups").getByText("It is in no group."));
+  await live(section("Groups").getByText("Not in any group."));
 });
 
 step("a role that may not read the log sees routes and groups, and no history", async () => {
@@ -71,6 +71,6 @@ step("a role that may not read the log sees routes and groups, and no history", 
   await logIn(tab, rita.name, rita.password, slug);
   await title("a", tab).waitFor();
   await section("Groups", tab).getByText("others").waitFor();
-  await section("Routes", tab).getByText("It routes no subnet.").waitFor();
+  await section("Routes", tab).getByText("Not a subnet router or exit node.").waitFor();
   assert.equal(await section("History", tab).count(), 0);
 });

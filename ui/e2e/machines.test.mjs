@@ -75,8 +75,8 @@ step("a word that lacks its value says what to write", async () => {
 step("a view is an address with a name, until it is forgotten", async () => {
   await field().fill("tag shop");
   await page.waitForURL(/\?q=tag\+shop/);
-  await page.getByRole("button", { name: "Save as a view" }).click();
-  await page.getByRole("dialog", { name: "Save as a view" }).getByLabel("Name").fill("Shops");
+  await page.getByRole("button", { name: "Save view" }).click();
+  await page.getByRole("dialog", { name: "Save view" }).getByLabel("Name").fill("Shops");
   await page.keyboard.press("Enter");
   await views().getByRole("link", { name: "Shops 2" }).waitFor();
   await views().getByRole("link", { name: "All 4" }).click();
@@ -85,7 +85,7 @@ step("a view is an address with a name, until it is forgotten", async () => {
   await row("printer").waitFor({ state: "detached" });
   await until(async () => assert.equal(await field().inputValue(), "tag shop"));
   await shot("machines-view");
-  await views().getByRole("button", { name: "Forget the view Shops" }).click();
+  await views().getByRole("button", { name: "Delete view Shops" }).click();
   await views().getByRole("link", { name: "Shops 2" }).waitFor({ state: "detached" });
   await views().getByRole("link", { name: "All 4" }).click();
   await row("printer").waitFor();
@@ -138,7 +138,7 @@ step("Escape selects none; many are deleted only after their number was typed", 
   await remove.getByLabel("Type 4 to confirm").fill("4");
   await remove.getByText("Checking what this affects").waitFor({ state: "hidden" });
   await action.click();
-  await page.getByText(`No machine is in ${slug} yet`).waitFor();
+  await page.getByText(`No machines in ${slug} yet`).waitFor();
 });
 
 step("a group gets more members than a request may name", async () => {
@@ -159,7 +159,7 @@ step("a group gets more members than a request may name", async () => {
   await page.getByRole("region", { name: "Selected machines" }).getByRole("button", { name: "Group" }).click();
   const add = page.getByRole("dialog", { name: "Add 1,001 machines to a group" });
   await add.getByLabel("Group").selectOption("everything");
-  await add.getByRole("button", { name: "Add to the group" }).click();
+  await add.getByRole("button", { name: "Add to group" }).click();
   await add.waitFor({ state: "detached" });
   const { items } = await elsewhere("GET", `/tenants/${slug}/groups`);
   assert.deepEqual(

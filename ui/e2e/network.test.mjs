@@ -28,8 +28,8 @@ const picture = () => page.getByRole("figure");
 /** The box of a vrouter or a machine, with what it does. */
 const box = (name, does = "") => picture().getByRole("link", { name: new RegExp(`^${name} ${does}`) });
 const ifFails = (name) => page.getByRole("region", { name: `If ${name} fails` });
-const waysIn = () => page.getByRole("region", { name: "Ways in" });
-const waysOut = () => page.getByRole("region", { name: "Ways out" });
+const waysIn = () => page.getByRole("region", { name: "Gateway" });
+const waysOut = () => page.getByRole("region", { name: "Routes" });
 
 after(async () => {
   for (const vrouter of vrouters.values()) await vrouter.stop();
@@ -50,9 +50,9 @@ step("a network has a gateway that two vrouters play", async () => {
   await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
   await logIn(page, controller.user, controller.password);
   await title("office").waitFor();
-  await box(two, "stands by").waitFor();
+  await box(two, "is on standby").waitFor();
   await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "phone", wgPublicKey: wgKey() });
-  await live(box(one, "carries 1 device"));
+  await live(box(one, "serves 1 device"));
   await shot("network-gateway");
 });
 
@@ -79,18 +79,18 @@ step("the keyboard alone is enough", async () => {
   await page.keyboard.press("Tab");
   await shot("network-keyboard");
   await page.keyboard.press("Enter");
-  await ifFails(two).getByText(`${one} goes on. Nothing is left to take over`).waitFor();
+  await ifFails(two).getByText(`${one} stays active, with no standby left`).waitFor();
   await page.keyboard.press("Escape");
   await ifFails(two).waitFor({ state: "detached" });
 });
 
-step("the second vrouter dies, and the page says that it could not take over", async () => {
+step("the second vrouter dies, and the page says that it is not ready for failover", async () => {
   await box(one).click();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
   await vrouters.get(two).kill();
-  await box(two, "could not take over").waitFor();
-  await ifFails(one).getByText("1 device is cut off").waitFor();
-  await waysIn().getByText(`Works. If ${one} fails now, 1 device is cut off.`).waitFor();
+  await box(two, "is not ready for failover").waitFor();
+  await ifFails(one).getByText("1 device loses connectivity").waitFor();
+  await waysIn().getByText(`Online. If ${one} fails now, 1 device loses connectivity.`).waitFor();
   await shot("network-standby-dead");
   vrouters.get(two).start();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
@@ -98,11 +98,11 @@ step("the second vrouter dies, and the page says that it could not take over", a
 
 step("the first vrouter dies, and what the page has said comes true", async () => {
   await vrouters.get(one).kill();
-  await box(two, "carries 1 device").waitFor();
-  await waysIn().getByText(`Works, but devices behind NAT wait for ${one}.`).waitFor();
-  await ifFails(one).getByText(`Nothing changes: ${one} could not take over`).waitFor();
+  await box(two, "serves 1 device").waitFor();
+  await waysIn().getByText(`Online, but devices behind NAT depend on ${one}.`).waitFor();
+  await ifFails(one).getByText(`No effect: ${one} is not ready for failover`).waitFor();
   await vrouters.get(two).kill();
-  await waysIn().getByText("It does not work: 1 device is cut off.").waitFor();
+  await waysIn().getByText("Down: 1 device loses connectivity.").waitFor();
   await shot("network-dead");
 });
 
@@ -149,11 +149,11 @@ step("routers, exits and sites are on the other side, and a broken way says so",
   await answerWith("sites", [site]);
   await page.goto(`${controller.url}#/${slug}/office`);
   await page.reload();
-  await box("nas", "could not take over").waitFor();
-  await box("nas-2", "carries it").waitFor();
+  await box("nas", "is not ready for failover").waitFor();
+  await box("nas-2", "is active").waitFor();
   await shot("network-ways");
   await box("nas-2").click();
-  await ifFails("nas-2").getByText("Berlin: No machine gets there.").waitFor();
+  await ifFails("nas-2").getByText("Berlin: The subnet becomes unreachable.").waitFor();
   await ifFails("nas-2").getByText(`nas: ${fault.detail}`).waitFor();
   await shot("network-ways-fail");
   await axeCheck(page, "network", shot);
@@ -169,9 +169,9 @@ step("a large network stays readable, and a phone has only the list", async () =
   ]);
   await page.goto(`${controller.url}#/${slug}/office`);
   await page.reload();
-  await picture().getByText("The list below has 195 more networks").waitFor();
-  await box("router-7", "1 of 5 cut off").waitFor();
-  await box("exit-fra", "carries it").waitFor();
+  await picture().getByText("The list below has 195 more routes").waitFor();
+  await box("router-7", "1 of 5 routes down").waitFor();
+  await box("exit-fra", "is active").waitFor();
   await until(async () => assert.equal(await waysOut().getByText("172.16.").count(), 200));
   const { height } = await picture().boundingBox();
   assert(height < 450, `the picture is ${height} pixels high`);

@@ -102,7 +102,7 @@ step("a CVLAN created on the page is among the networks and the changes", async 
   await dialog.getByLabel("IPv4 range").fill("10.77.0.0/24");
   await dialog.getByRole("button", { name: "Create network" }).click();
   await title("prod").waitFor();
-  await page.getByText("No machine is in prod yet").waitFor();
+  await page.getByText("No machines in prod yet").waitFor();
   await live(said("created network prod, 10.77.0.0/24"));
   await menu("Networks").click();
   const line = page.getByRole("region", { name: "Networks" }).getByRole("listitem").filter({ hasText: "prod" });
@@ -130,9 +130,9 @@ step("a refusal keeps the dialog open and shows the problem", async () => {
 step("a token's text is shown once, with the machine's command", async () => {
   await page.getByRole("main").getByRole("link", { name: "prod" }).click();
   await page.getByRole("button", { name: "Add machine" }).click();
-  await page.getByRole("dialog", { name: "Let machines in" }).getByLabel("Note").fill("end to end");
-  await page.getByRole("button", { name: "Make token" }).click();
-  const dialog = page.getByRole("dialog", { name: "A machine for prod" });
+  await page.getByRole("dialog", { name: "New registration token" }).getByLabel("Note").fill("end to end");
+  await page.getByRole("button", { name: "Create token" }).click();
+  const dialog = page.getByRole("dialog", { name: "Add a machine to prod" });
   await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} >\/etc\/cvlan\/token/).waitFor();
   await shot("token");
   await dialog.getByRole("button", { name: "Done" }).click();
@@ -184,9 +184,9 @@ step("a machine that was refused is listed above the tokens", async () => {
   await menu("Machines").click();
   const needs = page.getByRole("row").filter({ hasText: "lost" });
   await needs.getByText("Refused").waitFor();
-  await page.getByRole("rowheader", { name: "Need you 1" }).waitFor();
+  await page.getByRole("rowheader", { name: "Needs attention 1" }).waitFor();
   await until(async () =>
-    assert.equal(await menu("Machines").getByRole("img", { name: "1 need you" }).count(), 1, "the menu says so"),
+    assert.equal(await menu("Machines").getByRole("img", { name: "1 needs attention" }).count(), 1, "the menu says so"),
   );
   await shot("machines-refused");
 });
@@ -223,9 +223,9 @@ step(
 );
 
 step("an event opens to its JSON, and the things in its sentence lead to their places", async () => {
-  await menu("Changes").click();
+  await menu("Events").click();
   const line = said("added device printer to prod", page);
-  const record = line.getByRole("button", { name: /^Raw record/ });
+  const record = line.getByRole("button", { name: /^Event JSON/ });
   await record.click();
   const event = JSON.parse(await line.locator("pre").textContent());
   assert.equal(event.node.created.name, "printer");
@@ -242,13 +242,13 @@ step("an event opens to its JSON, and the things in its sentence lead to their p
 });
 
 step("the changes are filtered by words, which stand in the address", async () => {
-  const lines = page.getByRole("region", { name: "Changes" }).getByRole("article");
+  const lines = page.getByRole("region", { name: "Events" }).getByRole("article");
   await lines.nth(1).waitFor();
   await page.keyboard.press("/");
   await page.keyboard.type("printer");
   await lines.nth(1).waitFor({ state: "detached" });
   await until(async () => assert.equal(await lines.count(), 1));
-  await page.waitForURL(/~changes\?q=printer$/);
+  await page.waitForURL(/~events\?q=printer$/);
   await shot("changes");
   await page.reload();
   await said("printer", page).waitFor();
@@ -279,34 +279,34 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
 
 /** A member's row in the table of the cluster's page. */
 const memberRow = (name) =>
-  page.getByRole("table", { name: "Members of the cluster" }).getByRole("row").filter({ hasText: name });
+  page.getByRole("table", { name: "Cluster members" }).getByRole("row").filter({ hasText: name });
 
 step("the cluster of one says what three would bring", async () => {
   await menu("Controllers").click();
   await title("Controllers").waitFor();
   const quorum = page.getByRole("region", { name: "Quorum" });
-  await quorum.getByText("A single member, which may not fail").waitFor();
+  await quorum.getByText("Single controller, no high availability").waitFor();
   await quorum.getByText("founder is the leader in term").waitFor();
-  await page.getByRole("img", { name: /^A single member.* founder leader\.$/ }).waitFor();
+  await page.getByRole("img", { name: /^Single controller.* founder leader\.$/ }).waitFor();
   await memberRow("founder").getByText("leader", { exact: true }).waitFor();
-  await page.getByRole("heading", { name: "What three members bring" }).waitFor();
+  await page.getByRole("heading", { name: "Set up high availability" }).waitFor();
   await until(async () =>
-    assert(await page.getByRole("button", { name: "Hand over leadership" }).isDisabled(), "there is no other voter"),
+    assert(await page.getByRole("button", { name: "Transfer leadership" }).isDisabled(), "there is no other voter"),
   );
   await shot("cluster");
 });
 
 step("a member is added: its join token is shown once, with the line that starts it", async () => {
-  await page.getByRole("button", { name: "Add member" }).first().click();
-  const dialog = page.getByRole("dialog", { name: "Add a member" });
+  await page.getByRole("button", { name: "Add controller" }).first().click();
+  const dialog = page.getByRole("dialog", { name: "Add a controller" });
   await dialog.getByLabel("Name").fill("m2");
   await dialog.getByText("1 day").click();
-  await dialog.getByRole("button", { name: "Make join token" }).click();
+  await dialog.getByRole("button", { name: "Create join token" }).click();
   const started = page.getByRole("dialog", { name: "Start m2" });
   await started
     .getByText(/CVLAN_JOIN_TOKEN=cvm_[A-Za-z0-9_-]{60,} \\\s+cvlan-api [\s\S]*--advertise-cluster HOST:8445/)
     .waitFor();
-  await started.getByLabel("Address of m2 for the other members").fill("m2.example");
+  await started.getByLabel("Address of m2 for the other controllers").fill("m2.example");
   await started
     .getByText(/--advertise-node https:\/\/m2\.example:8444 \\\s+--advertise-cluster m2\.example:8445$/)
     .waitFor();
@@ -318,15 +318,15 @@ step("a member is added: its join token is shown once, with the line that starts
 
 step("who is admitted and has not joined is listed, drawn and said aloud", async () => {
   // The log does not contain the state of Raft, so this page polls.
-  await memberRow("m2").getByText("expected", { exact: true }).waitFor();
+  await memberRow("m2").getByText("pending", { exact: true }).waitFor();
   await memberRow("m2")
     .getByText(/^its join token is valid for 2[34]h$/)
     .waitFor();
-  await page.getByRole("img", { name: /founder leader; m2 expected\.$/ }).waitFor();
+  await page.getByRole("img", { name: /founder leader; m2 pending\.$/ }).waitFor();
   await page
     .getByRole("region", { name: "Alerts" })
     .getByRole("listitem")
-    .getByText("m2 is admitted and has not joined yet")
+    .getByText("m2 was added but has not joined yet")
     .waitFor();
   await live(said("admitted member m2"));
   await shot("cluster-admitted");
@@ -334,8 +334,8 @@ step("who is admitted and has not joined is listed, drawn and said aloud", async
 
 step("the last member is not removed: the dialog says so, and asks for nothing", async () => {
   await memberRow("founder").getByRole("button", { name: "Remove founder" }).click();
-  const dialog = page.getByRole("dialog", { name: "Remove member founder?" });
-  await dialog.getByText("It is the only member.").waitFor();
+  const dialog = page.getByRole("dialog", { name: "Remove controller founder?" });
+  await dialog.getByText("It is the only controller.").waitFor();
   assert.equal(await dialog.getByRole("textbox").count(), 0);
   await shot("cluster-refused");
   await dialog.getByRole("button", { name: "Close" }).last().click();
@@ -344,7 +344,7 @@ step("the last member is not removed: the dialog says so, and asks for nothing",
 step("a member is removed by keyboard, after its name was typed", async () => {
   await memberRow("m2").getByRole("button", { name: "Remove m2" }).focus();
   await page.keyboard.press("Enter");
-  const dialog = page.getByRole("dialog", { name: "Remove member m2?" });
+  const dialog = page.getByRole("dialog", { name: "Remove controller m2?" });
   await dialog.getByLabel("Type m2 to confirm").waitFor();
   await page.keyboard.type("m2");
   await page.keyboard.press("Enter");
@@ -403,16 +403,16 @@ step("a user who may only look is offered nothing else", async () => {
   await logIn(looking, "eve", password, slug);
   await menu("Networks", looking).click();
   await looking.getByRole("main").getByRole("link", { name: "prod" }).click();
-  await looking.getByText("No machine is in prod yet").waitFor();
+  await looking.getByText("No machines in prod yet").waitFor();
   await looking.getByRole("banner").getByText("Polling", { exact: true }).waitFor();
-  assert.equal(await looking.getByRole("button", { name: /New|Add|Delete|Revoke|Make/ }).count(), 0);
-  for (const name of ["Changes", "People", "Controllers", "Vrouters"]) {
+  assert.equal(await looking.getByRole("button", { name: /New|Add|Delete|Revoke|Create/ }).count(), 0);
+  for (const name of ["Events", "Users", "Controllers", "Vrouters"]) {
     assert.equal(await menu(name, looking).count(), 0, `the menu has no ${name}`);
   }
-  await looking.goto(`${controller.url}#/${slug}/~changes`);
-  await looking.getByText("Your role may not read the log").waitFor();
+  await looking.goto(`${controller.url}#/${slug}/~events`);
+  await looking.getByText("Your role cannot view events").waitFor();
   await looking.goto(`${controller.url}#/~cluster`);
-  await looking.getByText("Your role may not see the cluster").waitFor();
+  await looking.getByText("Your role cannot view the controllers").waitFor();
   await shot("readonly", looking);
   await context.close();
 });
@@ -424,9 +424,9 @@ step("an auditor of the whole cluster sees its members and changes nothing", asy
   const looking = await context.newPage();
   await looking.goto(`${controller.url}#/~cluster`);
   await logIn(looking, name, password);
-  await looking.getByRole("table", { name: "Members of the cluster" }).getByText("founder", { exact: true }).waitFor();
-  await looking.getByRole("heading", { name: "What three members bring" }).waitFor();
-  assert.equal(await looking.getByRole("button", { name: /Add|Remove|Hand over|Let / }).count(), 0);
+  await looking.getByRole("table", { name: "Cluster members" }).getByText("founder", { exact: true }).waitFor();
+  await looking.getByRole("heading", { name: "Set up high availability" }).waitFor();
+  assert.equal(await looking.getByRole("button", { name: /Add|Remove|Transfer|Promote/ }).count(), 0);
   await context.close();
 });
 
@@ -520,9 +520,9 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
   }
   // The five pages are tabs at the bottom.
   await page.goto(`${controller.url}#/${slug}`);
-  for (const name of ["Networks", "Access", "People", "Changes", "Machines"]) {
+  for (const name of ["Networks", "Access", "Users", "Events", "Machines"]) {
     await menu(name).click();
-    await title(name).waitFor();
+    await title(name === "Access" ? "Access rules" : name).waitFor();
     await fitsWidth(name);
     await shot(`phone-${name.toLowerCase()}`);
   }

@@ -28,8 +28,8 @@ let theirs;
 /** What eve logs in with. */
 let password;
 
-const people = (of = page) => of.getByRole("region", { name: "People", exact: true });
-const everywhere = () => page.getByRole("region", { name: "People of the whole cluster" });
+const people = (of = page) => of.getByRole("region", { name: "Users", exact: true });
+const everywhere = () => page.getByRole("region", { name: "Cluster-wide users" });
 const person = (name, of = page) => people(of).getByRole("listitem").filter({ hasText: name });
 const dialog = (name) => page.getByRole("dialog", { name });
 
@@ -50,8 +50,8 @@ step("a user is created in a tenant; the password that was made is shown once", 
   await tenantNew();
   await dialog("New tenant").getByLabel("Slug").fill(slug);
   await page.keyboard.press("Enter");
-  await menu("People").click();
-  await people().getByText("No user yet").waitFor();
+  await menu("Users").click();
+  await people().getByText("No users yet").waitFor();
 
   await people().getByRole("button", { name: "New user" }).click();
   const create = dialog(`New user in ${slug}`);
@@ -71,7 +71,7 @@ step("a user is created in a tenant; the password that was made is shown once", 
 
 step("she logs in with it, sees her tenant's people and not the cluster, and is told who she is", async () => {
   await logIn(theirs, "eve", password, slug);
-  await menu("People", theirs).click();
+  await menu("Users", theirs).click();
   await person("eve", theirs).getByText("you", { exact: true }).waitFor();
   assert.equal(await menu("Controllers", theirs).count(), 0);
   await person("eve", theirs).getByRole("button", { name: "Delete eve" }).click();
@@ -86,10 +86,10 @@ step("she changes her own password: a wrong one is refused, and she stays logged
   const change = own.getByRole("button", { name: "Change password" });
   await own.getByLabel("Old password").fill("not the password");
   await own.getByLabel("New password").fill(typed);
-  await own.getByLabel("Repeat it").fill("correct cow");
-  await own.getByText("Not the same.").waitFor();
+  await own.getByLabel("Confirm password").fill("correct cow");
+  await own.getByText("Passwords do not match.").waitFor();
   await until(async () => assert(await change.isDisabled()));
-  await own.getByLabel("Repeat it").fill(typed);
+  await own.getByLabel("Confirm password").fill(typed);
   await change.click();
   assert.equal(await own.getByRole("alert").locator("code").textContent(), "password_wrong");
   await shot("people-own-password", theirs);
@@ -116,9 +116,9 @@ step("another role logs her out, and then she may only look", async () => {
 
   await ended();
   await logIn(theirs, "eve", typed, slug);
-  await theirs.getByText("Your role may not see the people").waitFor();
+  await theirs.getByText("Your role cannot view users").waitFor();
   assert.equal(await people(theirs).count(), 0);
-  assert.equal(await menu("Changes", theirs).count(), 0);
+  assert.equal(await menu("Events", theirs).count(), 0);
   assert.equal(await theirs.getByRole("button", { name: /New |Delete/ }).count(), 0);
   await shot("people-readonly", theirs);
 });
@@ -126,16 +126,16 @@ step("another role logs her out, and then she may only look", async () => {
 step("a new password logs her out, and is good", async () => {
   await person("eve").getByRole("button", { name: "New password for eve" }).click();
   const reset = dialog("New password for eve");
-  await reset.getByText("Type it").click();
+  await reset.getByText("Enter manually").click();
   await reset.getByLabel("New password").fill(`${typed} staple`);
-  await reset.getByLabel("Repeat it").fill(`${typed} staple`);
+  await reset.getByLabel("Confirm password").fill(`${typed} staple`);
   await shot("people-reset");
   await page.keyboard.press("Enter");
   await reset.waitFor({ state: "detached" });
   await live(said("changed the password of eve"));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
-  await title("People", theirs).waitFor();
+  await title("Users", theirs).waitFor();
 });
 
 step("in light and on a phone all of it is in sight", async () => {
@@ -144,7 +144,7 @@ step("in light and on a phone all of it is in sight", async () => {
   await page.setViewportSize({ width: 390, height: 844 });
   await shot("people-phone");
   await people().getByRole("button", { name: "New user" }).click();
-  await dialog(`New user in ${slug}`).getByText("Type it").click();
+  await dialog(`New user in ${slug}`).getByText("Enter manually").click();
   await shot("people-phone-create");
   await fitsWidth("nothing scrolls sideways");
   await page.keyboard.press("Escape");
@@ -177,7 +177,7 @@ step("the last superadmin stays: the dialog says so, and asks for nothing", asyn
 step("a user of the whole cluster is made, and a superadmin changes the own password too", async () => {
   if (!controller.kill) return;
   await everywhere().getByRole("button", { name: "New user" }).click();
-  const create = dialog("New user of the whole cluster");
+  const create = dialog("New cluster-wide user");
   await create.getByLabel("Name").fill("watcher");
   await create.getByRole("button", { name: "Create user" }).click();
   await dialog("watcher can log in").getByRole("button", { name: "Done" }).click();
@@ -187,14 +187,14 @@ step("a user of the whole cluster is made, and a superadmin changes the own pass
   const own = dialog("Change your password");
   await page.keyboard.type(controller.password);
   await own.getByLabel("New password").fill(typed);
-  await own.getByLabel("Repeat it").fill(typed);
+  await own.getByLabel("Confirm password").fill(typed);
   await page.keyboard.press("Enter");
   await own.waitFor({ state: "detached" });
   // It ends the other sessions of the user.
   await changes.getByText("Your session has ended").waitFor();
   await page.reload();
   await everywhere().getByText("watcher", { exact: true }).waitFor();
-  await page.goto(`${controller.url}#/~changes`);
+  await page.goto(`${controller.url}#/~events`);
   await live(said("changed their own password", page));
 });
 

@@ -83,7 +83,7 @@ step("a network with a gateway, a phone and machines, of which one was refused",
 });
 
 question("What does not work?", 0, async () => {
-  await page.getByRole("rowheader", { name: "Need you 1" }).waitFor();
+  await page.getByRole("rowheader", { name: "Needs attention 1" }).waitFor();
   await page.getByRole("row").filter({ hasText: "lost" }).getByText("Refused").waitFor();
 });
 
@@ -103,13 +103,13 @@ question("Is Mara's phone connected?", 1, async () => {
 
 question("Who may reach the database?", 1, async () => {
   await machine("db").click();
-  const reached = page.getByRole("region", { name: "May reach it" });
+  const reached = page.getByRole("region", { name: "Inbound access" });
   await reached.getByRole("listitem").filter({ hasText: "laptop" }).waitFor();
 });
 
 question("What changed yesterday?", 1, async () => {
-  await menu("Changes").click();
-  await page.getByRole("region", { name: "Changes" }).getByText("added device").first().waitFor();
+  await menu("Events").click();
+  await page.getByRole("region", { name: "Events" }).getByText("added device").first().waitFor();
 });
 
 question("How do I add a machine?", 1, async () => {
@@ -117,9 +117,9 @@ question("How do I add a machine?", 1, async () => {
   const script = new URL("../../deploy/package/machine.sh", import.meta.url);
   if (controller.installDir) cpSync(script, join(controller.installDir, "machine.sh"));
   await page.getByRole("button", { name: "Add machine" }).click();
-  await page.getByRole("dialog", { name: "Let machines in" }).waitFor();
+  await page.getByRole("dialog", { name: "New registration token" }).waitFor();
   await page.keyboard.press("Enter");
-  const made = page.getByRole("dialog", { name: "A machine for office" });
+  const made = page.getByRole("dialog", { name: "Add a machine to office" });
   await made.getByText(/^\$ true; for u in 'https:.*curl .*\/install\/machine\.sh.* echo cvj_\S+ \| sh -c/).waitFor();
 });
 
@@ -135,7 +135,7 @@ question("Would the second gateway take over?", 1, async () => {
   await page.keyboard.type("office");
   await page.getByRole("option", { name: `${slug} / office`, selected: true }).waitFor();
   await page.keyboard.press("Enter");
-  await page.getByRole("region", { name: "Ways in" }).getByText(`If ${one} fails, ${two} takes over`).waitFor();
+  await page.getByRole("region", { name: "Gateway" }).getByText(`If ${one} fails, ${two} takes over`).waitFor();
 });
 
 /** As if two machines had agents, one of them an earlier version. */
@@ -157,7 +157,7 @@ async function withVersions(versions) {
 step("some machines have an earlier version", () => withVersions({ db: "0.2.0", ci: "0.1.0" }));
 
 question("Which machines are old?", 1, async () => {
-  await page.getByRole("navigation", { name: "Views" }).getByRole("link", { name: "Old version 1" }).click();
+  await page.getByRole("navigation", { name: "Views" }).getByRole("link", { name: "Update available 1" }).click();
   await row("ci").waitFor();
   await row("db").waitFor({ state: "detached" });
 });

@@ -39,10 +39,10 @@ step("a tenant with a network", async () => {
 for (const [kind, ...form] of [
   ["a private key", `${slug}/lab`, "Add device", "phone"],
   ["a machine's token", `${slug}/lab`, "Add machine"],
-  ["a password", `${slug}/~people`, "New user", "bob"],
+  ["a password", `${slug}/~users`, "New user", "bob"],
   ["an API key", `${slug}/~api-keys`, "New API key", "ci"],
   ["a vrouter's token", "~vrouters", /^Add.* vrouter/, `edge-${run}`],
-  ["a controller's token", "~cluster", "Add member", `m-${run}`],
+  ["a controller's token", "~cluster", "Add controller", `m-${run}`],
 ]) {
   step(`${kind}: Escape and the close button ask, and a click outside does nothing`, async () => {
     const secret = await create(...form);

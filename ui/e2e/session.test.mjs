@@ -20,7 +20,7 @@ async function tabOpen(context, url) {
 
 step("a superadmin logs in at the address of a tenant, and creates a user there", async () => {
   await elsewhere("POST", "/tenants", { slug });
-  await page.goto(`${controller.url}#/${slug}/~people`);
+  await page.goto(`${controller.url}#/${slug}/~users`);
   await page.getByLabel("Name").fill(controller.user);
   await page.getByLabel("Password").fill(controller.password);
   await page.keyboard.press("Enter");
@@ -65,7 +65,7 @@ step("with the login link the password is enough", async () => {
 
 step("a new tab has the session, and no token is stored beyond the tabs", async () => {
   second = await tabOpen(first.context(), `${controller.url}#/${slug}/~access`);
-  await title("Access", second).waitFor();
+  await title("Access rules", second).waitFor();
   const token = await second.evaluate(() => sessionStorage.getItem("cvlan.refresh"));
   assert(token && !JSON.stringify(await first.context().storageState()).includes(token));
 });
@@ -74,12 +74,12 @@ step("both tabs continue after a change of the password", async () => {
   const before = await second.evaluate(() => sessionStorage.getItem("cvlan.refresh"));
   await first.getByRole("button", { name: "Change your password" }).click();
   await first.getByLabel("Old password").fill(password);
-  for (const label of ["New password", "Repeat it"]) await first.getByLabel(label).fill(changed);
+  for (const label of ["New password", "Confirm password"]) await first.getByLabel(label).fill(changed);
   await first.keyboard.press("Enter");
   await first.getByRole("dialog").waitFor({ state: "detached" });
   await second.waitForFunction((old) => (sessionStorage.getItem("cvlan.refresh") ?? old) !== old, before);
   await second.reload();
-  await title("Access", second).waitFor();
+  await title("Access rules", second).waitFor();
 });
 
 step("a logout ends all tabs, even if the controller does not receive it", async () => {
@@ -94,7 +94,7 @@ step("a logout ends all tabs, even if the controller does not receive it", async
 step("the form remembers the tenant, a login reaches all tabs, and the session ends with the last tab", async () => {
   assert.equal(await first.getByLabel("Tenant").inputValue(), slug);
   await logIn(first, "ada", changed, slug);
-  await title("Access", second).waitFor();
+  await title("Access rules", second).waitFor();
   const context = first.context();
   for (const tab of [first, second]) await tab.close();
   await form(await tabOpen(context, controller.url)).waitFor();

@@ -32,7 +32,7 @@ export async function shot(name, of = page) {
 /** The page with the changes of the whole cluster, in a tab of its own: they have to be there without a reload. */
 export let changes;
 export const said = (text, of = changes) =>
-  of.getByRole("region", { name: "Changes" }).getByRole("article").filter({ hasText: text }).first();
+  of.getByRole("region", { name: "Events" }).getByRole("article").filter({ hasText: text }).first();
 
 /** Fills the form that is shown to people without a session. */
 export async function logIn(of, name, password, tenant = "") {
@@ -206,9 +206,9 @@ export function watchChanges() {
     // Tabs of one context share their session.
     changes = await (await contextNew({ colorScheme: "dark" })).newPage();
     changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));
-    await changes.goto(`${controller.url}#/~changes`);
+    await changes.goto(`${controller.url}#/~events`);
     await logIn(changes, controller.user, controller.password);
-    await changes.getByRole("region", { name: "Changes" }).waitFor();
+    await changes.getByRole("region", { name: "Events" }).waitFor();
   });
 }
 

@@ -34,7 +34,7 @@ export async function problemRead(response: Response): Promise<Problem> {
     response.status,
     "unknown",
     `HTTP ${response.status}${response.statusText ? ` ${response.statusText}` : ""}`,
-    "The answer did not come from a controller. Check the proxy between this page and the controller.",
+    "The response did not come from a controller. Check the proxy between your browser and the controller.",
     retryAfter,
   );
 }
@@ -52,9 +52,14 @@ export function problemOf(error: unknown): Problem {
     return new Problem(
       0,
       "unreachable",
-      "The controller does not answer",
-      "Check that cvlan-api runs, and that this browser trusts its certificate.",
+      "The controller is unreachable",
+      "Check that cvlan-api is running and that this browser trusts its certificate.",
     );
   }
-  return new Problem(0, "page_failed", "The page failed", error instanceof Error ? error.message : String(error));
+  return new Problem(
+    0,
+    "page_failed",
+    "Unexpected error in the web UI",
+    error instanceof Error ? error.message : String(error),
+  );
 }

@@ -139,7 +139,7 @@ export async function requestJson<T>(
 }
 
 function enter(answer: Wire<LoginResponse>): void {
-  if (!answer.accessToken) throw new Problem(0, "page_failed", "The login brought no token", "");
+  if (!answer.accessToken) throw new Problem(0, "page_failed", "The login response has no access token", "");
   const seconds = Number(answer.expiresInSeconds ?? "0");
   const renewAt = seconds > 0 ? Date.now() + Math.max(seconds - RENEW_BEFORE_S, seconds / 2) * 1000 : Infinity;
   access = { token: answer.accessToken, renewAt };
@@ -211,7 +211,7 @@ export async function passwordChange(oldPassword: string, newPassword: string): 
     const before = access;
     // Without a clear answer, the login shows whether the new password was set.
     await login(me.name, newPassword, me.tenantId).catch(() => {
-      if (!failed) return leave("Your password is changed. Log in with the new one.");
+      if (!failed) return leave("Your password has been changed. Log in with the new one.");
       access = before;
       throw failed;
     });

@@ -4,7 +4,7 @@ import { routeHref } from "../lib/route";
 import { nodeTextsLine } from "./node/fields";
 
 export interface Target {
-  kind: "page" | "tenant" | "network" | "machine" | "answer" | "why";
+  kind: "page" | "tenant" | "network" | "machine" | "access rule" | "connectivity";
   name: string;
   /** Tells it from others with the same name. */
   more: string;

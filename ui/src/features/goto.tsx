@@ -115,7 +115,13 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
           onKeyDown={press}
         />
       </div>
-      <div ref={list} id="goto-list" role="listbox" aria-label="Found" className="h-72 overflow-auto border-t p-1.5">
+      <div
+        ref={list}
+        id="goto-list"
+        role="listbox"
+        aria-label="Search results"
+        className="h-72 overflow-auto border-t p-1.5"
+      >
         {shown.map((target, index) => (
           <Line key={target.href} target={target} id={`goto-${index}`} current={index === at} onGo={go} />
         ))}
@@ -168,10 +174,10 @@ function Status({ progress, tenants = [], asked, found }: StatusProps) {
   const done = answered + failed === tenants.length;
   const say = () => {
     if (!asked) return "Type to search the machines of all tenants.";
-    if (found >= TARGETS_MAX) return `The first ${TARGETS_MAX}. Type more to find others.`;
+    if (found >= TARGETS_MAX) return `Showing the first ${TARGETS_MAX} results. Type more to narrow the search.`;
     if (!done) return `Searching… ${count(answered + failed)} of ${count(tenants.length)} tenants.`;
-    if (failed > 0) return `${count(failed)} of ${count(tenants.length)} tenants did not answer.`;
-    return found === 0 ? "Nothing has this name, address or description." : "";
+    if (failed > 0) return `${count(failed)} of ${count(tenants.length)} tenants could not be searched.`;
+    return found === 0 ? "No name, address or description matches." : "";
   };
   return <StatusLine>{say()}</StatusLine>;
 }

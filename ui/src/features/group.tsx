@@ -337,7 +337,7 @@ function GroupDeleteDialog({ group, onClose }: { group: Group; onClose: () => vo
         onClose();
       }}
     >
-      <p>Its {sizeOf(group)} stay, and are no longer in this group.</p>
+      <p>Its {sizeOf(group)} are not deleted.</p>
       <Consequences of={groupPath(group)} />
     </FormDialog>
   );
@@ -368,7 +368,9 @@ export function GroupSection({ user, tenant }: SectionProps) {
     <section aria-label="Groups">
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
       {data && all.length === 0 && (
-        <p className="px-4 py-4 text-muted">A group names machines and users that belong together.</p>
+        <p className="px-4 py-4 text-muted">
+          A group is a named set of machines and users that access rules can refer to.
+        </p>
       )}
       {all.length > FIND_ABOVE && (
         <div className="border-b px-4 py-2">
@@ -387,7 +389,7 @@ export function GroupSection({ user, tenant }: SectionProps) {
           <GroupLine key={group.id} {...{ user, tenant, group, mayWrite }} />
         ))}
       </ul>
-      {text && found.length === 0 && <p className="px-4 py-3 text-muted">No group has this name or description.</p>}
+      {text && found.length === 0 && <p className="px-4 py-3 text-muted">No group matches.</p>}
     </section>
   );
 }
@@ -447,7 +449,7 @@ function Members({ tenant, group }: { tenant: Tenant; group: Group }) {
           )}
         </li>
       ))}
-      {data.items.length === 0 && <li className="text-muted">Nothing is in this group.</li>}
+      {data.items.length === 0 && <li className="text-muted">This group is empty.</li>}
     </ul>
   );
 }

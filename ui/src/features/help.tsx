@@ -1,21 +1,21 @@
 import { Dialog } from "../kit/dialog";
 
 const KEYS = [
-  ["Ctrl K", "Go to any tenant, network or machine; ask: can web reach db?"],
-  ["/", "Filter the machines or the changes"],
-  ["↑ ↓", "Walk the machines, the results"],
-  ["X", "Select the machine; with Shift and a click, all up to it"],
-  ["Enter", "Open"],
-  ["Delete", "Delete the machine, or all that are selected"],
-  ["N", "Add a machine, or a rule on the page Access"],
+  ["Ctrl K", "Search tenants, networks and machines, or ask: can web reach db?"],
+  ["/", "Filter machines or events"],
+  ["↑ ↓", "Move through machines or search results"],
+  ["X", "Select the machine; Shift-click selects a range"],
+  ["Enter", "Open the machine or search result"],
+  ["Delete", "Delete the machine or the selection"],
+  ["N", "Add a machine, or a rule on the Access rules page"],
   ["Ctrl Enter", "Save the rule"],
-  ["Esc", "Back, close, clear"],
-  ["?", "This list"],
+  ["Esc", "Go back, close the dialog or clear the filter"],
+  ["?", "Show keyboard shortcuts"],
 ] as const;
 
 export function Help({ onClose }: { onClose: () => void }) {
   return (
-    <Dialog title="Keyboard" onClose={onClose}>
+    <Dialog title="Keyboard shortcuts" onClose={onClose}>
       <dl className="grid grid-cols-[5.5rem_1fr] gap-y-2 px-5 py-4">
         {KEYS.map(([key, what]) => (
           <div key={key} className="contents">

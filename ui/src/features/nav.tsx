@@ -8,10 +8,10 @@ import { useNow } from "../lib/hooks";
 import {
   ROUTE_ACCESS,
   ROUTE_API_KEYS,
-  ROUTE_CHANGES,
   ROUTE_CLUSTER,
+  ROUTE_EVENTS,
   ROUTE_NETWORKS,
-  ROUTE_PEOPLE,
+  ROUTE_USERS,
   ROUTE_VROUTERS,
   type Route,
   routeHref,
@@ -39,8 +39,8 @@ export type PageName =
 /** The page that an address belongs to: a machine belongs to the machines, and a network to the networks. */
 export function pageOf({ tenant, cvlan, node }: Route): PageName {
   const named: Readonly<Record<string, PageName>> = {
-    ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_PEOPLE]: "people" },
-    ...{ [ROUTE_CHANGES]: "changes", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
+    ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "people" },
+    ...{ [ROUTE_EVENTS]: "changes", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
     [ROUTE_API_KEYS]: "api-keys",
   };
   return named[cvlan] ?? named[tenant] ?? (cvlan && !node ? "networks" : "machines");
@@ -57,6 +57,8 @@ interface Mark {
 interface Item {
   name: PageName;
   title: string;
+  /** For the tab bar of a phone. */
+  shortTitle?: string;
   icon: IconName;
   href: string;
   /** The number of things on the page. A mark hides it, because it would read as the number of faults. */
@@ -71,7 +73,8 @@ const called = (tone: Tone | undefined, label: string): Mark | undefined =>
 function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const { machines = [] } = useMachines(tenant);
   const { confirmBy, failingTests } = usePolicy(tenant?.id ?? "").data?.items[0] ?? {};
-  const unconfirmed = confirmBy && mayManageNetworks(user) ? called("warn", "a change awaits confirmation") : undefined;
+  const unconfirmed =
+    confirmBy && mayManageNetworks(user) ? called("warn", "a change is awaiting confirmation") : undefined;
   const worst = waysWorst(useWays(tenant?.id ?? ""));
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
@@ -83,7 +86,11 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
       ...figure(tenant?.nodeCount ?? 0),
       mark:
         needs.length > 0
-          ? { tone: isBad ? "bad" : "warn", label: `${count(needs.length)} need you`, total: needs.length }
+          ? {
+              tone: isBad ? "bad" : "warn",
+              label: `${count(needs.length)} ${needs.length === 1 ? "needs" : "need"} attention`,
+              total: needs.length,
+            }
           : undefined,
     },
     {
@@ -92,14 +99,20 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
       mark: worst && called(worst.tone, `${worst.name || worst.place}: ${worst.text}`),
     },
     {
-      ...{ name: "access", title: "Access", icon: "shield", href: routeHref(slug, ROUTE_ACCESS) },
+      ...{
+        name: "access",
+        title: "Access rules",
+        shortTitle: "Access",
+        icon: "shield",
+        href: routeHref(slug, ROUTE_ACCESS),
+      },
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
     },
   ];
   const place = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
-  const people: Item = { name: "people", title: "People", icon: "people", href: place(ROUTE_PEOPLE) };
+  const people: Item = { name: "people", title: "Users", icon: "people", href: place(ROUTE_USERS) };
   const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: place(ROUTE_API_KEYS) };
-  const changes: Item = { name: "changes", title: "Changes", icon: "changes", href: place(ROUTE_CHANGES) };
+  const changes: Item = { name: "changes", title: "Events", icon: "changes", href: place(ROUTE_EVENTS) };
   return [
     ...(tenant ? ofTenant : []),
     ...(mayReadPeople(user, tenant?.id ?? "") ? [people, apiKeys] : []),
@@ -154,7 +167,7 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
           className="mt-auto rounded-md px-2.5 py-1.5 text-left text-xs text-muted hover:bg-raised touch:hidden"
           onClick={onHelp}
         >
-          <kbd className="rounded border bg-panel px-1 text-2xs">?</kbd> all keys
+          <kbd className="rounded border bg-panel px-1 text-2xs">?</kbd> Shortcuts{" "}
         </button>
       </nav>
       <nav
@@ -194,7 +207,7 @@ function Line({ item: { title, icon, href, figure, mark }, current }: { item: It
   );
 }
 
-function Tab({ item: { title, icon, href, mark }, current }: { item: Item; current: boolean }) {
+function Tab({ item: { title, shortTitle = title, icon, href, mark }, current }: { item: Item; current: boolean }) {
   return (
     <a
       href={href}
@@ -205,7 +218,7 @@ function Tab({ item: { title, icon, href, mark }, current }: { item: Item; curre
         <Icon name={icon} className="size-5" />
         <Marked mark={mark} className="absolute -top-1 -right-2.5" />
       </span>
-      {title}
+      {shortTitle}
     </a>
   );
 }

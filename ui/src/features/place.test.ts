@@ -12,7 +12,7 @@ it.each([
   ["#/acme/~/0192", "machines", "0192 · acme · CVLAN"],
   ["#/acme/~networks", "networks", "Networks · acme · CVLAN"],
   ["#/acme/~access", "access", "Access · acme · CVLAN"],
-  ["#/~changes", "changes", "Changes · CVLAN"],
+  ["#/~events", "changes", "Changes · CVLAN"],
   ["#/~cluster", "controllers", "Controllers · CVLAN"],
 ])("%s is on the page %s, with the title “%s”", (hash, page, title) => {
   const route = routeParse(hash);

@@ -7,10 +7,10 @@ import {
   ROUTE_ACCESS,
   ROUTE_ANY,
   ROUTE_API_KEYS,
-  ROUTE_CHANGES,
   ROUTE_CLUSTER,
+  ROUTE_EVENTS,
   ROUTE_NETWORKS,
-  ROUTE_PEOPLE,
+  ROUTE_USERS,
   ROUTE_VROUTERS,
   type Route,
   routeGo,
@@ -35,10 +35,10 @@ const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_CLUSTER]: "Controllers",
   [ROUTE_VROUTERS]: "Vrouters",
   [ROUTE_NETWORKS]: "Networks",
-  [ROUTE_ACCESS]: "Access",
-  [ROUTE_PEOPLE]: "People",
+  [ROUTE_ACCESS]: "Access rules",
+  [ROUTE_USERS]: "Users",
   [ROUTE_API_KEYS]: "API keys",
-  [ROUTE_CHANGES]: "Changes",
+  [ROUTE_EVENTS]: "Events",
 };
 
 /** web · office · acme · CVLAN: what tells tabs apart comes first. */
@@ -65,9 +65,9 @@ export function Place({ user, route }: PlaceProps) {
   if (home) return <Waiting />;
   if (route.tenant === ROUTE_CLUSTER) return <ClusterView user={user} />;
   if (route.tenant === ROUTE_VROUTERS) return <VRoutersView user={user} />;
-  if (route.tenant === ROUTE_PEOPLE) return <PeopleView user={user} />;
+  if (route.tenant === ROUTE_USERS) return <PeopleView user={user} />;
   if (route.tenant === ROUTE_API_KEYS) return <ApiKeysView user={user} />;
-  if (route.tenant === ROUTE_CHANGES) return <ChangesView user={user} route={route} />;
+  if (route.tenant === ROUTE_EVENTS) return <ChangesView user={user} route={route} />;
   if (tenants.isPending) return <Waiting />;
   if (!tenants.data) return <Failed error={tenants.error} onRetry={() => void tenants.refetch()} />;
   if (!route.tenant) return <FirstSteps user={user} />;
@@ -86,11 +86,11 @@ function TenantPlace({ user, tenant, route }: PlaceProps & { tenant: Tenant }) {
       return <SectionsView {...{ user, tenant }} />;
     case ROUTE_ACCESS:
       return <AccessView {...{ user, tenant, route }} />;
-    case ROUTE_PEOPLE:
+    case ROUTE_USERS:
       return <PeopleView {...{ user, tenant }} />;
     case ROUTE_API_KEYS:
       return <ApiKeysView {...{ user, tenant }} />;
-    case ROUTE_CHANGES:
+    case ROUTE_EVENTS:
       return <ChangesView {...{ user, tenant, route }} />;
     case ROUTE_ANY:
       return <NodeById tenant={tenant} id={route.node} />;
@@ -121,7 +121,7 @@ function Failed({ error, onRetry }: { error: unknown; onRetry: () => void }) {
 export function Gone({ what, href }: { what: string; href: string }) {
   return (
     <Empty alone title={`There is no ${what}`}>
-      <p className="text-muted">It may have been deleted or renamed. The page Changes says when, and by whom.</p>
+      <p className="text-muted">It may have been deleted or renamed. The Events page shows when and by whom.</p>
       <a href={href} className="font-medium text-accent hover:underline touch:py-2.5">
         Back
       </a>

@@ -141,18 +141,18 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
       }}
     >
       <Field
-        label="Network"
+        label="Subnet"
         className="mono"
         value={prefix}
         onChange={setPrefix}
         placeholder="192.168.1.0/24"
-        hint="The other machines reach it through the machine below."
+        hint="In CIDR notation. For an exit node, enter 0.0.0.0/0 or ::/0."
         required
       />
       <div className="grid gap-1">
-        <span className="font-medium">Through machine</span>
+        <span className="font-medium">Subnet router or exit node</span>
         <PickOne
-          label="Through machine"
+          label="Subnet router or exit node"
           placeholder="Find a machine"
           value={machine?.name ?? ""}
           onPick={setMachine}
@@ -160,25 +160,25 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
         />
       </div>
       <Choice
-        label="Packets into the network have"
+        label="Masquerade (source NAT)"
         value={masquerade}
         onChange={setMasquerade}
         options={[
-          ["on", "That machine's address"],
-          ["off", "Their own address"],
+          ["on", "On"],
+          ["off", "Off"],
         ]}
       />
       <Choice
-        label="Hosts of the network"
+        label="Inbound connections from the subnet"
         value={inbound}
         onChange={setInbound}
         options={[
-          ["off", "Only answer"],
-          ["on", "Open connections, too"],
+          ["off", "Deny"],
+          ["on", "Allow"],
         ]}
       />
       {(masquerade === "off" || inbound === "on") && (
-        <p className="text-muted">Hosts there then need a route back, through that machine.</p>
+        <p className="text-muted">Hosts in the subnet need a return route through the subnet router.</p>
       )}
       <Field label="Description" dir="auto" value={description} onChange={setDescription} maxLength={1024} />
     </FormDialog>
@@ -200,8 +200,8 @@ export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: 
       }}
     >
       <p>
-        {route.via} offers this network. Machines of {route.cvlan} then reach it through {route.via}, as long as that
-        offers it.
+        {route.via} advertises this route. After approval, machines in {route.cvlan} use it for as long as it is
+        advertised.
       </p>
     </FormDialog>
   );
@@ -223,7 +223,7 @@ function RouteDeleteDialog({ route, onClose }: { route: Route; onClose: () => vo
       }}
     >
       <p>
-        Machines of {route.cvlan} no longer reach this network through {route.via}.
+        Machines in {route.cvlan} will lose this route through {route.via}.
       </p>
       <Consequences of={`${routesPath(route.tenantId)}/${segment(route.id)}`} />
     </FormDialog>
@@ -238,7 +238,7 @@ const STATES: Readonly<Record<string, string>> = {
   standby: "standby",
   offline: "offline",
   disabled: "disabled",
-  offered: "offered",
+  offered: "awaiting approval",
 };
 
 function RouteSection({ user, tenant }: SectionProps) {
@@ -260,7 +260,7 @@ function RouteSection({ user, tenant }: SectionProps) {
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
-          A route leads all machines of a network into another network behind one of them.
+          No routes. Add one to reach a subnet through a subnet router, or the internet through an exit node.
         </p>
       )}
       <ul className="divide-y divide-line/60">
@@ -276,13 +276,13 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
   const { prefix, cvlan, viaId, via, description, state, masquerade, inbound, fault } = route;
   const remove = () => dialogOpen((close) => <RouteDeleteDialog route={route} onClose={close} />);
   const approve = () => dialogOpen((close) => <RouteApproveDialog route={route} onClose={close} />);
-  const passage = [masquerade ? "" : "own addresses", inbound ? "both directions" : ""];
+  const passage = [masquerade ? "" : "no masquerade", inbound ? "inbound allowed" : ""];
   const words = fault ? faultWords(fault) : "";
   const notes = [STATES[state] ?? state, words === state ? "" : words, ...passage].filter(Boolean);
   return (
     <li className="flex min-h-8 items-center gap-2.5 py-1 touch:min-h-11">
       <span className="min-w-0 flex-1">
-        <span className="mono font-medium">{prefix}</span> <span className="text-muted">of {cvlan} via</span>{" "}
+        <span className="mono font-medium">{prefix}</span> <span className="text-muted">in {cvlan} via</span>{" "}
         <a href={routeHref(tenant, ROUTE_ANY, viaId)} className="font-medium text-accent hover:underline">
           {via}
         </a>

@@ -23,7 +23,7 @@ describe("sites", () => {
   });
 
   it.each([
-    ["has not called", { state: "waiting" }],
+    ["has not connected yet", { state: "waiting" }],
     ["is disconnected", { state: "waiting", changedAt: "2026-12-21T10:00:00Z" }],
     ["is connected", { state: "connected", changedAt: "2026-12-21T10:00:00Z" }],
   ])("say of their router that it %s", (text, shown) => expect(stateOf(shown)).toBe(text));

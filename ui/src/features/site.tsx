@@ -108,8 +108,8 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
       }}
     >
       <p className="text-muted">
-        A gateway connects its network with a network elsewhere by IPsec. Its vrouter needs VPP. The next step shows the
-        settings for the site's router.
+        A site-to-site IPsec tunnel connects a network's gateway to a remote subnet. The gateway's vrouter must run VPP.
+        The next step shows the configuration for the site's router.
       </p>
       <Field
         label="Name"
@@ -120,7 +120,7 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
         maxLength={63}
         required
       />
-      <Select label="Connect it with" value={cvlan} options={cvlans} onChange={setChosen} />
+      <Select label="Network" value={cvlan} options={cvlans} onChange={setChosen} />
       <Field
         label="Public address of the site's router"
         className="mono"
@@ -130,7 +130,7 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
         required
       />
       <Field
-        label="Network of the site"
+        label="Remote subnet"
         className="mono"
         value={network}
         onChange={setNetwork}
@@ -153,22 +153,22 @@ function SiteConfig({ site, secret, onClose }: ConfigProps) {
   const config = settingsOf(site, secret ?? "SECRET");
   const file = `cvlan-${site.name}.conf`;
   return (
-    <Dialog title={`Settings of the router of ${site.name}`} wide once={secret !== undefined} onClose={onClose}>
+    <Dialog title={`Router configuration of ${site.name}`} wide once={secret !== undefined} onClose={onClose}>
       <div className="grid grid-cols-1 gap-4 px-5 py-4">
         {secret && (
           <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-            The page does not show the secret again.
+            The pre-shared key is shown only once.
           </p>
         )}
         <p>
-          This is a file for strongSwan: put it into <code className="mono">/etc/swanctl/conf.d</code>, then run{" "}
+          This configuration is for strongSwan. Save it in <code className="mono">/etc/swanctl/conf.d</code>, then run{" "}
           <code className="mono">swanctl --load-all</code>. Other routers need the same settings.
         </p>
-        <TextBlock text={config} label="Copy the settings" tall />
+        <TextBlock text={config} label="Copy the configuration" tall />
       </div>
       <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
         <Button icon="save" onClick={() => textSave(file, config)}>
-          Save {file}
+          Download {file}
         </Button>
         <Button look="solid" onClick={onClose}>
           Done
@@ -194,7 +194,7 @@ function SiteDeleteDialog({ site, onClose }: { site: Site; onClose: () => void }
       }}
     >
       <p>
-        Its tunnel ends. Machines of {site.cvlan} no longer reach {site.network}.
+        Its IPsec tunnel is closed. Machines in {site.cvlan} will lose access to {site.network}.
       </p>
     </FormDialog>
   );
@@ -205,8 +205,8 @@ function SiteDeleteDialog({ site, onClose }: { site: Site; onClose: () => void }
 /** Follows the address of the site's router. */
 const STATES: Readonly<Record<string, string>> = {
   connected: "is connected",
-  waiting: "has not called",
-  offline: "cannot call: the gateway is offline",
+  waiting: "has not connected yet",
+  offline: "cannot connect: the gateway is offline",
 };
 
 /** A site that was connected before waits, too. */
@@ -231,7 +231,9 @@ function SiteSection({ user, tenant }: SectionProps) {
       </div>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
       {data && all.length === 0 && (
-        <p className="py-2 text-muted">A site is a network elsewhere that yours reaches through an IPsec tunnel.</p>
+        <p className="py-2 text-muted">
+          No sites. A site is a remote subnet, connected through a site-to-site IPsec tunnel.
+        </p>
       )}
       <ul className="divide-y divide-line/60">
         {all.map((site) => (
@@ -257,7 +259,8 @@ function SiteLine({ site, mayWrite }: { site: Site; mayWrite: boolean }) {
         </span>
       </span>
       <Button look="quiet" className="text-xs" onClick={show}>
-        Settings
+        {" "}
+        Configuration
       </Button>
       {mayWrite && <IconButton icon="trash" label={`Delete site ${name}`} onClick={remove} />}
     </li>

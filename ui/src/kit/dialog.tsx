@@ -165,7 +165,7 @@ export function FormDialog(props: FormDialogProps) {
               value={reason}
               onChange={setReason}
               maxLength={REASON_MAX}
-              placeholder="Kept in the log. May be empty."
+              placeholder="Optional. Recorded with the event."
             />
           )}
           <ProblemBox error={error} />
@@ -209,8 +209,8 @@ export function SecretLost({ title, what = "token", todo, onClose }: SecretLostP
   return (
     <Dialog title={title} onClose={onClose}>
       <p role="alert" className="px-5 py-4">
-        The {what} exists, but the answer that contained it was lost, and the controller does not show it again. {todo},
-        then make a new {what}.
+        The {what} was created, but the response was lost and the secret cannot be shown again. {todo}, then create a
+        new {what}.
       </p>
       <DialogDone onClose={onClose} />
     </Dialog>

@@ -79,11 +79,11 @@ export function useDraft<T, D extends Draft>(
     setDraft((typed) => draftRebase(before, typed, now));
     const news = clash.fields.map((key) => {
       const text = now[key] ? `“${isolate(now[key])}”` : "nothing";
-      const own = draft[key] === before[key] ? "" : "; saving again replaces that with yours";
+      const own = draft[key] === before[key] ? "" : "; saving again overwrites it";
       return `${labels[key] ?? key} changed to ${text}${own}.`;
     });
-    const detail = [...news, "Your input is still here. Save again to write it."].join(" ");
-    throw new Problem(412, "revision_mismatch", `Somebody else has changed ${name}`, detail);
+    const detail = [...news, "Your input was kept. Save again to apply it."].join(" ");
+    throw new Problem(412, "revision_mismatch", `Another user changed ${name}`, detail);
   };
   return { draft, set, submit };
 }

@@ -98,7 +98,7 @@ export function PickOne<Thing extends Pickable>({
           </div>
           <p role="status" className="px-2.5 text-muted not-empty:py-1">
             {found.error && problemOf(found.error).message}
-            {found.data?.length === 0 && "Nothing matches."}
+            {found.data?.length === 0 && "No matches."}
           </p>
         </div>
       )}

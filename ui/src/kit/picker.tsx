@@ -87,7 +87,7 @@ export function Picker({ label, placeholder, chosen, onChange, find }: PickerPro
               </label>
             </li>
           ))}
-          {found.data && rows.length === 0 && <li className="px-2.5 py-1 text-muted">Nothing matches.</li>}
+          {found.data && rows.length === 0 && <li className="px-2.5 py-1 text-muted">No matches.</li>}
         </ul>
       </div>
       <ProblemBox error={found.data ? undefined : found.error} onRetry={() => void found.refetch()} />

@@ -115,7 +115,12 @@ describe("route", () => {
     expect(routeHref(tenant, cvlan, node)).toBe(href);
   });
 
-  it("survives what anyone may type", () => {
+  it("accepts the aliases of pages, for a tenant and for the cluster", () => {
+    expect(routeParse("#/acme/~people")).toMatchObject({ tenant: "acme", cvlan: "~users" });
+    expect(routeParse("#/~changes?q=db")).toMatchObject({ tenant: "~events", query: "q=db" });
+  });
+
+  it("survives malformed input", () => {
     expect(routeParse("")).toMatchObject({ tenant: "", cvlan: "", node: "" });
     expect(routeParse("#/%zz/b")).toMatchObject({ tenant: "", cvlan: "b", node: "" });
     expect(routeParse(routeHref("a/b", "c?", "d#"))).toMatchObject({ tenant: "a/b", cvlan: "c?", node: "d#" });

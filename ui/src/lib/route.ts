@@ -19,19 +19,26 @@ export const ROUTE_VROUTERS = "~vrouters";
 /** These stand for the CVLAN. The last three stand for the tenant, too: then they are about the whole cluster. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_ACCESS = "~access";
-export const ROUTE_PEOPLE = "~people";
+export const ROUTE_USERS = "~users";
 export const ROUTE_API_KEYS = "~api-keys";
-export const ROUTE_CHANGES = "~changes";
+export const ROUTE_EVENTS = "~events";
 
 /** Stands for the CVLAN in a link to a node whose CVLAN is not known: then the node goes by its id. */
 export const ROUTE_ANY = "~";
+
+/** Bookmarks may have these names of pages. */
+const ALIASES = new Map([
+  ["~people", ROUTE_USERS],
+  ["~changes", ROUTE_EVENTS],
+]);
 
 export function routeParse(hash: string): Route {
   const [path = "", ...rest] = hash.replace(/^#\/?/, "").split("?");
   const parts = path.split("/");
   const part = (at: number) => {
     try {
-      return decodeURIComponent(parts[at] ?? "");
+      const name = decodeURIComponent(parts[at] ?? "");
+      return ALIASES.get(name) ?? name;
     } catch {
       return "";
     }

@@ -35,7 +35,7 @@ describe("a rule is a sentence", () => {
     ],
     [
       { allow: [], deny: ["all"], except: ["tag:app"], to: ["10.0.0.0/28"], toExcept: ["node:web.lab"] },
-      "all machines (except tag app) never reach 10.0.0.0/28 (except web.lab)",
+      "all machines (except tag app) may not reach 10.0.0.0/28 (except web.lab)",
     ],
   ])("%o", (more, text) => {
     expect(ruleText(rule(more))).toBe(text);
@@ -273,13 +273,13 @@ describe("a question", () => {
   it.each([
     [
       answer({ verdict: "allow", open: "all", rules: [match("dba", "allow")] }),
-      "Yes, on all ports. Rule dba opens it.",
+      "Yes, on all ports. Rule dba allows it.",
     ],
-    [answer({ asked: "tcp/22" }), "No, not on tcp/22. No rule opens it."],
-    [answer({ rules: [match("closed", "deny")] }), "No. Rule closed closes it."],
+    [answer({ asked: "tcp/22" }), "No, not on tcp/22. No rule allows it."],
+    [answer({ rules: [match("closed", "deny")] }), "No. Rule closed denies it."],
     [
       answer({ verdict: "partly", open: "tcp/80", rules: [match("web", "allow"), match("closed", "deny")] }),
-      "In part: on tcp/80. Rule web opens it and closed closes it.",
+      "Partly: on tcp/80. Rule web allows it and closed denies it.",
     ],
   ])("%#", (found, text) => {
     expect(answerText(found)).toBe(text);

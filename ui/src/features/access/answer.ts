@@ -28,7 +28,7 @@ function ruleTarget(tenant: Tenant, found: PolicyExplanation): Target {
   const { from, to, rules, warnings } = found;
   const [rule] = rules;
   return {
-    kind: "answer",
+    kind: "access rule",
     name: answerText(found),
     more: [`${from?.name} → ${endName(to)}, ${tenant.slug} / ${to?.cvlan}`, ...warnings].join(" · "),
     href: rule ? ruleHref(tenant.slug, rule.name) : endHref(tenant.slug, to ?? { id: "", name: "", cvlan: "" }),
@@ -52,8 +52,8 @@ export function useAnswer(tenant: Tenant | undefined, text: string): Answer | un
   if (asked === JSON.stringify(question) && failed) return { targets: [], status: problemOf(failed).message };
   const [found, chain] = [data?.items[0], way.isPlaceholderData ? undefined : way.data?.items[0]];
   // Enter takes the first one, so both are shown at once.
-  if (asked !== JSON.stringify(question) || !found || !chain) return { targets: [], status: "Asking…" };
+  if (asked !== JSON.stringify(question) || !found || !chain) return { targets: [], status: "Checking…" };
   const targets = [ruleTarget(tenant, found), chainTarget(tenant.slug, chain, question.port)];
-  const status = "What the rules say, and all that is between the two ends.";
+  const status = "Open the matching access rule, or the full connectivity check.";
   return { targets: questionIsWhy(text) ? targets.reverse() : targets, status };
 }

@@ -101,8 +101,8 @@ export function EditBox(props: EditBoxProps) {
       {isStale && (
         <div className="grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5">
           <p role="status" className="wrap-anywhere">
-            <strong className="font-semibold">Another user has changed this meanwhile.</strong>{" "}
-            {stored ? `Their version: ${itemText(stored)}.` : "It is deleted."} Cancel to keep their change.
+            <strong className="font-semibold">Another user changed this while you were editing.</strong>{" "}
+            {stored ? `Their version: ${itemText(stored)}.` : "They deleted it."} Cancel to keep their change.
           </p>
           <Checkbox value={!isConflict} onChange={(value) => setOverwritten(value ? version : undefined)}>
             Discard their change
@@ -112,7 +112,7 @@ export function EditBox(props: EditBoxProps) {
       <div className="overflow-hidden rounded-lg border">
         {missing || fault ? (
           <p className="bg-ground px-4 py-2.5 text-muted">
-            {missing || fault?.field ? missing || "Mend the field that is marked." : fault?.text}
+            {missing || fault?.field ? missing || "Fix the highlighted field." : fault?.text}
           </p>
         ) : (
           <Preview found={settled === draft ? preview.data : undefined} verb={edit.after ? "save" : "delete"} />
@@ -142,8 +142,8 @@ export function EditBox(props: EditBoxProps) {
 }
 
 const CHANGED = new Problem(
-  ...([412, "revision_mismatch", "Somebody else has changed the rules"] as const),
-  "Your input is still here. Look at what it does now, then save again.",
+  ...([412, "revision_mismatch", "Another user changed the rules"] as const),
+  "Your input was kept. Review the updated preview, then save again.",
 );
 
 /** Replaces the error for a stale revision with one that says how to go on. */
@@ -169,14 +169,14 @@ function Checkbox({ value, onChange, children }: CheckboxProps & { children: Rea
 }
 
 export function RollbackChoice(props: CheckboxProps) {
-  return <Checkbox {...props}>Roll it back after {TRIAL_S / 60} minutes, unless I confirm</Checkbox>;
+  return <Checkbox {...props}>Roll back after {TRIAL_S / 60} minutes unless I confirm</Checkbox>;
 }
 
 export function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: string }) {
   if (!found) {
     return (
       <p role="status" className="bg-ground px-4 py-2.5 text-muted">
-        Looking who loses and who gains…
+        Calculating the effect on access…
       </p>
     );
   }
@@ -184,15 +184,15 @@ export function Preview({ found, verb }: { found: PolicyPreview | undefined; ver
   const hasExternal = [...losses, ...gains].some(({ from, to }) => from?.external || to?.external);
   const failing = tests.filter(({ holds }) => !holds);
   return (
-    <section aria-label="What it does">
+    <section aria-label="Preview">
       <p role="status" className="bg-ground px-4 py-2.5 text-base">
         <strong>If you {verb} this,</strong>{" "}
         {previewText(Number(found.pairsLosing), Number(found.pairsGaining), hasExternal)}
       </p>
       {losses.length + gains.length > 0 && (
         <div className="grid border-t not-phone:auto-cols-fr not-phone:grid-flow-col not-phone:divide-x">
-          <Differences title="They lose" icon="minus" tone="text-bad" all={losses} loses />
-          <Differences title="They gain" icon="plus" tone="text-ok" all={gains} />
+          <Differences title="Access removed" icon="minus" tone="text-bad" all={losses} loses />
+          <Differences title="Access added" icon="plus" tone="text-ok" all={gains} />
         </div>
       )}
       <Warnings all={warnings} className="border-t" />
@@ -225,7 +225,7 @@ function Differences({ title, icon, tone, all, loses = false }: DifferencesProps
           );
         })}
       </ul>
-      {all.length > LINES && <p className="py-1 text-muted">And {count(all.length - LINES)} more such lines.</p>}
+      {all.length > LINES && <p className="py-1 text-muted">And {count(all.length - LINES)} more.</p>}
     </div>
   );
 }
@@ -243,7 +243,7 @@ function Tests({ failing, total }: { failing: readonly PolicyTestResult[]; total
     <div className="border-t px-4 py-2.5">
       <p className="font-semibold text-bad">
         {plural(failing.length, "test")} of {count(total)} {failing.length === 1 ? "fails" : "fail"}. The controller
-        refuses a change that breaks a test.
+        rejects changes that break a test.
       </p>
       <ul>
         {failing.map(({ test, detail }) => (

@@ -17,9 +17,9 @@ export const questionIsWhy = (text: string): boolean => /^\s*why\s/i.test(text);
 
 /** Yes or no first, then the rules that decide. */
 export function answerText({ asked, verdict, open, rules }: PolicyExplanation): string {
-  const deciding = rules.map(({ name, effect }) => `${name} ${effect === "deny" ? "closes" : "opens"} it`);
-  const why = deciding.length > 0 ? `Rule ${either(deciding, "and")}.` : "No rule opens it.";
+  const deciding = rules.map(({ name, effect }) => `${name} ${effect === "deny" ? "denies" : "allows"} it`);
+  const why = deciding.length > 0 ? `Rule ${either(deciding, "and")}.` : "No rule allows it.";
   if (verdict === "allow") return `Yes, ${openText(asked)}. ${why}`;
-  if (verdict === "partly") return `In part: ${openText(open)}. ${why}`;
+  if (verdict === "partly") return `Partly: ${openText(open)}. ${why}`;
   return `No${asked === "all" ? "" : `, not ${openText(asked)}`}. ${why}`;
 }

@@ -25,8 +25,13 @@ export function NodeAccess({ tenant, node }: AccessProps) {
   return (
     <div className="border-t">
       <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
-        <Reach {...props} direction="to" title="May reach it" none="No machine may reach it." />
-        <Reach {...props} direction="from" title="It may reach" none="It may reach no machine." />
+        <Reach {...props} direction="to" title="Inbound access" none="No machine has access." />
+        <Reach
+          {...props}
+          direction="from"
+          title="Outbound access"
+          none="This machine has no access to other machines."
+        />
       </div>
     </div>
   );

@@ -38,11 +38,11 @@ export function RoutersMode({ tenant, policy, mayWrite }: ModeProps) {
           <code className="mono font-semibold">routers: {policy.routers ?? "include-subnets"}</code>{" "}
           <span className="text-muted">
             {isSeparate
-              ? "A rule that names a router covers only the router. Addresses behind it need subnet:, internet or any."
-              : "A rule that names a router or an exit node also covers the addresses behind it."}
+              ? "A rule for a subnet router or exit node covers only that machine. For routed addresses, use subnet:, internet or any."
+              : "A rule for a subnet router or exit node also covers the addresses that it routes."}
           </span>
         </p>
-        {isSuggested && <p>{routersNamedText(named)} Separate routers to control each subnet by itself.</p>}
+        {isSuggested && <p>{routersNamedText(named)} Separate routers to control each subnet individually.</p>}
       </div>
       {mayWrite && !isSeparate && (
         <Button look={isSuggested ? "plain" : "quiet"} onClick={separate}>
@@ -73,8 +73,8 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       }}
     >
       <p>
-        Afterwards a rule that names a router covers only the router. The controller adds subnet: and internet selectors
-        that keep today's access. You can then narrow them.
+        After this change, a rule for a subnet router or exit node covers only that machine. The controller adds subnet:
+        and internet selectors to preserve current access. You can then narrow them.
       </p>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={3} />)}
       {data && <ChangedRules separation={data} before={policy} />}

@@ -22,16 +22,16 @@ export const portsKnown = ({ services }: Policy): string[] => [...services.map((
 /** Selectors and ports, each with its own field. */
 type Field = "from" | "except" | "to" | "toExcept" | "ports";
 
-const FIELDS: readonly { field: Field; label: (isDeny: boolean) => string; placeholder?: string }[] = [
-  { field: "from", label: () => "Machines", placeholder: "group:ops, tag:app, any" },
+const FIELDS: readonly { field: Field; label: string; placeholder?: string }[] = [
+  { field: "from", label: "Source", placeholder: "group:ops, tag:app, any" },
   {
     field: "to",
-    label: (isDeny) => (isDeny ? "never reach" : "may reach"),
+    label: "Destination",
     placeholder: "tag:db, subnet:office, internet",
   },
-  { field: "ports", label: () => "on", placeholder: "443, udp/53, or all" },
-  { field: "except", label: () => "except these machines" },
-  { field: "toExcept", label: () => "except to these" },
+  { field: "ports", label: "Ports", placeholder: "443, udp/53, or all" },
+  { field: "except", label: "Excluded sources" },
+  { field: "toExcept", label: "Excluded destinations" },
 ];
 
 /** As a field for a date and a time has it: local time, to the minute. */
@@ -41,8 +41,8 @@ export function untilText(until: string | undefined): string {
   return new Date(time.getTime() - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
 }
 
-const MISSING = "Say which machines, what they reach, and on which ports. Then this shows who loses and who gains.";
-const EXPIRED = "The end is in the past. Choose a later time, or leave it empty.";
+const MISSING = "Enter a source, a destination and ports to preview the effect of this rule.";
+const EXPIRED = "The expiry time is in the past. Choose a later time, or leave it empty.";
 
 interface RuleFormProps {
   tenantId: string;
@@ -98,8 +98,8 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
               label={rule ? `Rule ${rule.name}` : "New rule"}
               value={deny ? "deny" : "allow"}
               options={[
-                ["allow", "May reach"],
-                ["deny", "Never reach"],
+                ["allow", "Allow"],
+                ["deny", "Deny"],
               ]}
               onChange={(value) => setDeny(value === "deny")}
             />
@@ -107,7 +107,7 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
           {FIELDS.map(({ field, label, placeholder }) => (
             <WordsField
               key={field}
-              label={label(deny)}
+              label={label}
               {...(placeholder && { placeholder })}
               value={words[field]}
               onChange={(value) => setWords((others) => ({ ...others, [field]: value }))}
@@ -118,7 +118,7 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
           <div className="grid grid-cols-[2fr_3fr] gap-2">
             <Small label="Name" value={name} onChange={setName} fault={fault("name")} maxLength={63} />
             <Small
-              label="Ends (empty: stays)"
+              label="Expires (optional)"
               type="datetime-local"
               value={until}
               onChange={setUntil}

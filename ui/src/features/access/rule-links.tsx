@@ -11,7 +11,7 @@ export function RuleLinks({ tenant, rules }: { tenant: string; rules: readonly P
       {rules.map(({ name, effect }, at) => (
         <span key={name}>
           {at > 0 && ", "}
-          {effect === "deny" ? "closed in part by " : "by "}
+          {effect === "deny" ? "partly denied by " : "allowed by "}
           <a href={ruleHref(tenant, name)} className="hover:underline touch:inline-block touch:py-2.5">
             {name}
           </a>

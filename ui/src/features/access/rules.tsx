@@ -59,11 +59,11 @@ export function RuleList(props: ListProps) {
         </div>
       )}
       {closed.length > 0 && (
-        <Part {...props} title="Always closed" more="These win over every rule below." rules={closed} />
+        <Part {...props} title="Deny rules" more="They take precedence over all allow rules." rules={closed} />
       )}
-      <Part {...props} title="Open" more="Their order does not matter." rules={opened} />
+      <Part {...props} title="Allow rules" more="Order does not matter." rules={opened} />
       {found.length > shown.length && (
-        <p className="px-4 py-2 text-muted">{count(found.length - shown.length)} more: find them by their words.</p>
+        <p className="px-4 py-2 text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
       )}
     </>
   );
@@ -84,7 +84,9 @@ function Part({ title, more, rules, ...props }: PartProps) {
       </div>
       {rules.length === 0 && (
         <p className="px-4 py-3 text-muted">
-          {props.policy.rules.every(isDeny) ? "No rule opens anything: no machine reaches another." : "None is found."}
+          {props.policy.rules.every(isDeny)
+            ? "There are no allow rules, so all traffic is denied."
+            : "No rule matches."}
         </p>
       )}
       <ul>
@@ -188,7 +190,7 @@ function Ends({ until }: { until: string }) {
   const now = useNow();
   return (
     <span className="ml-2 text-xs text-warn touch:ml-0 touch:block" title={timeFull(until)}>
-      ends {moment(until, now)}, in {remaining(until, now)}
+      expires {moment(until, now)}, in {remaining(until, now)}
     </span>
   );
 }

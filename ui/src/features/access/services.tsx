@@ -16,7 +16,7 @@ export function ServiceList(props: ListProps) {
       {open?.what === "new" && <ServiceForm {...props} onClose={close} />}
       {policy.services.length === 0 && (
         <p className="px-4 py-4 text-muted">
-          A service is a name for ports: rules say postgres in the place of tcp/5432.
+          A service is a named set of ports. Rules can then use postgres instead of tcp/5432.
         </p>
       )}
       <ul aria-label="Services">
@@ -75,7 +75,7 @@ function ServiceForm({ tenant, policy, service, onClose }: FormProps) {
         before,
         after: { name: name.trim() || "service", ports: all.length > 0 ? all : ["tcp"] },
       }}
-      missing={isMissing ? "Give it a name and its ports." : ""}
+      missing={isMissing ? "Enter a name and at least one port." : ""}
       action={service ? "Save" : "Add service"}
     >
       {(fault) => (

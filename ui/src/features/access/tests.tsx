@@ -23,7 +23,8 @@ export function TestList({ results, ...props }: TestsProps) {
       {open?.what === "new" && <TestForm {...props} onClose={close} />}
       {policy.tests.length === 0 && (
         <p className="px-4 py-4 text-muted">
-          A test says what has to stay open or closed. A change of rules, groups or tags that breaks it is refused.
+          A test asserts that a connection is allowed or denied. The controller rejects changes to rules, groups or tags
+          that break it.
         </p>
       )}
       <ul aria-label="Tests">
@@ -37,7 +38,7 @@ export function TestList({ results, ...props }: TestsProps) {
               <div className="flex min-h-10 items-center gap-3 border-b border-line/60 px-4 py-1 hover:bg-raised/60">
                 <StateMark
                   tone={result ? (result.holds ? "ok" : "bad") : "none"}
-                  label={result ? (result.holds ? "passes" : "fails") : "not known"}
+                  label={result ? (result.holds ? "passes" : "fails") : "unknown"}
                 />
                 <span className="min-w-0 flex-1 wrap-anywhere">
                   <Selectors {...ends} all={test.from} />{" "}
@@ -70,7 +71,7 @@ interface FormProps extends ListProps {
   onClose: () => void;
 }
 
-const LABELS = { from: "Machines", to: "reach", ports: "on" } as const;
+const LABELS = { from: "Source", to: "Destination", ports: "Ports" } as const;
 const PLACEHOLDERS = { from: "tag:ci", to: "tag:db, subnet:office, internet", ports: "443, udp/53, or all" } as const;
 const FIELDS = ["from", "to", "ports"] as const;
 
@@ -95,7 +96,7 @@ function TestForm({ tenant, policy, known, test, onClose }: FormProps) {
         before,
         after: { from: or(from, "any"), to: or(to, "any"), ports: or(ports, "all"), expect },
       }}
-      missing={isMissing ? "Say which machines, what they reach, and on which ports." : ""}
+      missing={isMissing ? "Enter a source, a destination and ports." : ""}
       action={test ? "Save" : "Add test"}
     >
       {(fault) => (

@@ -1,4 +1,4 @@
-/** A change of the rules awaits confirmation. Every page shows the time until its rollback. */
+/** A change of the rules is awaiting confirmation. Every page shows the time until its rollback. */
 import { useState } from "react";
 import type { Tenant } from "../../api/types";
 import type { Policy } from "../../gen/cvlan/v1/policy";
@@ -35,23 +35,23 @@ function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
     setBusy(false);
   };
   return (
-    <section aria-label="Unconfirmed change" className="grid gap-2 border-b bg-warn-wash px-4 py-2.5">
+    <section aria-label="Change awaiting confirmation" className="grid gap-2 border-b bg-warn-wash px-4 py-2.5">
       <div className="flex flex-wrap items-center gap-x-3 gap-y-2">
         <div className="flex min-w-0 flex-1 basis-64 items-start gap-2.5">
           <StateMark tone="warn" className="mt-0.75" />
           <p className="min-w-0 wrap-anywhere">
             <strong role="status" className="font-semibold">
-              A change of the{" "}
+              A change to the{" "}
               <a href={routeHref(tenant.slug, ROUTE_ACCESS)} className="underline">
                 access rules of {tenant.slug}
               </a>{" "}
-              awaits confirmation.
+              is awaiting confirmation.
             </strong>{" "}
-            It is rolled back in{" "}
+            It will be rolled back in{" "}
             <span role="timer" title={timeFull(policy.confirmBy)} className="num font-semibold">
               {countdown(policy.confirmBy ?? "", now)}
-            </span>
-            , unless it is confirmed.
+            </span>{" "}
+            unless it is confirmed.
           </p>
         </div>
         {mayWrite && (
@@ -60,7 +60,7 @@ function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
               Roll back
             </Button>
             <Button look="solid" onClick={end(false)} disabled={busy}>
-              Keep it
+              Confirm{" "}
             </Button>
           </span>
         )}

@@ -83,8 +83,8 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   return (
     <>
       <PageHead
-        title="Access"
-        more="What no rule opens is closed."
+        title="Access rules"
+        more="Access control list (ACL). Traffic that no rule allows is denied."
         actions={
           added && (
             <Button look="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
@@ -94,7 +94,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         }
       />
       <nav
-        aria-label="Parts of this page"
+        aria-label="Policy sections"
         className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:gap-x-1.5 phone:px-3"
       >
         {(Object.keys(TABS) as Tab[]).map((name) => (

@@ -30,7 +30,7 @@ export function FailingTests({ tenant }: { tenant: Tenant }) {
         <a href={routeHref(tenant.slug, ROUTE_ACCESS, "", { show: "tests" })} className="font-semibold underline">
           {failingText(failing)}.
         </a>{" "}
-        The rules allow or deny something other than you specified.
+        The access rules do not match what the tests expect.
       </p>
     </section>
   );

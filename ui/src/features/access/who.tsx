@@ -56,8 +56,8 @@ export function WhoReaches({ tenant, route, known }: WhoProps) {
             tenant={tenant}
             end={to}
             direction="to"
-            title={`May reach ${wordsOf(to)}`}
-            none="No machine may reach it."
+            title={`Access to ${wordsOf(to)}`}
+            none="No machine has access."
           />
         </div>
       )}

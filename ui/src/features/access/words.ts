@@ -64,7 +64,7 @@ export function termHref(tenant: string, text: string): string | undefined {
 
 export const portsOf = ({ allow, deny }: PolicyRule): string[] => (allow.length > 0 ? allow : deny);
 export const isDeny = ({ deny }: PolicyRule): boolean => deny.length > 0;
-export const verbOf = (rule: PolicyRule): string => (isDeny(rule) ? "never reach" : "may reach");
+export const verbOf = (rule: PolicyRule): string => (isDeny(rule) ? "may not reach" : "may reach");
 
 /** " on tcp/80 or tcp/443"; nothing for all ports. */
 export const onPorts = (ports: readonly string[]): string => (ports.includes("all") ? "" : ` on ${either(ports)}`);
@@ -104,8 +104,8 @@ export const failingText = (failing: number): string =>
 
 export const routersNamedText = (rules: readonly string[]): string =>
   rules.length === 1
-    ? `Rule ${rules[0]} names a router, and so opens its subnets too.`
-    : `Rules ${listed(rules)} name routers, and so open their subnets too.`;
+    ? `Rule ${rules[0]} names a router, so it also allows access to its subnets.`
+    : `Rules ${listed(rules)} name routers, so they also allow access to their subnets.`;
 
 /** What is open, as the controller says it, in a sentence: on all ports but tcp/22. */
 export function openText(open: string): string {

@@ -28,7 +28,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
   if (made) return <ApiKeySecret made={made} onClose={onClose} />;
   return (
     <FormDialog
-      title={tenant ? `New API key in ${tenant.slug}` : "New API key for the whole cluster"}
+      title={tenant ? `New API key in ${tenant.slug}` : "New cluster-wide API key"}
       action="Create key"
       ready={name !== ""}
       onClose={onClose}
@@ -42,7 +42,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
         value={name}
         onChange={(value) => setName(value.trim().toLowerCase())}
         placeholder="ci"
-        hint="a–z, 0–9 and -. The log names the key as the author of its changes."
+        hint="a–z, 0–9 and -. Events show this name for changes made with the key."
         autoCapitalize="none"
         maxLength={63}
         required

@@ -21,7 +21,7 @@ export function ApiKeyDeleteDialog({ apiKey, onClose }: { apiKey: ApiKey; onClos
         onClose();
       }}
     >
-      <p>Every controller refuses the key within a second. Scripts that use it stop working.</p>
+      <p>Every controller rejects the key within a second. Scripts that use it stop working.</p>
       <Consequences of={apiKeyPath(apiKey)} revoke={{ checked: withCreated, onChange: setWithCreated }} />
     </FormDialog>
   );

@@ -29,8 +29,8 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
     <>
       <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." lined />
       {!mayRead && (
-        <Empty title="Your role may not see API keys">
-          <p className="text-muted">Administrators and auditors may.</p>
+        <Empty title="Your role cannot view API keys">
+          <p className="text-muted">Only administrators and auditors can view them.</p>
         </Empty>
       )}
       <div className="min-h-0 flex-1 overflow-auto">
@@ -54,7 +54,7 @@ function KeyList({ user, tenant }: ViewProps) {
       `${name} ${role} ${createdBy?.name ?? ""}`.includes(text.trim().toLowerCase()),
     )
     .toSorted((a, b) => naturalCompare(a.name, b.name));
-  const title = `Keys of ${tenant?.slug ?? "the whole cluster"}`;
+  const title = tenant ? `API keys of ${tenant.slug}` : "Cluster-wide API keys";
   const create = () => dialogOpen((close) => <ApiKeyCreateDialog tenant={tenant} onClose={close} />);
   return (
     <section aria-label={title}>
@@ -69,7 +69,9 @@ function KeyList({ user, tenant }: ViewProps) {
       </div>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
       {data && all.length === 0 && (
-        <p className="py-2 text-muted">No key yet. Give each script its own key, so that you can revoke it alone.</p>
+        <p className="py-2 text-muted">
+          No API keys yet. Give each script its own key, so that you can revoke keys individually.
+        </p>
       )}
       {(all.length > SEARCH_ABOVE || text) && (
         <input

@@ -72,8 +72,8 @@ describe("the chain in the field at the top", () => {
 
   it("says where packets stop, and leads to the picture", () => {
     expect(chainTarget("acme", stops, "tcp/22")).toEqual({
-      kind: "why",
-      name: "web does not reach db: no rule opens it.",
+      kind: "connectivity",
+      name: "web does not reach db: no rule allows it.",
       more: "open it",
       href: "#/acme/prod/db?from=web&port=tcp%2F22",
     });

@@ -8,20 +8,20 @@ interface Look {
   word: string;
 }
 
-const UNKNOWN: Look = { tone: "none", word: "Not known" };
+const UNKNOWN: Look = { tone: "none", word: "Unknown" };
 const LOOKS: Readonly<Record<string, Look>> = {
   ok: { tone: "ok", word: "OK" },
-  broken: { tone: "bad", word: "Broken" },
+  broken: { tone: "bad", word: "Failed" },
 };
 
 export const lookOf = ({ state }: ChainLink): Look => LOOKS[state] ?? UNKNOWN;
 
 const NAMES: Readonly<Record<string, string>> = {
   rules: "Rules",
-  way: "Way",
-  program: "Program",
-  config: "WireGuard file",
-  receiver_config: "WireGuard file",
+  way: "Path",
+  program: "Application",
+  config: "WireGuard config",
+  receiver_config: "WireGuard config",
 };
 
 /** The router or exit node of external addresses, if there is exactly one. */

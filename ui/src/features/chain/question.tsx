@@ -48,7 +48,7 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
         // Several networks may have this name, and the page tells them apart only if it holds the machine.
         const isHeld = held.some(({ id }) => id === thing.id);
         const other = isHeld ? nameIn(cvlan.name, thing) : thing.id;
-        // External addresses are nearly always the destination. "Turn round" asks about an inbound route.
+        // External addresses are nearly always the destination. "Swap direction" asks about an inbound route.
         go(thing.cvlan === "" && !asked.other ? { other, end: "to" } : { other });
       }}
       className="w-52 phone:flex-1 phone:basis-3/4"
@@ -56,9 +56,9 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
   );
   return (
     <div className="flex flex-wrap items-center gap-x-2 gap-y-1.5 font-semibold">
-      <span>{isSender ? "Can" : "Can it"}</span>
+      <span>{isSender ? "Can" : "Can this machine"}</span>
       {isSender && field}
-      <span>{isSender ? "reach it on" : "reach"}</span>
+      <span>{isSender ? "reach this machine on" : "reach"}</span>
       {!isSender && field}
       <span className="flex items-center gap-2">
         {!isSender && "on"}
@@ -66,7 +66,7 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
       </span>
       {asked.other && (
         <Button look="quiet" icon="turn" onClick={() => go({ end: isSender ? "to" : "from" })}>
-          <span className="phone:sr-only">Turn round</span>
+          <span className="phone:sr-only">Swap direction</span>
         </Button>
       )}
     </div>

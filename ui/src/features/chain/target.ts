@@ -16,5 +16,5 @@ function hrefOf(tenant: string, { from = NO_END, to = NO_END }: Chain, port: str
 export function chainTarget(tenant: string, chain: Chain, port: string): Target {
   const href = hrefOf(tenant, chain, port);
   const remedy = commandsSplit(stopOf(chain)?.remedy ?? "").map(({ text }) => text);
-  return { kind: "why", name: chainText(chain), more: remedy.join(""), href };
+  return { kind: "connectivity", name: chainText(chain), more: remedy.join(""), href };
 }

@@ -37,7 +37,7 @@ export function NodeChain(props: ChainProps) {
   // An old answer would look like a new one.
   const shown = asked.other && !error ? chain : undefined;
   return (
-    <section aria-label="Can another machine reach it?" className="@container border-b px-4 py-3">
+    <section aria-label="Connectivity check" className="@container border-b px-4 py-3">
       <ChainQuestion {...props} other={isPlaceholderData ? undefined : chain?.[asked.end]} />
       {asked.other && !chain && !error && <Waiting rows={2} />}
       {error && (

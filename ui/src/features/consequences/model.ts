@@ -59,10 +59,10 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
     item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
   ),
   deleted: joined("Also deleted"),
-  suspended: joined("Out of service"),
+  suspended: joined("Suspended"),
   loses_gateway: joined("Devices that lose their only path into the network", ({ name }) => name),
   loses_exit: joined("Devices that lose their exit node", ({ name }) => name),
-  unusable: joined("No machine can enrol any more with"),
+  unusable: joined("Tokens that become unusable"),
 };
 
 export function consequenceSentences(items: readonly Consequence[]): string[] {

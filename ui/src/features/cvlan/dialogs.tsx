@@ -49,7 +49,7 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
         value={ipv4Cidr}
         onChange={setIpv4Cidr}
         placeholder="next free /24"
-        hint="Empty: the next free /24. No two networks of a tenant may overlap."
+        hint="Leave empty for the next free /24. The networks of a tenant must not overlap."
       />
       <Choice
         label="IPv6"
@@ -57,7 +57,7 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
         onChange={setIpv6}
         options={[
           ["auto", "Unique local /64"],
-          ["own", "A range of mine"],
+          ["own", "Custom range"],
           ["none", "None"],
         ]}
       />
@@ -100,7 +100,7 @@ export function CvlanDeleteDialog({ cvlan, tenant, onClose }: { cvlan: Cvlan; te
     >
       <p>
         It has no machines.{" "}
-        <span className="mono">{[cvlan.ipv4Cidr, cvlan.ipv6Cidr].filter(Boolean).join(" and ")}</span> becomes free.
+        <span className="mono">{[cvlan.ipv4Cidr, cvlan.ipv6Cidr].filter(Boolean).join(" and ")}</span> will be released.
       </p>
       <Consequences of={`/tenants/${segment(tenant.id)}/cvlans/${segment(cvlan.id)}`} />
       <Field label={`Type ${cvlan.name} to confirm`} value={typed} onChange={setTyped} />

@@ -27,14 +27,14 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
   const mayWrite = mayManageNetworks(user);
   const gateway = data?.items[0];
   const set = () => dialogOpen((close) => <GatewaySetDialog {...{ cvlan, user, gateway }} onClose={close} />);
-  if (!data) return <span className="text-muted">{error ? "not known" : "…"}</span>;
+  if (!data) return <span className="text-muted">{error ? "unknown" : "…"}</span>;
   if (!gateway) {
     return (
       <span className="text-muted">
         none
         {mayWrite && (
           <button type="button" onClick={set} className="ml-2 font-medium text-accent hover:underline touch:py-2.5">
-            Set a gateway
+            Set gateway{" "}
           </button>
         )}
       </span>
@@ -51,13 +51,13 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
           <CopyIcon text={endpoint} label="Copy the gateway's endpoint" />
         </span>
         <span className="block text-muted">
-          {nodeId ? `${plural(deviceCount, "device")} behind it` : "waits for its vrouter"}
+          {nodeId ? `${plural(deviceCount, "device")} behind it` : "waiting for its vrouter"}
         </span>
       </span>
       {mayWrite && (
         <span className="flex shrink-0">
           <IconButton icon="edit" label="Change the gateway" onClick={set} />
-          <IconButton icon="trash" label="Take the gateway away" onClick={unset} />
+          <IconButton icon="trash" label="Remove gateway" onClick={unset} />
         </span>
       )}
     </span>
@@ -83,7 +83,7 @@ function GatewaySetDialog({ cvlan, user, gateway, onClose }: SetProps) {
       refusal={
         vrouters.data &&
         joined.length === 0 &&
-        "No vrouter has joined yet. Add one on the page Vrouters, and start it on its host."
+        "No vrouter has joined yet. Add one on the Vrouters page, then start it on its host."
       }
       action="Set gateway"
       ready={names.length > 0 && names.length <= VROUTERS_MAX}
@@ -96,8 +96,8 @@ function GatewaySetDialog({ cvlan, user, gateway, onClose }: SetProps) {
     >
       <p>
         {gateway
-          ? "Only its vrouters have the gateway's key. To give it to others, take the gateway away first: then each device behind it needs a new file."
-          : "Phones, printers and other plain WireGuard devices that are added from now on reach the network through it. Their files stay good when machines are added. Older devices keep their way."}
+          ? "Only the current vrouters hold the gateway's private key. To replace all of them, remove the gateway first. Each device then needs a new WireGuard configuration."
+          : "New WireGuard devices, such as phones and printers, connect through the gateway. Their configuration stays valid when you add machines. Existing devices keep their current path."}
       </p>
       {mayChoose ? (
         <Choices
@@ -111,7 +111,7 @@ function GatewaySetDialog({ cvlan, user, gateway, onClose }: SetProps) {
           value={typed}
           onChange={(value) => setTyped(value.toLowerCase())}
           placeholder="edge1"
-          hint="One or two, spaces between. A superadmin knows their names."
+          hint="One or two names, separated by a space. Ask a superadmin for the names."
           required
         />
       )}
@@ -141,7 +141,7 @@ function Choices({ names: [first = "", second = ""], known, onChange }: ChoicesP
       />
       {first && known.length > 1 && (
         <Select
-          label="Second vrouter, which takes over if the first fails"
+          label="Standby vrouter, for failover"
           value={second}
           options={options("None", first)}
           onChange={(name) => change(first, name)}
@@ -160,8 +160,8 @@ function GatewayUnsetDialog({ cvlan, onClose }: UnsetProps) {
   const { refetch } = useGateway(cvlan);
   return (
     <FormDialog
-      title={`Take the gateway of ${cvlan.name} away?`}
-      action="Take it away"
+      title={`Remove the gateway of ${cvlan.name}?`}
+      action="Remove gateway"
       danger
       onClose={onClose}
       askReason
@@ -173,8 +173,8 @@ function GatewayUnsetDialog({ cvlan, onClose }: UnsetProps) {
     >
       <Consequences of={`/tenants/${segment(cvlan.tenantId)}/cvlans/${segment(cvlan.id)}/gateway`} />
       <p>
-        Its key ends with it. The next gateway of {cvlan.name} has a new key, and each device behind it needs a new
-        file.
+        Its key is deleted. A new gateway for {cvlan.name} gets a new key, so each device will need a new WireGuard
+        configuration.
       </p>
     </FormDialog>
   );

@@ -46,9 +46,9 @@ export function CvlanSection({ tenant }: SectionProps) {
         ))}
       </ul>
       {found.length > SHOWN_MAX && (
-        <p className="py-2 text-xs text-muted">{count(found.length - SHOWN_MAX)} more: find them by name.</p>
+        <p className="py-2 text-xs text-muted">{count(found.length - SHOWN_MAX)} more. Search by name to find them.</p>
       )}
-      {found.length === 0 && <p className="py-2 text-muted">No network has this name or range.</p>}
+      {found.length === 0 && <p className="py-2 text-muted">No network matches.</p>}
     </section>
   );
 }
@@ -91,8 +91,8 @@ export function NetworkNone({ user, tenant, alone = false }: NoneProps) {
   return (
     <Empty alone={alone} title={`${tenant.slug} has no network yet`}>
       <p>
-        A virtual network, or CVLAN, has an IPv4 range, optionally an IPv6 range, and the machines in it. If you name no
-        range, it gets the next free /24.
+        A network (CVLAN) is a mesh VPN with its own IPv4 range and an optional IPv6 range. By default it gets the next
+        free /24.
       </p>
       <Commands
         label="Copy the command that creates a network"

@@ -11,7 +11,7 @@ it("a thing of a sentence leads to its place, until it is deleted", () => {
   for (const each of [cvlanCreated(1, CVLAN_ID, "prod"), nodeCreated(2, "web")]) directoryLearnEvent(each);
   const href = (id: string) => thingHref({ id, name: "" }, { tenantId: TENANT_ID });
   expect([TENANT_ID, CVLAN_ID, "web", "user-1", "v", "strange", ""].map(href)).toEqual([
-    ...["#/acme", "#/acme/prod", "#/acme/~/web", "#/acme/~people", "#/~vrouters", undefined, undefined],
+    ...["#/acme", "#/acme/prod", "#/acme/~/web", "#/acme/~users", "#/~vrouters", undefined, undefined],
   ]);
   directoryLearnEvent(nodeDeleted(3, "web"));
   // Older events are read later, and do not bring it back.
@@ -21,5 +21,5 @@ it("a thing of a sentence leads to its place, until it is deleted", () => {
 
 it("an event of the whole cluster leads to its people", () => {
   directoryLearnEvent(event(1, {}));
-  expect(thingHref({ id: "user-1", name: "ada" }, { tenantId: "" })).toBe("#/~people");
+  expect(thingHref({ id: "user-1", name: "ada" }, { tenantId: "" })).toBe("#/~users");
 });

@@ -5,7 +5,7 @@ import {
   ROUTE_ANY,
   ROUTE_CLUSTER,
   ROUTE_NETWORKS,
-  ROUTE_PEOPLE,
+  ROUTE_USERS,
   ROUTE_VROUTERS,
   routeHref,
 } from "../../lib/route";
@@ -19,7 +19,7 @@ export function thingHref({ id }: Thing, { tenantId = "" }: Pick<LogEvent, "tena
   if (noun === "member") return routeHref(ROUTE_CLUSTER);
   if (noun === "vrouter") return routeHref(ROUTE_VROUTERS);
   const tenant = nounOf(tenantId) && nameOf(tenantId);
-  if (noun === "user") return tenant ? routeHref(tenant, ROUTE_PEOPLE) : routeHref(ROUTE_PEOPLE);
+  if (noun === "user") return tenant ? routeHref(tenant, ROUTE_USERS) : routeHref(ROUTE_USERS);
   if (!tenant) return undefined;
   if (noun === "node") return routeHref(tenant, ROUTE_ANY, id);
   if (noun === "cvlan") return routeHref(tenant, nameOf(id));

@@ -93,7 +93,7 @@ export function Timeline({ tenant, text }: TimelineProps) {
       <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Events, newest first">
         {link === "denied" ? (
           <p className="p-4 text-muted">
-            Your role may not read the log. Administrators and auditors of the tenant may, here and with{" "}
+            Your role cannot view events. Administrators and auditors can view them here or with{" "}
             <code className="mono">cvlanctl events</code>.
           </p>
         ) : (
@@ -207,11 +207,11 @@ const EventLine = memo(function EventLine({ event, seq, sentence, open, onToggle
         <button
           type="button"
           aria-expanded={open}
-          title="Raw record"
+          title="Event JSON"
           onClick={() => onToggle(seq)}
           className="num text-right text-xs text-muted after:absolute after:inset-0 phone:order-last phone:col-start-2 phone:text-left phone:text-2xs"
         >
-          <span className="sr-only">Raw record </span>
+          <span className="sr-only">Event JSON </span>
           {tenant && `${tenant} · `}
           {event.source && `from ${event.source} · `}#{count(seq)}
         </button>
@@ -259,7 +259,7 @@ function EventJson({ event }: { event: LogEvent }) {
   );
 }
 
-const NOTHING = "Nothing has happened here yet.";
+const NOTHING = "No events yet.";
 
 interface TailProps {
   empty: boolean;
@@ -289,14 +289,14 @@ function Tail({ empty, asked, begun, hidden, full, onMore }: TailProps) {
   const end = begun || full;
   return (
     <div className="grid justify-items-center gap-2 px-3 py-3 text-xs text-muted">
-      {empty && <p>{asked ? "No event here matches." : begun ? NOTHING : "Nothing among the events read so far."}</p>}
+      {empty && <p>{asked ? "No loaded event matches." : begun ? NOTHING : "No events in the loaded range."}</p>}
       <ProblemBox error={error} />
       {hidden || !end ? (
         <Button look="quiet" className="text-xs" disabled={busy} onClick={() => void more()}>
-          {busy ? "Reading…" : "Older events"}
+          {busy ? "Loading…" : "Load older events"}
         </Button>
       ) : (
-        <p>{full && !begun ? "cvlanctl events reads further back." : !empty && "The beginning of the log"}</p>
+        <p>{full && !begun ? "Use cvlanctl events to view older events." : !empty && "Start of the log"}</p>
       )}
     </div>
   );

@@ -3,7 +3,7 @@ import type { Tenant, User } from "../../api/types";
 import { Icon } from "../../kit/icon";
 import { PageHead } from "../../kit/panel";
 import { keyHint, useShortcut } from "../../lib/hooks";
-import { ROUTE_CHANGES, type Route, routeGo, routeHref } from "../../lib/route";
+import { ROUTE_EVENTS, type Route, routeGo, routeHref } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
 import { Timeline } from "./timeline";
 
@@ -16,22 +16,22 @@ interface ViewProps {
 
 /** What happened, as sentences. The words that filter them stand in the address. */
 export function ChangesView({ user, tenant, route }: ViewProps) {
-  const [first, second] = tenant ? [tenant.slug, ROUTE_CHANGES] : [ROUTE_CHANGES, ""];
+  const [first, second] = tenant ? [tenant.slug, ROUTE_EVENTS] : [ROUTE_EVENTS, ""];
   const write = (q: string) => routeGo(routeHref(first, second, "", { q }), true);
   const [text, setText] = useTyped(route, new URLSearchParams(route.query).get("q") ?? "", write);
   const field = useRef<HTMLInputElement>(null);
   useShortcut("/", () => field.current?.focus());
   return (
-    <section aria-label="Changes" className="flex min-h-0 flex-1 flex-col">
-      <PageHead title="Changes" actions={tenant && !user.tenantId && <Scope />} />
+    <section aria-label="Events" className="flex min-h-0 flex-1 flex-col">
+      <PageHead title="Events" actions={tenant && !user.tenantId && <Scope />} />
       <label className="relative mx-3.5 mb-2.5 block">
-        <span className="sr-only">Filter the changes</span>
+        <span className="sr-only">Filter events</span>
         <Icon name="search" className="pointer-events-none absolute top-2.25 left-2.5 text-muted touch:top-3" />
         <input
           ref={field}
           type="search"
           className="input pl-8"
-          placeholder={`A person, a thing or a day: mara deleted · yesterday · 2026-12-21${keyHint("/")}`}
+          placeholder={`User, resource or date: mara deleted · yesterday · 2026-12-21${keyHint("/")}`}
           value={text}
           onChange={(event) => setText(event.target.value)}
           onKeyDown={(event) => {
@@ -46,7 +46,7 @@ export function ChangesView({ user, tenant, route }: ViewProps) {
 
 /** The changes of the tenant lead to those of the whole cluster, and the menu leads back. */
 const Scope = () => (
-  <a href={routeHref(ROUTE_CHANGES)} className="font-medium text-accent hover:underline touch:py-2.5">
-    Changes of all tenants
+  <a href={routeHref(ROUTE_EVENTS)} className="font-medium text-accent hover:underline touch:py-2.5">
+    Events of all tenants
   </a>
 );

@@ -18,22 +18,22 @@ interface FirstProps {
 export function FirstMachine({ user, tenant, cvlans }: FirstProps) {
   const [cvlan] = cvlans;
   if (!cvlan) return null;
-  const title = `No machine is in ${cvlans.length === 1 ? cvlan.name : tenant.slug} yet`;
+  const title = `No machines in ${cvlans.length === 1 ? cvlan.name : tenant.slug} yet`;
   if (!mayManageNetworks(user)) {
     return (
       <Empty title={title}>
-        <p className="text-muted">A machine joins with a token, which a member or an administrator makes.</p>
+        <p className="text-muted">Machines join with a registration token. Ask an administrator to create one.</p>
       </Empty>
     );
   }
   return (
     <Empty title={title}>
       <p>
-        A machine joins with a token. Make a token here or in your shell, and run the line that comes with it on the
-        machine. It appears here as soon as it joins.
+        Create a registration token here or with cvlanctl, then run its install command on the machine. The machine
+        appears here when it joins.
       </p>
       <Commands
-        label="Copy the command that makes a token"
+        label="Copy the command that creates a token"
         lines={[`cvlanctl -t ${tenant.slug} token create --cvlan ${cvlan.name} --expires 24h`]}
       />
       <div className="flex flex-wrap gap-2">
@@ -44,13 +44,13 @@ export function FirstMachine({ user, tenant, cvlans }: FirstProps) {
             dialogOpen((close) => <TokenCreateDialog tenant={tenant} cvlanId={cvlan.id} onClose={close} />)
           }
         >
-          Make a token
+          Create token
         </Button>
         <Button
           icon="device"
           onClick={() => dialogOpen((close) => <DeviceAddDialog {...{ tenant, cvlans }} onClose={close} />)}
         >
-          Add a phone or a printer
+          Add WireGuard device
         </Button>
       </div>
     </Empty>

@@ -69,7 +69,7 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
           </Button>
         ),
       )}
-      <IconButton icon="close" label="Select none" onClick={() => onSelect(new Set())} />
+      <IconButton icon="close" label="Clear selection" onClick={() => onSelect(new Set())} />
     </section>
   );
 }
@@ -97,7 +97,7 @@ const TITLES: Readonly<Record<What, (machines: string) => string>> = {
 };
 
 const VERBS: Readonly<Record<What, string>> = {
-  ...{ tags: "Change tags", group: "Add to the group", disable: "Disable", enable: "Enable", delete: "Delete" },
+  ...{ tags: "Change tags", group: "Add to group", disable: "Disable", enable: "Enable", delete: "Delete" },
 };
 
 /** One dialog for all that is done to many machines. */
@@ -111,7 +111,7 @@ function ManyDialog({ tenant, nodes, what, onClose, onDone }: ManyProps) {
       title={TITLES[what](plural(nodes.length, "machine"))}
       refusal={
         nodes.length > CHANGED_MAX &&
-        `${count(CHANGED_MAX)} machines can be changed at a time. Filter the list, and select fewer.`
+        `You can change at most ${count(CHANGED_MAX)} machines at a time. Select fewer machines.`
       }
       action={VERBS[what]}
       danger={what === "delete" || what === "disable"}
@@ -171,7 +171,7 @@ function Fields({ tenant, what, typed, total, onType }: FieldsProps) {
           value={typed.add}
           onChange={(add) => onType({ add: add.toLowerCase() })}
           placeholder="db eu"
-          hint="a–z, 0–9 and -; spaces between."
+          hint="a–z, 0–9 and -; separate tags with spaces."
         />
         <Field
           label="Remove tags"
@@ -182,27 +182,26 @@ function Fields({ tenant, what, typed, total, onType }: FieldsProps) {
     );
   }
   if (what === "group") {
-    const options = [{ id: "", name: groups.length > 0 ? "Choose a group" : "There is no group yet" }, ...groups];
+    const options = [{ id: "", name: groups.length > 0 ? "Choose a group" : "No groups yet" }, ...groups];
     return (
       <>
         <Select label="Group" value={typed.groupId} options={options} onChange={(groupId) => onType({ groupId })} />
         {Number(total) > GROUPED_MAX && (
           <p className="text-muted">
-            They are added {count(GROUPED_MAX)} at a time. If the controller refuses some, those before them stay in the
-            group.
+            Machines are added in batches of {count(GROUPED_MAX)}. If a batch fails, earlier batches stay in the group.
           </p>
         )}
       </>
     );
   }
-  if (what === "enable") return <p>The other machines of their networks connect to them again.</p>;
+  if (what === "enable") return <p>Their peers reconnect to them.</p>;
   if (what === "disable")
-    return <p>The other machines drop them at once. They keep their names, addresses and keys.</p>;
+    return <p>Their peers disconnect from them immediately. They keep their names, addresses and keys.</p>;
   return (
     <>
       <p>
-        The other machines drop them at once, their certificates stop working, and their routes end. To come back, each
-        needs an active token.
+        Their peers disconnect from them immediately, their certificates are revoked, and their routes are removed. To
+        rejoin, each needs a valid registration token.
       </p>
       {total !== "1" && (
         <Field label={`Type ${total} to confirm`} value={typed.total} onChange={(text) => onType({ total: text })} />

@@ -205,7 +205,7 @@ function System({ system, version, look: { newest } }: { system: string; version
       <span className="shrink-0 whitespace-pre">{system && version && " · "}</span>
       <span className={`num shrink-0 ${isOld ? "text-warn" : ""}`}>
         {version}
-        {isOld && <span title={`${newest} is there: cvlanctl node upgrade`}> ↑</span>}
+        {isOld && <span title={`Update available: ${newest}`}> ↑</span>}
       </span>
     </span>
   );

@@ -205,9 +205,9 @@ function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }:
   };
   return (
     <>
-      {needs.length > 0 && <Title span={span} text="Need you" total={needs.length} />}
+      {needs.length > 0 && <Title span={span} text="Needs attention" total={needs.length} />}
       {part(needs, groups[0])}
-      {needs.length > 0 && others.length > 0 && <Title span={span} text="All others" total={others.length} />}
+      {needs.length > 0 && others.length > 0 && <Title span={span} text="Other machines" total={others.length} />}
       {part(others, groups[1])}
     </>
   );
@@ -254,9 +254,9 @@ const COLUMNS: readonly Column[] = [
   { name: "network", label: "Network", width: "w-24", sort: "network" },
   { name: "address", label: "Address", width: "w-28", sort: "address" },
   { name: "tags", label: "Tags", width: "w-34", from: 820 },
-  { name: "way", label: "Way", width: "w-28", from: 1_080 },
+  { name: "way", label: "Path", width: "w-28", from: 1_080 },
   { name: "system", label: "System", width: "w-39", from: 960, sort: "version" },
-  { name: "seen", label: "Seen", width: "w-20 text-right", sort: "seen" },
+  { name: "seen", label: "Last seen", width: "w-24 text-right", sort: "seen" },
 ];
 
 /** The columns that there is room for, without those that say nothing. */

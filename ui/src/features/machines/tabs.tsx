@@ -33,9 +33,9 @@ function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
   });
   return [
     given("All", ""),
-    given("Need you", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
-    given("Off", "off", "off"),
-    ...(newest ? [given("Old version", `version below ${newest}`)] : []),
+    given("Needs attention", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
+    given("Offline", "off", "off"),
+    ...(newest ? [given("Update available", `version below ${newest}`)] : []),
     ...useViews(tenant).map((view) => ({ ...view, isOwn: true })),
   ];
 }
@@ -73,7 +73,7 @@ export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props 
       ))}
       {!isKnown && (
         <Button look="quiet" icon="bookmark" className="ml-auto phone:hidden" onClick={save}>
-          Save as a view
+          Save view
         </Button>
       )}
     </nav>
@@ -93,7 +93,7 @@ function TabLink({ tab, total = -1, current }: { tab: Tab; total: number | undef
         {name} {total >= 0 && <span className="num text-xs">{count(total)}</span>}
       </a>
       {isOwn && current && (
-        <IconButton icon="close" label={`Forget the view ${name}`} className="size-5" onClick={() => viewDelete(tab)} />
+        <IconButton icon="close" label={`Delete view ${name}`} className="size-5" onClick={() => viewDelete(tab)} />
       )}
     </span>
   );
@@ -103,7 +103,7 @@ function SaveDialog({ href, filter, onClose }: { href: string; filter: string; o
   const [name, setName] = useState("");
   return (
     <FormDialog
-      title="Save as a view"
+      title="Save view"
       action="Save"
       ready={name.trim() !== ""}
       onClose={onClose}
@@ -114,7 +114,7 @@ function SaveDialog({ href, filter, onClose }: { href: string; filter: string; o
     >
       <Field label="Name" dir="auto" value={name} onChange={setName} maxLength={VIEW_NAME_MAX} required />
       <p className="text-muted">
-        This browser keeps the view{filter && ` “${filter}”`}. To share it, copy the address of the page.
+        The view{filter && ` “${filter}”`} is saved in this browser. To share it, copy the URL.
       </p>
     </FormDialog>
   );

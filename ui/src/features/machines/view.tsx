@@ -113,7 +113,8 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
           />
           {isPartial && (
             <p className="border-t bg-warn-wash px-4 py-1 text-xs text-warn">
-              The page holds {count(NODES_MAX)} machines at a time. Words and networks are searched for in all of them.
+              The list shows at most {count(NODES_MAX)} machines at a time. Text and network filters search all
+              machines.
             </p>
           )}
           <MachineTable
@@ -153,7 +154,7 @@ function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
   return (
     <PageHead
       title="Machines"
-      more={connected > 0 && `${count(working)} of ${count(connected)} agents work`}
+      more={connected > 0 && `${count(working)} of ${count(connected)} agents online`}
       actions={
         mayWrite &&
         cvlan && (
@@ -195,7 +196,7 @@ function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) 
           ref={field}
           type="search"
           className="input pl-8"
-          placeholder={`Name, address, or words: not tag lab · off 30 days · version below 0.9${keyHint("/")}`}
+          placeholder={`Name, address or filter: not tag lab · off 30 days · version below 0.9${keyHint("/")}`}
           aria-describedby="filter-problem"
           value={shown.filter}
           onChange={(event) => onType(event.target.value)}

@@ -49,24 +49,39 @@ function whole({ members, memberId, role, divergedSeq, warnings = [] }: Status):
   const alerts: Alert[] = [];
   const say = (key: string, tone: AlertTone, title: string, text: string) => alerts.push({ key, tone, title, text });
   const own = members.find(({ id }) => id === memberId);
-  const name = own?.name ?? `member ${memberId}`;
+  const name = own?.name ?? `controller ${memberId}`;
   if (divergedSeq) {
     say(
       "diverged",
       "bad",
       `The state of ${name} differs from the leader's`,
-      "It refuses writes, and its answers may be wrong. Use another member. Stop this member, and run cvlan-api rebuild on its machine.",
+      "It rejects writes and may return wrong data. Use another controller. Stop this one, then run cvlan-api rebuild on its host.",
     );
   }
   if (role === "stopped")
-    say("stopped", "bad", `${name} has stopped`, "Its log says why. This page shows its last state.");
+    say(
+      "stopped",
+      "bad",
+      `${name} has stopped`,
+      "Check its service log for the cause. This page shows its last known state.",
+    );
   if (members.length > 0 && !own) {
-    say("removed", "bad", `${name} is not a member any more`, "It was removed from the cluster. Use another member.");
+    say(
+      "removed",
+      "bad",
+      `${name} is not a cluster member`,
+      "It was removed from the cluster. Use another controller.",
+    );
   }
   for (const [at, text] of warnings.entries()) say(`warning-${at}`, "warn", `${name} has a warning`, text);
   const versions = [...new Set(members.map(({ version }) => version).filter(Boolean))].sort();
   if (versions.length > 1) {
-    say("versions", "note", `Members run ${versions.join(" and ")}`, "Finish the upgrade, member by member.");
+    say(
+      "versions",
+      "note",
+      `Controllers run ${versions.join(" and ")}`,
+      "Finish the rolling upgrade, one controller at a time.",
+    );
   }
   return alerts;
 }
@@ -81,8 +96,8 @@ function votes({ members, memberId }: Status, now: number): Alert[] {
     say(
       "quorum",
       "bad",
-      "The majority of the voters is not reachable",
-      "Reads and machines continue, but no change is possible. Bring the missing members back. Nothing is lost.",
+      "The cluster has lost quorum",
+      "Reads and VPN traffic continue, but writes fail. Restore the unreachable controllers. No data is lost.",
     );
   } else if (!leader || memberAway(leader, memberId, now)) {
     say("leader", "bad", "There is no leader", "Writes wait for an election, which takes about a second.");
@@ -92,14 +107,14 @@ function votes({ members, memberId }: Status, now: number): Alert[] {
     say(
       "margin",
       even ? "warn" : "bad",
-      "The cluster cannot lose a voter",
+      "The cluster cannot tolerate a voter failure",
       even
-        ? `A change needs all ${voters} voters. With another voter, one may fail.`
-        : "If another voter fails, no change is possible. Bring the missing voter back, or replace it.",
+        ? `Quorum requires all ${voters} voters. Add a voter to tolerate one failure.`
+        : "If another voter fails, the cluster loses quorum. Restore or replace the unreachable voter.",
     );
   }
   if (voters > 2 && voters % 2 === 0) {
-    const text = `${voters} voters survive no more failures than ${voters - 1}. Add a member, or remove one.`;
+    const text = `${voters} voters tolerate no more failures than ${voters - 1}. Add or remove a controller.`;
     say("even", "note", "The number of voters is even", text);
   }
   return alerts;
@@ -114,7 +129,7 @@ function clocks(members: readonly Member[], own: string, about: About): Alert[] 
     return skew === undefined ? [] : [{ member, skew }];
   });
   const off = seen.filter(({ skew }) => Math.abs(skew) > SKEW_MAX_MS);
-  const what = "Set it with NTP: the log, tokens and certificates use the members' clocks.";
+  const what = "Synchronize it with NTP. Events, tokens and certificates depend on the controllers' clocks.";
   const answering = members.find(({ id }) => id === own);
   const alike = off.length === seen.length && new Set(off.map(({ skew }) => skew > 0)).size === 1;
   if (answering && off.length > 1 && alike) {
@@ -133,25 +148,27 @@ function presence(member: Member, own: string, now: number, about: About): Alert
   const { name, heardMs, expiresAt, voter, address } = member;
   const part = memberPart(member, now);
   if (part === "admitted") {
-    const text = `Its join token is valid for another ${remaining(expiresAt, now)}. Start cvlan-api with the token on its machine.`;
-    return [about(member, "admitted", "note", `${name} is admitted and has not joined yet`, text)];
+    const text = `Its join token is valid for another ${remaining(expiresAt, now)}. Start cvlan-api with the token on its host.`;
+    return [about(member, "admitted", "note", `${name} was added but has not joined yet`, text)];
   }
   if (part === "expired") {
-    const text = "Its join token has expired. Remove the member, and add it again if you still want it.";
-    return [about(member, "admitted", "warn", `${name} was admitted and never joined`, text)];
+    const text = "Its join token has expired. Remove the controller, then add it again for a new token.";
+    return [about(member, "admitted", "warn", `${name} was added but never joined`, text)];
   }
   if (memberAway(member, own, now)) {
     const lost = memberHeard(member, own) === "lost";
-    const since = lost ? `For ${millis(Number(heardMs))}.` : "Never since the member that answers this page started.";
-    const look = `Check that it runs, and that the others reach it at ${address}. If it does not return, replace it.`;
-    return [about(member, "lost", voter ? "bad" : "warn", `${name} is not reachable`, `${since} ${look}`)];
+    const since = lost
+      ? `Last seen ${millis(Number(heardMs))} ago.`
+      : "Not seen since the controller that serves this page started.";
+    const look = `Check that it is running and that the other controllers can reach ${address}. If it does not recover, replace it.`;
+    return [about(member, "lost", voter ? "bad" : "warn", `${name} is unreachable`, `${since} ${look}`)];
   }
   const behind = memberBehind(member) ?? 0;
   if (behind <= BEHIND_MAX) return [];
   const then = voter
-    ? "Until it has caught up, changes need the other voters."
-    : "It may vote as soon as it has caught up.";
-  const text = `It lacks ${plural(behind, "entry", "entries")}. ${then}`;
+    ? "Until it catches up, writes depend on the other voters."
+    : "It can be promoted once it has caught up.";
+  const text = `It is ${plural(behind, "log entry", "log entries")} behind. ${then}`;
   return [about(member, "behind", "warn", `${name} is behind`, text)];
 }
 
@@ -167,7 +184,7 @@ export const alertsUrgent = (status: Status, now: number, home: boolean): Alert[
     .filter(({ tone }) => tone === "bad" || (home && tone === "warn"))
     .sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone) || Number(!a.memberId) - Number(!b.memberId));
 
-/** m3 is not reachable. The cluster cannot lose a voter. */
+/** m3 is unreachable. The cluster cannot tolerate a voter failure. */
 export function alertsSentence(alerts: readonly Alert[]): string {
   const said = alerts.slice(0, TITLES_SAID).map(({ title }) => `${title}.`);
   const more = alerts.length - said.length;

@@ -36,12 +36,13 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
   const [made, setMade] = useState<Wire<MemberAddResponse>>();
   const [keys] = useState(keysCreate);
   const refresh = useClusterRefresh();
-  if (made?.shownOnce) return <SecretLost title={`Start ${name}`} todo={`Remove member ${name}`} onClose={onClose} />;
+  if (made?.shownOnce)
+    return <SecretLost title={`Start ${name}`} todo={`Remove controller ${name}`} onClose={onClose} />;
   if (made) return <JoinToken made={made} name={name} onClose={onClose} />;
   return (
     <FormDialog
-      title="Add a member"
-      action="Make join token"
+      title="Add a controller"
+      action="Create join token"
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
@@ -50,7 +51,8 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
       }}
     >
       <p className="text-muted">
-        A further controller. It begins as a learner, and becomes a voter by itself if that makes 3 or 5 voters.
+        A new controller joins as a learner, a non-voting replica. It is promoted automatically when that gives the
+        cluster 3 or 5 voters.
       </p>
       <Field
         label="Name"
@@ -61,7 +63,7 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
         maxLength={63}
         required
       />
-      <Choice label="May join within" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
+      <Choice label="Token valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
     </FormDialog>
   );
 }
@@ -78,18 +80,18 @@ function JoinToken({ made: { member, joinToken = "" }, name, onClose }: JoinToke
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
       <div className="grid gap-4 px-5 py-4">
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-          The page does not show the token again. Keep it secret: its owner can join the cluster, and receives the
-          cluster's keys. It works once{member?.expiresAt && `, until ${timeFull(member.expiresAt)}`}.
+          The token is shown only once. Keep it secret: its holder can join the cluster and receives the cluster's keys.
+          It is valid for one use{member?.expiresAt && `, until ${timeFull(member.expiresAt)}`}.
         </p>
         <Field
-          label={`Address of ${name} for the other members`}
+          label={`Address of ${name} for the other controllers`}
           value={address}
           onChange={setAddress}
           placeholder="m2.example"
           hint="A host name or an IP address. It replaces HOST in the command below."
         />
         <div className="grid gap-1">
-          <p>On its machine, with an empty data folder:</p>
+          <p>Run this on its host, with an empty data directory:</p>
           <Commands label="Copy the command" tall lines={[joinCommand(joinToken, address)]} />
         </div>
         <Arrival id={member?.id ?? ""} name={name} />
@@ -108,9 +110,7 @@ function Arrival({ id, name }: { id: string; name: string }) {
   return (
     <p role="status" className="flex items-center gap-2.5 text-muted">
       <Dot state={here ? "on" : "none"} className={here ? "" : "breathe"} />
-      {here
-        ? `${name} has joined as a ${PART_WORDS[memberPart(member, now)]}.`
-        : `Waiting for ${name}. This line changes when it has joined.`}
+      {here ? `${name} has joined as a ${PART_WORDS[memberPart(member, now)]}.` : `Waiting for ${name} to join…`}
     </p>
   );
 }
@@ -121,9 +121,9 @@ export function MemberPromoteDialog({ member, onClose }: { member: Member; onClo
   const voters = quorumOf(cluster?.members ?? [], cluster?.memberId ?? "").voters + 1;
   return (
     <FormDialog
-      title={`Make ${member.name} a voter?`}
+      title={`Promote ${member.name} to voter?`}
       refusal={promotionRefusal(cluster?.members ?? [], member, cluster?.memberId ?? "")}
-      action="Make it a voter"
+      action="Promote"
       onClose={onClose}
       onSubmit={async () => {
         await memberPromote(member.id);
@@ -132,12 +132,12 @@ export function MemberPromoteDialog({ member, onClose }: { member: Member; onClo
       }}
     >
       <p>
-        There would be {plural(voters, "voter")}, and a change would need {Math.floor(voters / 2) + 1}.
+        The cluster would have {plural(voters, "voter")} and a quorum of {Math.floor(voters / 2) + 1}.
       </p>
       {voters % 2 === 0 && (
         <p className="text-warn">
-          An even number of voters survives no more failures than {voters - 1}. If you add another member, both become
-          voters by themselves.
+          {voters} voters tolerate no more failures than {voters - 1}. If you add another controller, both are promoted
+          automatically.
         </p>
       )}
     </FormDialog>
@@ -156,11 +156,11 @@ export function LeaderTransferDialog({ member, onClose }: TransferProps) {
   const refresh = useClusterRefresh();
   const members = cluster?.members ?? [];
   const leader = leaderOf(members);
-  const options = [{ id: "", name: "The voter with the newest log" }, ...successors(members)];
+  const options = [{ id: "", name: "The most up-to-date voter" }, ...successors(members)];
   return (
     <FormDialog
-      title="Hand over leadership"
-      action="Hand over"
+      title="Transfer leadership"
+      action="Transfer"
       onClose={onClose}
       onSubmit={async () => {
         await leaderTransfer(to);
@@ -169,10 +169,10 @@ export function LeaderTransferDialog({ member, onClose }: TransferProps) {
       }}
     >
       <p className="text-muted">
-        {leader ? `${leader.name} is the leader.` : "There is no leader."} Writes wait a moment during the change, and
-        nothing is lost. A leader that is stopped with SIGTERM hands over by itself.
+        {leader ? `${leader.name} is the leader.` : "There is no leader."} Writes pause briefly during the transfer, and
+        no data is lost. On SIGTERM, a leader transfers leadership automatically.
       </p>
-      <Select label="To" value={to} options={options} onChange={setTo} />
+      <Select label="New leader" value={to} options={options} onChange={setTo} />
     </FormDialog>
   );
 }
@@ -186,9 +186,9 @@ export function MemberRemoveDialog({ member, onClose }: { member: Member; onClos
   const then = quorumWithout(cluster?.members ?? [], member.id, own);
   return (
     <FormDialog
-      title={`Remove member ${name}?`}
+      title={`Remove controller ${name}?`}
       refusal={removalRefusal(cluster?.members ?? [], member, own)}
-      action="Remove member"
+      action="Remove controller"
       danger
       ready={typed === name}
       onClose={onClose}
@@ -201,15 +201,15 @@ export function MemberRemoveDialog({ member, onClose }: { member: Member; onClos
     >
       {memberIsIn(member) ? (
         <p>
-          It stops by itself. To return, it has to join again with an empty data folder.
+          The controller shuts down. To rejoin, it needs a new join token and an empty data directory.
           {member.voter && then.voters > 0 && ` Afterwards: ${quorumSentence(then)}.`}
         </p>
       ) : (
         <p>It has not joined. Its join token becomes invalid.</p>
       )}
-      {member.role === "leader" && <p>It is the leader. Another voter takes over first.</p>}
+      {member.role === "leader" && <p>It is the leader. Leadership is transferred to another voter first.</p>}
       {member.id === own && (
-        <p className="text-warn">It answers this page. Afterwards, open the page at another member.</p>
+        <p className="text-warn">It serves this page. Afterwards, open the web UI on another controller.</p>
       )}
       <Field label={`Type ${name} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>

@@ -34,10 +34,10 @@ export function Elsewhere({ user }: { user: User }) {
     >
       <Icon name="alert" className="phone:hidden" />
       <p>
-        This controller does not answer.{" "}
+        This controller is unreachable.{" "}
         {others.length > 0
-          ? "Log in to another one, and continue here:"
-          : "Open this page at another controller of the cluster if you know one."}
+          ? "Continue on another controller:"
+          : "If the cluster has another controller, open the web UI there."}
       </p>
       {others.map(({ name, url }) => (
         <a

@@ -9,16 +9,16 @@ const WANTED = 3;
 
 const TEXTS = {
   one: {
-    title: "What three members bring",
-    why: "A single member is the only machine that answers, and the only disk with the log. With three members, every change is on two disks before it is acknowledged, and one machine may fail. With five members, two may fail.",
+    title: "Set up high availability",
+    why: "A single controller is a single point of failure. With three, every write is on two disks before it is acknowledged, and the cluster tolerates one failure. Five tolerate two failures.",
   },
   follows: {
-    title: "Add a third member",
-    why: "Two voters would both be needed, so the second member stays a learner: it has the whole log, and does not vote. With three members, one may fail.",
+    title: "Add a third controller",
+    why: "Two voters cannot tolerate a failure, so the second controller stays a learner: it replicates the log but does not vote. Three controllers tolerate one failure.",
   },
   two: {
-    title: "Add a third member",
-    why: "Both voters are needed: if either fails, no change is possible. With three members, one may fail.",
+    title: "Add a third controller",
+    why: "If either voter fails, the cluster loses quorum and writes fail. Three controllers tolerate one failure.",
   },
 } as const;
 
@@ -38,10 +38,10 @@ export function Growth({ cluster: { members }, mayWrite, onAdd }: GrowthProps) {
   const missing = Math.max(0, WANTED - members.length);
   const steps: ReactNode[] = [
     <>
-      Start <code className="mono">cvlan-api</code> with the token on another machine. The members must reach each
-      other's port 8445.
+      Start <code className="mono">cvlan-api</code> with the token on another host. The controllers must be able to
+      reach each other on port 8445.
     </>,
-    "It is a learner until it has the whole log. When three members have it, all become voters by themselves.",
+    "The new controller is a learner while it replicates the log. When three have caught up, all become voters automatically.",
   ];
   if (missing > 0) steps.unshift(<TokenStep missing={missing} mayWrite={mayWrite} taken={members} />);
   return (
@@ -59,7 +59,7 @@ export function Growth({ cluster: { members }, mayWrite, onAdd }: GrowthProps) {
       {mayWrite && missing > 0 && (
         <div>
           <Button look="solid" icon="plus" onClick={onAdd}>
-            Add member
+            Add controller
           </Button>
         </div>
       )}
@@ -78,8 +78,8 @@ function TokenStep({ missing, mayWrite, taken }: TokenStepProps) {
   const free = names.filter((name) => !taken.some((member) => member.name === name)).slice(0, missing);
   return (
     <>
-      Make {missing === 1 ? "a join token" : "two join tokens"}
-      {mayWrite ? ", here or in your shell:" : ":"}
+      Create {missing === 1 ? "a join token" : "two join tokens"}
+      {mayWrite ? " here or with cvlanctl:" : ":"}
       {/* Always as high as two lines, so that the text below does not move. */}
       <div className="mt-1.5 min-h-14.5">
         <Commands label="Copy the commands" lines={free.map((name) => `cvlanctl cluster add ${name}`)} />

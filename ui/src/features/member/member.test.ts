@@ -77,10 +77,10 @@ describe("what a member does", () => {
 
 describe("what the cluster would refuse is said before it is asked for", () => {
   it.each<[string, Member[], string, string | undefined]>([
-    ["the only member", [leader()], "1", "only member"],
-    ["the only member that is in", [leader(), admitted(2, at(9))], "1", "only member"],
+    ["the only member", [leader()], "1", "only controller"],
+    ["the only member that is in", [leader(), admitted(2, at(9))], "1", "only controller"],
     ["a member that never came", [leader(), admitted(2, at(9))], "2", undefined],
-    ["the last voter", [leader(), learner(2)], "1", "only member that votes"],
+    ["the last voter", [leader(), learner(2)], "1", "only voter"],
     ["a member that follows", [leader(), learner(2)], "2", undefined],
     ["one of three", [leader(), voter(2), voter(3)], "1", undefined],
     ["the lost one of three", [leader(), voter(2), lost(3)], "3", undefined],
@@ -94,8 +94,8 @@ describe("what the cluster would refuse is said before it is asked for", () => {
 
   it.each<[string, Member, string | undefined]>([
     ["in step", learner(2), undefined],
-    ["far behind", learner(2, { behind: String(BEHIND_MAX + 1) }), "1,001 entries"],
-    ["not heard", { ...lost(2), role: "learner", voter: false }, "not reachable"],
+    ["far behind", learner(2, { behind: String(BEHIND_MAX + 1) }), "1,001 log entries"],
+    ["not heard", { ...lost(2), role: "learner", voter: false }, "unreachable"],
   ])("a vote for a member that is %s", (_, member, why) => {
     const refusal = promotionRefusal([leader(), member], member, "1");
     if (why) expect(refusal).toContain(why);
@@ -105,22 +105,22 @@ describe("what the cluster would refuse is said before it is asked for", () => {
 
 describe("the quorum", () => {
   it.each<[string, Member[]]>([
-    ["A single member, which may not fail", [leader()]],
-    ["A single member, which may not fail", [leader(), admitted(2, at(9))]],
-    ["1 of 2 members votes; none may fail", [leader(), learner(2)]],
-    ["2 of 2 members vote; none may fail", [leader(), voter(2)]],
-    ["3 of 3 members vote; 1 may fail", [leader(), voter(2), voter(3)]],
-    ["3 of 4 members vote; 1 may fail", [leader(), voter(2), voter(3), learner(4)]],
-    ["3 of 3 members vote, 1 not reachable; none may fail", [leader(), voter(2), lost(3)]],
-    ["5 of 5 members vote, 1 not reachable; 1 may fail", [leader(), voter(2), voter(3), voter(4), lost(5)]],
-    ["Only 1 of 3 voters is reachable; 2 are needed for a change", [voter(1), lost(2), lost(3)]],
-    ["Only 0 of 1 voters are reachable; 1 is needed for a change", [lost(2), learner(1)]],
-    ["Only 2 of 5 voters are reachable; 3 are needed for a change", [voter(1), voter(2), lost(3), lost(4), lost(5)]],
+    ["Single controller, no high availability", [leader()]],
+    ["Single controller, no high availability", [leader(), admitted(2, at(9))]],
+    ["1 of 2 controllers votes; tolerates no failure", [leader(), learner(2)]],
+    ["2 of 2 controllers vote; tolerates no failure", [leader(), voter(2)]],
+    ["3 of 3 controllers vote; tolerates 1 failure", [leader(), voter(2), voter(3)]],
+    ["3 of 4 controllers vote; tolerates 1 failure", [leader(), voter(2), voter(3), learner(4)]],
+    ["3 of 3 controllers vote, 1 unreachable; tolerates no failure", [leader(), voter(2), lost(3)]],
+    ["5 of 5 controllers vote, 1 unreachable; tolerates 1 failure", [leader(), voter(2), voter(3), voter(4), lost(5)]],
+    ["Only 1 of 3 voters is reachable; quorum requires 2", [voter(1), lost(2), lost(3)]],
+    ["Only 0 of 1 voters are reachable; quorum requires 1", [lost(2), learner(1)]],
+    ["Only 2 of 5 voters are reachable; quorum requires 3", [voter(1), voter(2), lost(3), lost(4), lost(5)]],
   ])("%s", (sentence, members) => expect(quorumSentence(quorumOf(members, "1"))).toBe(sentence));
 
   it("without one of them", () => {
     const members = [leader(), voter(2), voter(3)];
-    expect(quorumSentence(quorumWithout(members, "3", "1"))).toBe("2 of 2 members vote; none may fail");
+    expect(quorumSentence(quorumWithout(members, "3", "1"))).toBe("2 of 2 controllers vote; tolerates no failure");
     expect(quorumWithout([leader(), lost(2), voter(3)], "3", "1").spare).toBe(-1);
   });
 });
@@ -143,31 +143,31 @@ describe("alerts", () => {
       [leader(), voter(2, { behind: String(BEHIND_MAX) }), voter(3, { skewMs: String(-SKEW_MAX_MS) })],
       [],
     ],
-    ["two that vote", [leader(), voter(2)], ["warn: The cluster cannot lose a voter"]],
+    ["two that vote", [leader(), voter(2)], ["warn: The cluster cannot tolerate a voter failure"]],
     [
       "one of three lost",
       [leader(), voter(2), lost(3)],
-      ["bad: The cluster cannot lose a voter", "bad: m3 is not reachable"],
+      ["bad: The cluster cannot tolerate a voter failure", "bad: m3 is unreachable"],
     ],
-    ["one of five lost", [leader(), voter(2), voter(3), voter(4), lost(5)], ["bad: m5 is not reachable"]],
-    ["a follower lost", [...three, { ...learner(4), heardMs: undefined }], ["warn: m4 is not reachable"]],
+    ["one of five lost", [leader(), voter(2), voter(3), voter(4), lost(5)], ["bad: m5 is unreachable"]],
+    ["a follower lost", [...three, { ...learner(4), heardMs: undefined }], ["warn: m4 is unreachable"]],
     [
       "the majority lost",
       [voter(1), lost(2), lost(3)],
-      ["bad: The majority of the voters is not reachable", "bad: m2 is not reachable", "bad: m3 is not reachable"],
+      ["bad: The cluster has lost quorum", "bad: m2 is unreachable", "bad: m3 is unreachable"],
     ],
     ["an election", [voter(1), voter(2), voter(3)], ["bad: There is no leader"]],
     [
       "a leader lost",
       [voter(1), { ...lost(2), role: "leader" }, voter(3)],
-      ["bad: There is no leader", "bad: The cluster cannot lose a voter", "bad: m2 is not reachable"],
+      ["bad: There is no leader", "bad: The cluster cannot tolerate a voter failure", "bad: m2 is unreachable"],
     ],
     ["four that vote", [leader(), voter(2), voter(3), voter(4)], ["note: The number of voters is even"]],
     ["one that has just joined", [...three, learner(4, { heardMs: undefined, joinedAt: at(-9) })], []],
     [
       "one that has joined",
       [...three, learner(4, { heardMs: undefined, joinedAt: at(-10) })],
-      ["warn: m4 is not reachable"],
+      ["warn: m4 is unreachable"],
     ],
     ["one behind", [leader(), voter(2), voter(3, { behind: String(BEHIND_MAX + 1) })], ["warn: m3 is behind"]],
     ["a clock", [leader(), voter(2), voter(3, { skewMs: `-${ahead}` })], ["warn: The clock of m3 is wrong"]],
@@ -182,14 +182,14 @@ describe("alerts", () => {
       ["warn: The clock of m2 is wrong", "warn: The clock of m3 is wrong"],
     ],
     ["the only other clock", [leader(), learner(2, { skewMs: ahead })], ["warn: The clock of m2 is wrong"]],
-    ["one expected", [...three, admitted(4, at(60))], ["note: m4 is admitted and has not joined yet"]],
-    ["one that never came", [...three, admitted(4, at(-60))], ["warn: m4 was admitted and never joined"]],
+    ["one expected", [...three, admitted(4, at(60))], ["note: m4 was added but has not joined yet"]],
+    ["one that never came", [...three, admitted(4, at(-60))], ["warn: m4 was added but never joined"]],
     ["one coming in", [...three, { ...MEMBER, id: "4", name: "m4", state: "joined" }], []],
-    ["an upgrade", [leader(), voter(2), voter(3, { version: "0.2.0" })], ["note: Members run 0.1.0 and 0.2.0"]],
+    ["an upgrade", [leader(), voter(2), voter(3, { version: "0.2.0" })], ["note: Controllers run 0.1.0 and 0.2.0"]],
     [
       "one that was removed",
       [voter(2, { role: "leader" }), voter(3), voter(4)],
-      ["bad: member 1 is not a member any more"],
+      ["bad: member 1 is not a cluster member"],
     ],
   ])("%s", (_, members, wanted) => expectAlerts(members, wanted));
 
@@ -200,22 +200,27 @@ describe("alerts", () => {
         "bad: The state of m1 differs from the leader's",
         "bad: m1 has stopped",
         "warn: m1 has a warning",
-        "warn: m4 was admitted and never joined",
+        "warn: m4 was added but never joined",
       ],
       { role: "stopped", divergedSeq: "7", warnings: ["a certificate ends"] },
     );
   });
 
   it.each<[string, Member[], boolean, string]>([
-    ["a lost voter", [leader(), voter(2), lost(3)], false, "m3 is not reachable. The cluster cannot lose a voter."],
-    ["a lost follower, on the first page", [...three, { ...lost(4), voter: false }], true, "m4 is not reachable."],
+    [
+      "a lost voter",
+      [leader(), voter(2), lost(3)],
+      false,
+      "m3 is unreachable. The cluster cannot tolerate a voter failure.",
+    ],
+    ["a lost follower, on the first page", [...three, { ...lost(4), voter: false }], true, "m4 is unreachable."],
     ["a lost follower, elsewhere", [...three, { ...lost(4), voter: false }], false, ""],
     ["work in progress", [...three, admitted(4, at(60))], true, ""],
     [
       "many",
       [leader(), lost(2), lost(3), lost(4), lost(5)],
       false,
-      "m2 is not reachable. m3 is not reachable. m4 is not reachable. 2 more alerts.",
+      "m2 is unreachable. m3 is unreachable. m4 is unreachable. 2 more alerts.",
     ],
   ])("that are urgent: %s", (_, members, home, said) => {
     const urgent = alertsUrgent({ members, memberId: "1", role: "leader" }, NOW, home);

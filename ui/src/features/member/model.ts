@@ -42,7 +42,7 @@ export const PART_WORDS: Readonly<Record<Part, string>> = {
   voter: "voter",
   learner: "learner",
   joining: "joining",
-  admitted: "expected",
+  admitted: "pending",
   expired: "expired",
 };
 
@@ -100,12 +100,12 @@ export function quorumOf(members: readonly Member[], own: string): Quorum {
 export function quorumSentence({ total, voters, there, needed, spare }: Quorum): string {
   const are = (count: number) => (count === 1 ? "is" : "are");
   if (spare < 0) {
-    return `Only ${there} of ${voters} voters ${are(there)} reachable; ${needed} ${are(needed)} needed for a change`;
+    return `Only ${there} of ${voters} voters ${are(there)} reachable; quorum requires ${needed}`;
   }
-  if (total === 1 && voters === 1) return "A single member, which may not fail";
+  if (total === 1 && voters === 1) return "Single controller, no high availability";
   const missing = voters - there;
-  const vote = `${voters} of ${total} members ${voters === 1 ? "votes" : "vote"}`;
-  return `${vote}${missing > 0 ? `, ${missing} not reachable` : ""}; ${spare === 0 ? "none" : spare} may fail`;
+  const vote = `${voters} of ${total} controllers ${voters === 1 ? "votes" : "vote"}`;
+  return `${vote}${missing > 0 ? `, ${missing} unreachable` : ""}; tolerates ${spare === 0 ? "no failure" : plural(spare, "failure")}`;
 }
 
 /** The quorum after the removal of a member. */
@@ -120,24 +120,24 @@ export function removalRefusal(members: readonly Member[], { id }: Member, own: 
   const member = members.find((each) => each.id === id);
   if (!member || !memberIsIn(member)) return undefined;
   if (!members.some((other) => other.id !== id && memberIsIn(other))) {
-    return "It is the only member. Add another member first, or just stop cvlan-api on its machine.";
+    return "It is the only controller. Add another one first, or stop cvlan-api on its host.";
   }
   if (!member.voter) return undefined;
   const { voters, there, needed, spare } = quorumWithout(members, id, own);
-  if (voters === 0) return "It is the only member that votes. Let another member vote first.";
+  if (voters === 0) return "It is the only voter. Promote another controller first.";
   if (spare >= 0) return undefined;
   const answer = there === 0 ? "none is" : there === 1 ? "only 1 is" : `only ${there} are`;
-  return `Of the ${voters} voters that would remain, ${answer} reachable, and a change needs ${needed}. Bring a voter back first.`;
+  return `Of the ${voters} voters that would remain, ${answer} reachable, and quorum requires ${needed}. Restore a voter first.`;
 }
 
 /** Why the cluster would not let this member vote yet. */
 export function promotionRefusal(members: readonly Member[], { id }: Member, own: string): string | undefined {
   const member = members.find((each) => each.id === id);
   if (!member) return undefined;
-  if (!present(member, own)) return "It is not reachable. Start cvlan-api on its machine first.";
+  if (!present(member, own)) return "It is unreachable. Start cvlan-api on its host first.";
   const behind = memberBehind(member) ?? 0;
   return behind > BEHIND_MAX
-    ? `It lacks ${plural(behind, "entry", "entries")} of the log. It may vote as soon as it has caught up.`
+    ? `It is ${plural(behind, "log entry", "log entries")} behind. It can be promoted once it has caught up.`
     : undefined;
 }
 

@@ -80,7 +80,7 @@ export function MemberPicture({ cluster, now }: PictureProps) {
 function pictureWords({ members, memberId }: ClusterStatus, now: number): string {
   const each = members.map((member) => {
     const part = memberPart(member, now);
-    const away = memberAway(member, memberId, now) ? ", not reachable" : "";
+    const away = memberAway(member, memberId, now) ? ", unreachable" : "";
     return `${member.name} ${PART_WORDS[part]}${away}`;
   });
   return `${quorumSentence(quorumOf(members, memberId))}. ${each.join("; ")}.`;
@@ -130,7 +130,7 @@ function Figures({ member, leader, own, from, to, tone, gone }: LineProps & { go
   const behind = memberBehind(member);
   const skew = skewToLeader(member, leader, own);
   const lag = gone
-    ? "not reachable"
+    ? "unreachable"
     : behind === undefined
       ? ""
       : behind === 0
@@ -183,7 +183,7 @@ function Spot(props: MemberProps & { spot: Place; radius: number; above: boolean
   const gone = away(props);
   const fill = gone ? "fill-bad-wash stroke-bad" : FILLS[part];
   const name = cutMiddle(member.name, NAME_MAX);
-  const words = gone ? "not reachable" : PART_WORDS[part];
+  const words = gone ? "unreachable" : PART_WORDS[part];
   const mark = gone ? "fill-bad" : tone === "warn" || tone === "bad" ? "fill-warn" : "fill-muted";
   return (
     <g>
@@ -203,7 +203,7 @@ function Spot(props: MemberProps & { spot: Place; radius: number; above: boolean
       {named && (
         <Words spot={spot} dy={above ? -radius - 22 : radius + 16} look="fill-text text-[11px] font-medium">
           {name}
-          {member.id === own && <tspan className="fill-muted font-normal"> · here</tspan>}
+          {member.id === own && <tspan className="fill-muted font-normal"> · serving</tspan>}
         </Words>
       )}
       {named && (
@@ -243,7 +243,7 @@ const STAR = "M0-9 2.5-3 8.8-2.7 3.9 1.4 5.5 7.5 0 4.2-5.5 7.5-3.9 1.4-8.8-2.7-2
 const CHECK = "M-5.5 0.5-1.7 4.3 5.5-4.2";
 const CROSS = "M-4.5-4.5 4.5 4.5M4.5-4.5-4.5 4.5";
 
-/** A star for the leader, a check for a voter, a cross for a member that is not reachable. */
+/** A star for the leader, a check for a voter, a cross for a member that is unreachable. */
 function Glyph({ part, gone, spot, small }: { part: Part; gone: boolean; spot: Place; small: boolean }) {
   const place = { transform: `translate(${spot.x} ${spot.y})` };
   if (gone)

@@ -50,30 +50,32 @@ export function MemberTable({ cluster, now, actions }: TableProps) {
   return (
     <div className="@container h-full min-h-0 overflow-auto">
       <table className="w-full table-fixed border-separate border-spacing-0">
-        <caption className="sr-only">Members of the cluster</caption>
+        <caption className="sr-only">Cluster members</caption>
         <thead>
           <tr>
             <th scope="col" className={`${HEAD} pl-3`}>
-              Member
+              {" "}
+              Controller{" "}
             </th>
             <th
               scope="col"
-              className={`${HEAD} ${FIGURE} w-18`}
-              title="Age of its last answer to the member that answers this page"
+              className={`${HEAD} ${FIGURE} w-22`}
+              title="Time since the controller that serves this page last received a response from it"
             >
-              Heard
+              {" "}
+              Last seen
             </th>
             <th
               scope="col"
               className={`${HEAD} ${FIGURE} w-18`}
-              title="Entries of the log that it lacks; only the leader knows"
+              title="Replication lag in log entries; known only to the leader"
             >
               Behind
             </th>
             <th
               scope="col"
               className={`${HEAD} ${FIGURE} w-18`}
-              title="Difference of its clock to that of the member that answers this page"
+              title="Clock skew relative to the controller that serves this page"
             >
               Skew
             </th>
@@ -117,20 +119,24 @@ function Row({ member, own, now, actions }: RowProps) {
     <tr className="h-11 hover:bg-raised/60">
       <th scope="row" className={`${CELL} pl-3 text-left font-normal phone:py-1.5`}>
         <span className="flex min-w-0 items-center gap-2">
-          <span className="min-w-0 font-medium wrap-anywhere" title={`Member ${member.id}, since ${timeFull(since)}`}>
+          <span
+            className="min-w-0 font-medium wrap-anywhere"
+            title={`Controller ${member.id}, since ${timeFull(since)}`}
+          >
             {member.name}
           </span>
           <Pill tone={away ? "bad" : TONES[part]}>{PART_WORDS[part]}</Pill>
           {member.id === own && (
-            <span className="shrink-0 text-2xs text-muted" title="This member answers this page">
-              here
+            <span className="shrink-0 text-2xs text-muted" title="This controller serves this page">
+              {" "}
+              serving
             </span>
           )}
         </span>
         <Where member={member} part={part} now={now} />
         {member.role !== "" && (
           <span className="num block truncate text-2xs text-muted not-phone:hidden">
-            heard {heard} · behind {lacks} · skew {skew}
+            last seen {heard} · behind {lacks} · skew {skew}
           </span>
         )}
       </th>
@@ -192,10 +198,10 @@ function Actions({ member, part, actions }: { member: Member; part: Part; action
   return (
     <span className="flex justify-end">
       {part === "learner" && (
-        <IconButton icon="check" label={`Make ${name} a voter`} onClick={() => actions.onPromote(member)} />
+        <IconButton icon="check" label={`Promote ${name} to voter`} onClick={() => actions.onPromote(member)} />
       )}
       {part === "voter" && (
-        <IconButton icon="star" label={`Make ${name} the leader`} onClick={() => actions.onTransfer(member)} />
+        <IconButton icon="star" label={`Transfer leadership to ${name}`} onClick={() => actions.onTransfer(member)} />
       )}
       <IconButton icon="trash" label={`Remove ${name}`} onClick={() => actions.onRemove(member)} />
     </span>

@@ -36,7 +36,7 @@ export function ClusterTrouble({ user, home }: TroubleProps) {
         href={routeHref(ROUTE_CLUSTER)}
         className="shrink-0 font-semibold underline after:absolute after:inset-0 touch:py-2.5"
       >
-        See the cluster
+        View controllers
       </a>
     </section>
   );

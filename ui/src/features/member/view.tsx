@@ -44,18 +44,18 @@ export function ClusterView({ user }: { user: User }) {
           cluster.data && (
             <>
               <Button icon="star" disabled={successors(cluster.data.members).length === 0} onClick={() => transfer()}>
-                <span className="phone:sr-only">Hand over leadership</span>
+                <span className="phone:sr-only">Transfer leadership</span>
               </Button>
               <Button look="solid" icon="plus" onClick={add}>
-                <span className="phone:sr-only">Add member</span>
+                <span className="phone:sr-only">Add controller</span>
               </Button>
             </>
           )
         }
       />
       {!mayRead && (
-        <Empty title="Your role may not see the cluster">
-          <p className="text-muted">Its members are for superadmins, and for auditors of the whole cluster.</p>
+        <Empty title="Your role cannot view the controllers">
+          <p className="text-muted">Only superadmins and cluster-wide auditors can view them.</p>
         </Empty>
       )}
       {mayRead && cluster.isPending && <Waiting rows={8} />}
@@ -84,8 +84,10 @@ function useAlerts(cluster: ClusterStatus, stale: Stale, now: number): Alert[] {
   if (!stale) return alerts;
   const { at, why } = stale;
   const title =
-    why.status === 0 ? "This member does not answer" : `This member refused the request: ${why.detail || why.title}`;
-  const text = `The page shows the state of ${clock(new Date(at).toISOString())}. Use another member.`;
+    why.status === 0
+      ? "This controller is unreachable"
+      : `This controller rejected the request: ${why.detail || why.title}`;
+  const text = `This page shows the state as of ${clock(new Date(at).toISOString())}. Use another controller.`;
   return [{ key: "stale", tone: "bad", title, text }, ...alerts];
 }
 
@@ -143,7 +145,7 @@ function Verdict({ cluster, alerts, now }: { cluster: ClusterStatus; alerts: rea
         </p>
         <p className="line text-muted">
           {leads} in term {count(Number(term))}
-          {quorum.voters > 1 && `; a change needs ${quorum.needed} of ${quorum.voters} voters`}
+          {quorum.voters > 1 && `; quorum is ${quorum.needed} of ${quorum.voters} voters`}
         </p>
       </div>
       <p className="num shrink-0 font-medium">{alertsCount(alerts)}</p>
@@ -216,15 +218,15 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
     <section aria-label="Addresses" className="grid max-w-3xl gap-2">
       {own && leader && leader !== own && !memberAway(leader, memberId, now) && (
         <p className="text-muted">
-          {own.name} answers this page. Only the leader, {leader.name}, knows how far the others are behind.
+          {own.name} serves this page. Only the leader, {leader.name}, knows the replication lag.
         </p>
       )}
       {shown.length > 0 && (
         <table className="w-full table-fixed border-separate border-spacing-0">
-          <caption className="sr-only">The addresses of the members for people and for machines</caption>
+          <caption className="sr-only">Advertised addresses of the controllers</caption>
           <thead>
             <tr className="h-6 text-left align-top">
-              {["Member", "For people", "For machines"].map((head, at) => (
+              {["Controller", "Web UI and API", "Agent API"].map((head, at) => (
                 <th
                   key={head}
                   scope="col"

@@ -59,7 +59,7 @@ function Box({ spot, width, title, text, tone }: BoxProps) {
 function End({ way, spot, width }: { way: Way; spot: Spot; width: number }) {
   const { tone, end, place, offer } = way;
   const states: Readonly<Partial<Record<Tone, string>>> = {
-    ...{ bad: "cut off", off: "disabled", wait: offer ? "waits for approval" : "not connected yet" },
+    ...{ bad: "unreachable", off: "disabled", wait: offer ? "awaiting approval" : "not connected yet" },
   };
   const text = states[tone] ?? (place === end ? "" : place);
   return <Box {...{ spot, width, text }} title={end} tone={states[tone] ? tone : undefined} />;
@@ -123,7 +123,7 @@ function CarrierLink({ carrier, parts, spot, width, isAsked, href }: LinkProps) 
     <a
       href={href}
       className="group outline-none"
-      aria-label={`${carrier.name} ${text}: what if it fails?`}
+      aria-label={`${carrier.name} ${text}: simulate a failure`}
       aria-current={isAsked || undefined}
     >
       {isAsked && (

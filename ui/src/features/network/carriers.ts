@@ -6,7 +6,7 @@ import type { Tone } from "../../kit/state";
 import { count, plural } from "../../lib/format";
 
 /**
- * `ready`: it takes over if the others fail. `unable`: it should be ready, and could not take over. `broken`: packets
+ * `ready`: it takes over if the others fail. `unable`: it should be ready, and is not ready for failover. `broken`: packets
  * go to it and no further. `waits`: it has never carried anything, and is about to.
  */
 export type Duty = "carries" | "ready" | "unable" | "broken" | "waits" | "offers" | "off";
@@ -21,7 +21,7 @@ export interface Carrier {
   key: string;
   name: string;
   duty: Duty;
-  /** What it does: stands by, carries nothing. */
+  /** What it does: is on standby, is not forwarding. */
   text: string;
   /** What to do if it is unable or broken, as the controller says it. */
   remedy: string;
@@ -42,19 +42,19 @@ const vrouter = (name: string, duty: Duty, text: string, remedy = ""): Carrier =
 });
 
 function activeOf({ active, fault, nodeId }: Gateway, { offline }: Known, carries: string): Carrier {
-  if (fault) return vrouter(active, "broken", "carries nothing", fault.detail);
+  if (fault) return vrouter(active, "broken", "is not forwarding", fault.detail);
   if (!nodeId) {
-    return vrouter(active, "waits", "has no key yet", `${active} makes its key as soon as it is connected`);
+    return vrouter(active, "waits", "has no key yet", `${active} generates the gateway key when it connects`);
   }
   // The controller names no fault of a gateway that has never been connected.
-  if (offline.has(nodeId)) return vrouter(active, "waits", "is not connected", `See that ${active} runs`);
+  if (offline.has(nodeId)) return vrouter(active, "waits", "is offline", `Check that vrouterd is running on ${active}`);
   return vrouter(active, "carries", carries);
 }
 
 function standbyOf(name: string, { standbyFault, standbyReady }: Gateway): Carrier {
-  if (standbyFault) return vrouter(name, "unable", "could not take over", standbyFault.detail);
-  if (!standbyReady) return vrouter(name, "unable", "has no key yet", `${name} does not have its key yet`);
-  return vrouter(name, "ready", "stands by");
+  if (standbyFault) return vrouter(name, "unable", "is not ready for failover", standbyFault.detail);
+  if (!standbyReady) return vrouter(name, "unable", "has no key yet", `${name} has not received the gateway key yet`);
+  return vrouter(name, "ready", "is on standby");
 }
 
 /** By name: after a takeover each vrouter stays in its place. */
@@ -73,19 +73,19 @@ export function waitedFor({ vrouters, active, endpoint, activeEndpoint }: Gatewa
 }
 
 const DUTIES: Readonly<Record<string, readonly [Duty, string]>> = {
-  active: ["carries", "carries it"],
-  standby: ["ready", "stands by"],
-  offline: ["broken", "carries nothing"],
+  active: ["carries", "is active"],
+  standby: ["ready", "is on standby"],
+  offline: ["broken", "is not forwarding"],
   disabled: ["off", "is disabled"],
-  offered: ["offers", "offers it"],
+  offered: ["offers", "advertises it"],
 };
 
 /** A state that this page does not know, from a newer controller, is no promise that packets pass. */
 function dutyOf({ state, fault }: Route): readonly [Duty, string] {
   const [duty, text] = DUTIES[state] ?? ["off", state];
   if (!fault) return [duty, text];
-  if (duty === "carries") return ["broken", "does not get there"];
-  return duty === "ready" ? ["unable", "could not take over"] : [duty, text];
+  if (duty === "carries") return ["broken", "has a forwarding fault"];
+  return duty === "ready" ? ["unable", "is not ready for failover"] : [duty, text];
 }
 
 /** A machine says of itself: its firewall drops forwarded packets. */
@@ -100,15 +100,16 @@ export function routeCarrier(route: Route): Carrier {
 /** The active vrouter on the way to a site: the tunnel may be down although the vrouter works. */
 function siteVrouter(active: Carrier, { state, changedAt, remote }: Site): Carrier {
   if (state === "connected") return active;
-  const remedy = `The site's router at ${remote} has to call the gateway`;
-  if (state === "waiting" && !changedAt) return { ...active, duty: "waits", text: "waits for the site's call", remedy };
+  const remedy = `The site's router at ${remote} must initiate the IPsec tunnel to the gateway`;
+  if (state === "waiting" && !changedAt)
+    return { ...active, duty: "waits", text: "is waiting for the site to connect", remedy };
   return { ...active, duty: "broken", text: "has no tunnel to the site", remedy };
 }
 
 /** A route through the gateway has the gateway's vrouters. */
 export function routeVrouters(route: Route, gateway: Gateway, known: Known, site: Site | undefined): Carrier[] {
   const [duty, text] = dutyOf(route);
-  return gatewayCarriers(gateway, known, site ? "carries it, by IPsec" : "carries it").map((carrier) => {
+  return gatewayCarriers(gateway, known, site ? "is active (IPsec)" : "is active").map((carrier) => {
     if (carrier.duty !== "carries") return carrier;
     if (duty !== "carries") return { ...carrier, duty, text, remedy: route.fault?.detail ?? "" };
     return site ? siteVrouter(carrier, site) : carrier;
@@ -123,10 +124,10 @@ export function carrierSummary(parts: readonly Carrier[]): Pick<Carrier, "duty" 
   const same = parts.filter((part) => part.duty === duty);
   const [first] = same;
   if (!first || parts.length === 1) return first;
-  if (duty === "carries") return { duty, text: `carries ${plural(same.length, "network")}` };
-  if (duty === "ready") return { duty, text: `stands by for ${count(same.length)}` };
+  if (duty === "carries") return { duty, text: `is active for ${plural(same.length, "route")}` };
+  if (duty === "ready") return { duty, text: `is standby for ${plural(same.length, "route")}` };
   if (duty === "broken" && same.length < parts.length) {
-    return { duty, text: `${count(same.length)} of ${count(parts.length)} cut off` };
+    return { duty, text: `${count(same.length)} of ${count(parts.length)} routes down` };
   }
   return first;
 }

@@ -58,7 +58,7 @@ function Effects({ tenant, name, nodeId, effects, elsewhere, back }: EffectsProp
       </ul>
       {elsewhere > 0 && (
         <p className="text-xs text-muted">
-          {name} also plays the gateways of {plural(elsewhere, "other network")}.
+          {name} also hosts the gateways of {plural(elsewhere, "other network")}.
         </p>
       )}
     </section>
@@ -77,7 +77,7 @@ function EffectLine({ effect: { tone, text, remedy, ways } }: { effect: Effect }
             <bdi className="font-medium">{name || place}</bdi>
           </span>
         ))}
-        {more > 0 && ` and ${plural(more, "more network")}`}:{" "}
+        {more > 0 && ` and ${plural(more, "more route")}`}:{" "}
         <span className={`font-medium ${TONE_TEXT[tone]}`}>{text}.</span>
         {remedy && <bdi className="block text-left text-xs text-muted">{remedy}.</bdi>}
       </span>

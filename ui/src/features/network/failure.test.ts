@@ -10,12 +10,12 @@ describe("if a vrouter fails", () => {
   const elsewhere = ["one:51820", "two:51820"].map((endpoint, at) => ({ ...VROUTER, name: `edge${at + 1}`, endpoint }));
   it.each<[string, string, Partial<Gateway>, object?]>([
     ["edge1", "ok: edge2 takes over", two],
-    ["edge1", "warn: edge2 takes over; devices behind NAT wait for edge1", two, { vrouters: elsewhere }],
-    ["edge1", "bad: 3 devices are cut off (switch it on)", { ...two, standbyFault: fault }],
-    ["edge1", "bad: 3 devices are cut off", {}],
-    ["edge2", "warn: edge1 goes on. Nothing is left to take over", two],
-    ["edge2", "off: Nothing changes: edge2 could not take over", { ...two, standbyFault: fault }],
-    ["edge1", "off: Nothing changes: edge1 carries nothing", { ...two, fault }],
+    ["edge1", "warn: edge2 takes over; devices behind NAT depend on edge1", two, { vrouters: elsewhere }],
+    ["edge1", "bad: 3 devices lose connectivity (switch it on)", { ...two, standbyFault: fault }],
+    ["edge1", "bad: 3 devices lose connectivity", {}],
+    ["edge2", "warn: edge1 stays active, with no standby left", two],
+    ["edge2", "off: No effect: edge2 is not ready for failover", { ...two, standbyFault: fault }],
+    ["edge1", "off: No effect: edge1 is not forwarding", { ...two, fault }],
   ])("%s: %s", (name, words, more, known) => {
     const ways = waysOf({ ...NOTHING, ...known, gateways: [gateway(more)] });
     const said = effectsOf(ways, `vrouter.${name}`).map(
@@ -30,17 +30,17 @@ describe("if a machine fails", () => {
   it.each<[string, string[], Route[]]>([
     [
       "the worst comes first, and what is the same is together",
-      ["bad: No machine gets there: 10.1.0.0/16 10.2.0.0/16", "ok: nas-2 takes over: 192.168.1.0/24"],
+      ["bad: The subnet becomes unreachable: 10.1.0.0/16 10.2.0.0/16", "ok: nas-2 takes over: 192.168.1.0/24"],
       [...routes("192.168.1.0/24", "10.2.0.0/16", "10.1.0.0/16"), route("nas-2", "standby")],
     ],
     [
       "exits do not take over from each other",
-      ["bad: Machines that chose it have no internet: 0.0.0.0/0"],
+      ["bad: Machines that use this exit node lose internet access: 0.0.0.0/0"],
       [...routes("0.0.0.0/0"), route("exit", "active", { prefix: "0.0.0.0/0" })],
     ],
     [
       "another one may still stand by",
-      ["ok: nas-2 goes on, and nas-3 stands by: 192.168.1.0/24"],
+      ["ok: nas-2 stays active, and nas-3 is on standby: 192.168.1.0/24"],
       [route("nas-2", "active"), route("nas", "standby"), route("nas-3", "standby")],
     ],
   ])("%s", (_, lines, all) => {
@@ -68,6 +68,6 @@ describe("if a machine fails", () => {
       undefined,
     ]);
     expect(carrierFind(ways, "")).toBeUndefined();
-    expect(effectsOf(ways, "edge1").map(({ text }) => text)).toEqual(["No machine gets there"]);
+    expect(effectsOf(ways, "edge1").map(({ text }) => text)).toEqual(["The subnet becomes unreachable"]);
   });
 });

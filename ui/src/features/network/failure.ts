@@ -50,10 +50,10 @@ function effectOf(way: Way, failed: Carrier): Omit<Effect, "ways"> {
     return { tone: "bad", text: sentence(way.loss), remedy: unable?.remedy ?? "" };
   }
   const carrying = others(way, key).find((carrier) => carrier.duty === "carries");
-  if (duty !== "ready" || !carrying) return { tone: "off", text: `Nothing changes: ${name} ${text}`, remedy: "" };
+  if (duty !== "ready" || !carrying) return { tone: "off", text: `No effect: ${name} ${text}`, remedy: "" };
   return next
-    ? { tone: "ok", text: `${carrying.name} goes on, and ${next.name} stands by`, remedy: "" }
-    : { tone: "warn", text: `${carrying.name} goes on. Nothing is left to take over`, remedy: "" };
+    ? { tone: "ok", text: `${carrying.name} stays active, and ${next.name} is on standby`, remedy: "" }
+    : { tone: "warn", text: `${carrying.name} stays active, with no standby left`, remedy: "" };
 }
 
 /** The worst first. Ways with the same effect are together. */

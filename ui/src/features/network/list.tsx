@@ -24,8 +24,8 @@ export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
   return (
     <>
       {ins.length > 0 && (
-        <section aria-label="Ways in" className="@container">
-          <h2 className="border-b bg-ground px-4 py-1.5 text-xs font-semibold">Ways in</h2>
+        <section aria-label="Gateway" className="@container">
+          <h2 className="border-b bg-ground px-4 py-1.5 text-xs font-semibold">Gateway</h2>
           <ul>
             {ins.map((way) => (
               <WayLine key={way.key} {...{ way, mayWrite }} tenant={tenant.slug} />
@@ -33,9 +33,9 @@ export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
           </ul>
         </section>
       )}
-      <section aria-label="Ways out" className="@container">
+      <section aria-label="Routes" className="@container">
         <div className="flex items-center border-b bg-ground px-4 py-1.5">
-          <h2 className="text-xs font-semibold">Ways out</h2>
+          <h2 className="text-xs font-semibold">Routes</h2>
           {mayWrite && (
             <button
               type="button"
@@ -52,7 +52,7 @@ export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
           ))}
           {outs.length === 0 && (
             <li className="px-4 py-2.5 text-muted">
-              None. A route leads all machines of this network into a network behind one of them.
+              No routes. Add one to reach a subnet through a subnet router, or the internet through an exit node.
             </li>
           )}
         </ul>

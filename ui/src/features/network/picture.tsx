@@ -36,17 +36,17 @@ export function NetworkPicture({ cvlan, ways, asked, hrefOf }: PictureProps) {
       {layout && (
         <figure className="py-3">
           <svg width={width} height={layout.height + 2 * MARGIN} className="block">
-            <title>{`Ways into ${cvlan.name} and out of it`}</title>
+            <title>{`Gateway and routes of ${cvlan.name}`}</title>
             <g transform={`translate(${MARGIN} ${MARGIN})`}>
               <Lines layout={layout} {...drawn} />
               <Boxes {...{ cvlan, layout, asked, hrefOf }} {...drawn} />
             </g>
           </svg>
           <figcaption className="flex flex-wrap justify-center gap-x-6 gap-y-1 pt-2 text-xs text-muted">
-            <LineKey duty="carries">packets go here</LineKey>
-            <LineKey duty="ready">stands by</LineKey>
-            <LineKey duty="broken">does not work</LineKey>
-            {more > 0 && <span>The list below has {plural(more, "more network")}</span>}
+            <LineKey duty="carries">active</LineKey>
+            <LineKey duty="ready">standby</LineKey>
+            <LineKey duty="broken">down</LineKey>
+            {more > 0 && <span>The list below has {plural(more, "more route")}</span>}
           </figcaption>
         </figure>
       )}

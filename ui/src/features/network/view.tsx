@@ -85,13 +85,13 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
         className="font-medium text-accent hover:underline touch:py-2.5"
       >
         {plural(cvlan.nodeCount, "machine")}
-        {needs > 0 && `, of which ${count(needs)} ${needs === 1 ? "needs" : "need"} you`}
+        {needs > 0 && `, of which ${count(needs)} ${needs === 1 ? "needs" : "need"} attention`}
       </a>,
     ],
-    ["Range", <Ranges key="r" cvlan={cvlan} />],
+    ["Address range", <Ranges key="r" cvlan={cvlan} />],
     ...(capacity ? [["Addresses", `${count(cvlan.nodeCount)} of ${count(capacity)} in use`] as const] : []),
     [
-      "Names",
+      "DNS names",
       <span key="n" className="mono">
         NAME.{cvlan.name}.internal
       </span>,
@@ -126,7 +126,7 @@ function Tokens({ user, tenant, cvlan }: ViewProps) {
       <h2 className="label border-b pb-1">Tokens</h2>
       {mine.length > 0 && <TokenList tokens={mine} mayDelete={mayManageNetworks(user)} />}
       {tokens.data?.complete && mine.length === 0 && (
-        <p className="py-2 text-muted">None. A machine joins with a token.</p>
+        <p className="py-2 text-muted">No tokens. Machines join this network with a registration token.</p>
       )}
       {tokens.data?.complete === false && <TokensPartial />}
       <Refusals tenantId={tenant.id} tokenIds={mine.map(({ id }) => id)} />

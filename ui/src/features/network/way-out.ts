@@ -27,16 +27,18 @@ export function wayOut(routes: readonly [Route, ...Route[]], { gateway, site, ..
   const way = (tone: Tone, text: string, remedy = ""): Way => ({
     ...{ key: first.id, cvlanId: first.cvlanId, tone, text, remedy, place: first.prefix, carriers, isExit },
     ...{ name, end: name || first.prefix, route: first },
-    loss: isExit ? "machines that chose it have no internet" : "no machine gets there",
-    left: home && `the site's router waits for ${home}`,
+    loss: isExit ? "machines that use this exit node lose internet access" : "the subnet becomes unreachable",
+    left: home && `the site's router depends on ${home}`,
   });
   const having = (duty: Carrier["duty"]) => carriers.find((carrier) => carrier.duty === duty);
   const carrier = having("carries");
   if (carrier) {
-    if (isExit) return way("ok", "Works, for those that choose it");
+    if (isExit) return way("ok", "Online, for machines that select this exit node");
     const [ready, unable] = [having("ready"), having("unable")];
-    if (ready) return way("ok", `Works. If ${carrier.name} fails, ${ready.name} takes over`);
-    return unable ? way("warn", "Works. No machine is left to take over", unable.remedy) : way("ok", "Works");
+    if (ready) return way("ok", `Online. If ${carrier.name} fails, ${ready.name} takes over`);
+    return unable
+      ? way("warn", "Online, but the standby is not ready for failover", unable.remedy)
+      : way("ok", "Online");
   }
   const broken = having("broken");
   if (broken) return way("bad", brokenWords(routes, site), broken.remedy);
@@ -44,10 +46,10 @@ export function wayOut(routes: readonly [Route, ...Route[]], { gateway, site, ..
   if (waiting) return way("wait", `${waiting.name} ${waiting.text}`, waiting.remedy);
   const offer = routes.find(({ state }) => state === "offered");
   if (!offer) return way("off", "Disabled");
-  return { ...way("wait", `${offer.via} offers this network. No machine reaches it yet`), offer };
+  return { ...way("wait", `${offer.via} advertises this route, which is awaiting approval`), offer };
 }
 
 function brokenWords(routes: readonly Route[], site: Site | undefined): string {
   if (site?.state === "waiting") return "The tunnel to the site is down";
-  return routes.some(({ state }) => state === "active") ? "Packets do not get there" : "No machine reaches it";
+  return routes.some(({ state }) => state === "active") ? "Forwarding fails" : "Unreachable";
 }

@@ -18,7 +18,7 @@ export interface Way {
   remedy: string;
   /** Carriers that could take over stand in the order in which they would. */
   carriers: readonly Carrier[];
-  /** What happens if nothing carries it: 3 devices are cut off. */
+  /** What happens if nothing is active: 3 devices lose connectivity. */
   loss: string;
   /** What does not follow to the next carrier, if anything. */
   left: string;

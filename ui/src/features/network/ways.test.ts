@@ -13,24 +13,28 @@ const vrouters = (...more: Partial<VRouter>[]) =>
 describe("a gateway", () => {
   const moved = { ...two, active: "edge2", endpoint: "one:51820", activeEndpoint: "two:51820" };
   it.each<[string, string, Partial<Gateway>, Partial<Known>?]>([
-    ["ok", "Works. If edge1 fails, 3 devices are cut off: it has no second vrouter", {}],
-    ["ok", "Works. If edge1 fails, edge2 takes over", two],
-    ["warn", "Works. If edge1 fails now, 3 devices are cut off", { ...two, standbyFault: fault }],
-    ["warn", "Works. If edge1 fails now, 1 device is cut off", { ...two, standbyReady: false, deviceCount: 1 }],
-    ["ok", "Works. If edge1 fails, no device can connect: it has no second vrouter", { deviceCount: 0 }],
-    ["bad", "It does not work: 3 devices are cut off", { ...two, fault }],
-    ["wait", "It waits for edge1", { nodeId: "" }],
-    ["wait", "It waits for edge1", {}, { offline: new Set(["gw"]) }],
+    ["ok", "Online. If edge1 fails, 3 devices lose connectivity: there is no standby vrouter", {}],
+    ["ok", "Online. If edge1 fails, edge2 takes over", two],
+    ["warn", "Online. If edge1 fails now, 3 devices lose connectivity", { ...two, standbyFault: fault }],
+    [
+      "warn",
+      "Online. If edge1 fails now, 1 device loses connectivity",
+      { ...two, standbyReady: false, deviceCount: 1 },
+    ],
+    ["ok", "Online. If edge1 fails, no device can connect: there is no standby vrouter", { deviceCount: 0 }],
+    ["bad", "Down: 3 devices lose connectivity", { ...two, fault }],
+    ["wait", "Waiting for edge1", { nodeId: "" }],
+    ["wait", "Waiting for edge1", {}, { offline: new Set(["gw"]) }],
     [
       "ok",
-      "Works. If edge1 fails, edge2 takes over; devices behind NAT wait for edge1",
+      "Online. If edge1 fails, edge2 takes over; devices behind NAT depend on edge1",
       two,
       { vrouters: vrouters({}, { endpoint: "other:51820" }) },
     ],
-    ["warn", "Works, but devices behind NAT wait for edge1. If edge2 fails, edge1 takes over", moved],
+    ["warn", "Online, but devices behind NAT depend on edge1. If edge2 fails, edge1 takes over", moved],
     [
       "warn",
-      "Works, but devices do not reach web and 2 more machines. If edge1 fails, edge2 takes over",
+      "Online, but devices cannot reach web and 2 more machines. If edge1 fails, edge2 takes over",
       { ...two, oldMachines: ["web", "db", "ci"] },
     ],
   ])("is %s: %s", (tone, text, more, known = {}) => {
@@ -43,15 +47,19 @@ describe("a gateway", () => {
 
 describe("a route", () => {
   it.each<[string, string, Route[]]>([
-    ["ok", "Works", [route("a", "active")]],
-    ["ok", "Works. If a fails, b takes over", [route("a", "active"), route("b", "standby")]],
-    ["warn", "Works. No machine is left to take over", [route("a", "active"), route("b", "standby", { fault })]],
-    ["bad", "Packets do not get there", [route("a", "active", { fault })]],
-    ["bad", "No machine reaches it", [route("a", "offline", { fault }), route("b", "disabled")]],
+    ["ok", "Online", [route("a", "active")]],
+    ["ok", "Online. If a fails, b takes over", [route("a", "active"), route("b", "standby")]],
+    [
+      "warn",
+      "Online, but the standby is not ready for failover",
+      [route("a", "active"), route("b", "standby", { fault })],
+    ],
+    ["bad", "Forwarding fails", [route("a", "active", { fault })]],
+    ["bad", "Unreachable", [route("a", "offline", { fault }), route("b", "disabled")]],
     ["off", "Disabled", [route("a", "disabled")]],
     ["off", "Disabled", [route("a", "a word of a newer controller")]],
-    ["wait", "a offers this network. No machine reaches it yet", [route("a", "offered")]],
-    ["ok", "Works, for those that choose it", [route("a", "active", { prefix: "0.0.0.0/0" })]],
+    ["wait", "a advertises this route, which is awaiting approval", [route("a", "offered")]],
+    ["ok", "Online, for machines that select this exit node", [route("a", "active", { prefix: "0.0.0.0/0" })]],
   ])("is %s: %s", (tone, text, routes) => {
     expect(waysOf({ ...NOTHING, routes }).outs).toMatchObject([{ tone, text }]);
   });
@@ -73,14 +81,14 @@ describe("a site", () => {
     return `${way?.tone}: ${way?.text} (${way?.carriers.map(({ name, text }) => `${name} ${text}`).join(", ")})`;
   };
   it.each<[string, Partial<Site>, Partial<Gateway>, string?]>([
-    ["ok: Works (edge1 carries it, by IPsec)", {}, {}],
-    ["ok: Works. If edge1 fails, edge2 takes over (edge1 carries it, by IPsec, edge2 stands by)", {}, two],
+    ["ok: Online (edge1 is active (IPsec))", {}, {}],
+    ["ok: Online. If edge1 fails, edge2 takes over (edge1 is active (IPsec), edge2 is on standby)", {}, two],
     ["bad: The tunnel to the site is down (edge1 has no tunnel to the site)", { state: "waiting" }, {}],
     [
-      "wait: edge1 waits for the site's call (edge1 waits for the site's call)",
+      "wait: edge1 is waiting for the site to connect (edge1 is waiting for the site to connect)",
       { state: "waiting", changedAt: undefined },
       {},
     ],
-    ["bad: No machine reaches it (edge1 carries nothing)", { state: "offline" }, { fault }, "offline"],
+    ["bad: Unreachable (edge1 is not forwarding)", { state: "offline" }, { fault }, "offline"],
   ])("has the gateway's vrouters: %s", (words, more, of, state) => expect(check(more, of, state)).toBe(words));
 });

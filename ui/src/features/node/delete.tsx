@@ -23,12 +23,12 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
       }}
     >
       <p>
-        {device ? "The" : "Its certificate stops working at once, the"} other machines of the network drop it, and{" "}
-        <span className="mono">{node.ipv4 || node.ipv6}</span> becomes free again later.
+        {device ? "Its" : "Its certificate is revoked, its"} peers disconnect from it immediately, and{" "}
+        <span className="mono">{node.ipv4 || node.ipv6}</span> is released for later reuse.
       </p>
       <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: false }} />
       <p className="text-muted">
-        To come back, {device ? "it has to be added again" : "the machine needs an active token"}.
+        To rejoin, {device ? "the device must be added again" : "the machine needs a valid registration token"}.
       </p>
     </FormDialog>
   );

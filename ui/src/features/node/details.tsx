@@ -62,7 +62,7 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
   const agent = node.agentVersion && `agent ${node.agentVersion}`;
-  const about = [host, node.os, agent, node.upgradeTo && `to become ${node.upgradeTo}`].filter(Boolean).join(" · ");
+  const about = [host, node.os, agent, node.upgradeTo && `updating to ${node.upgradeTo}`].filter(Boolean).join(" · ");
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
   const facts: [string, ReactNode][] = [
     ...NODE_TEXTS.map(({ key, label }): [string, ReactNode] => [
@@ -75,18 +75,18 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
         {cvlan.name}
       </a>,
     ],
-    ["Name", copyable(`${node.name}.${cvlan.name}.internal`, "the name")],
+    ["DNS name", copyable(`${node.name}.${cvlan.name}.internal`, "the DNS name")],
     ["IPv4", copyable(node.ipv4, "the IPv4 address")],
     ["IPv6", copyable(node.ipv6, "the IPv6 address")],
     ["Endpoints", copyable(node.endpoints.join(", "), "the endpoints")],
     ["Tags", node.tags.length > 0 && <Tags key="t" tags={node.tags} />],
     node.tokenId || node.gateway
       ? ["System", <Text key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} />]
-      : ["Settings", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
-    ["Exit", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
+      : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
+    ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
     ["Paths", node.tokenId && nodeState(node) === "online" && <Paths key="p" node={node} />],
-    ["WireGuard key", copyable(node.wgPublicKey, "the WireGuard key")],
-    ["Id", copyable(node.id, "the id")],
+    ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
+    ["ID", copyable(node.id, "the ID")],
     ["Joined", <Joined key="j" node={node} now={now} />],
   ];
   return (
@@ -107,7 +107,11 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
 function Paths({ node }: { node: Node }) {
   const health = useNode(node.tenantId, node.online ? node.id : "").data?.health ?? node.health;
   const { direct = 0, relayed = 0 } = health ?? {};
-  return <span>{direct + relayed > 0 ? `${direct} direct, ${relayed} relayed` : "none in use"}</span>;
+  return (
+    <span title="A path is direct if NAT traversal succeeds. Otherwise traffic goes through a relay.">
+      {direct + relayed > 0 ? `${direct} direct, ${relayed} relayed` : "no active peers"}
+    </span>
+  );
 }
 
 export function NodeActions({ node }: { node: Node }) {
@@ -143,7 +147,7 @@ function Settings({ mayWrite, ...props }: FactsProps) {
     <span className="flex flex-wrap gap-x-4">
       <span className="touch:py-2.5">{configWords(node)}</span>
       <button type="button" onClick={show} className={look}>
-        Show for WireGuard
+        Show configuration
       </button>
       {mayWrite && (
         <button type="button" onClick={rotate} className={look}>
@@ -152,7 +156,7 @@ function Settings({ mayWrite, ...props }: FactsProps) {
       )}
       {mayWrite && (
         <button type="button" onClick={change} className={look}>
-          {node.throughGateway ? "Leave the gateway" : "Use the gateway"}
+          {node.throughGateway ? "Connect directly" : "Use the gateway"}
         </button>
       )}
     </span>
@@ -163,7 +167,7 @@ function Joined({ node, now }: { node: Node; now: number }) {
   return (
     <span title={timeFull(node.createdAt)}>
       {age(node.createdAt, now)} ago
-      {node.tokenId ? " with token " : ", added by hand"}
+      {node.tokenId ? " with token " : ", added manually"}
       {node.tokenId && <bdi>{nameOf(node.tokenId)}</bdi>}
       {node.ownerId && `, owned by ${nameOf(node.ownerId) || short(node.ownerId)}`}
     </span>

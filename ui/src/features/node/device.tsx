@@ -67,14 +67,14 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
         } catch (error) {
           if (!mine || problemOf(error).code !== "wg_key_in_use") throw error;
           setPair((await keyPairMake()) ?? null);
-          const todo = "Its private key is lost: delete that device. Then add this one again, with the new key.";
-          throw new Problem(409, "device_exists", "The device exists already, but the answer was lost", todo);
+          const todo = "Its private key is lost. Delete the device, then add it again.";
+          throw new Problem(409, "device_exists", "The device was created, but the response was lost", todo);
         }
       }}
     >
       <p className="text-muted">
         For phones, printers and other devices that run WireGuard without CVLAN's agent. The next step shows the
-        settings for the device.
+        device's WireGuard configuration.
       </p>
       {cvlans.length > 1 && (
         <Select
@@ -95,8 +95,8 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
           value={whose}
           onChange={setWhose}
           options={[
-            ["new", "Make new keys"],
-            ["own", "Use its own key"],
+            ["new", "Generate a key pair"],
+            ["own", "Enter a public key"],
           ]}
         />
       )}
@@ -108,8 +108,8 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
           onChange={setPublicKey}
           hint={
             pair === null
-              ? "This browser cannot make keys for WireGuard. The app of the device can, or wg genkey."
-              : "The app of the device shows it, or wg pubkey."
+              ? "This browser cannot generate WireGuard keys. Use the device's WireGuard app or wg genkey."
+              : "Copy it from the device's WireGuard app, or run wg pubkey."
           }
           required
         />
@@ -131,7 +131,7 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
     <FormDialog
       title={`Issue a new key for ${node.name}?`}
       refusal={
-        pair === null && `This browser cannot make WireGuard keys. Run cvlanctl node config ${node.name} --new-key.`
+        pair === null && `This browser cannot generate WireGuard keys. Run cvlanctl node config ${node.name} --new-key.`
       }
       action="Replace the key"
       danger
@@ -146,8 +146,8 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
       }}
     >
       <p>
-        The old key stops working at once. {node.name} keeps its name and addresses, and is disconnected until it
-        imports the new settings. The next step shows them, with a QR code.
+        The old key is revoked immediately. {node.name} keeps its name and addresses, and is disconnected until it
+        imports the new configuration. The next step shows it, with a QR code.
       </p>
     </FormDialog>
   );
@@ -180,11 +180,11 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClos
   const file = configFile(node.name);
   const record = useRecord(node, without, Boolean(config) && privateKey !== undefined);
   return (
-    <Dialog title={`Settings of ${node.name}`} wide once={privateKey !== undefined} onClose={onClose}>
+    <Dialog title={`Configuration of ${node.name}`} wide once={privateKey !== undefined} onClose={onClose}>
       <div className="grid grid-cols-1 gap-4 px-5 py-4">
         {privateKey && (
           <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-            The page does not show the private key again. It was made in this browser, and is stored nowhere.
+            The private key is shown only once. It was generated in this browser and is not stored.
           </p>
         )}
         {peers.isPending && <Waiting />}
@@ -193,7 +193,7 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClos
         <ProblemBox error={record.error} onRetry={record.send} />
         {config && (
           <Choice
-            label="Leave out, if the device cannot use it"
+            label="Omit settings that the device does not support"
             value={form}
             onChange={setForm}
             options={[
@@ -205,7 +205,7 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClos
           />
         )}
         {config && privateKey && <Scan config={config} name={node.name} peers={others.length} />}
-        {config && <TextBlock text={config} label="Copy the settings" tall={!privateKey} />}
+        {config && <TextBlock text={config} label="Copy the configuration" tall={!privateKey} />}
         {known && !isReady && (
           <p className="text-warn">The vrouter of {cvlan.name} has not started its gateway yet. Try again later.</p>
         )}
@@ -226,7 +226,7 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClos
         )}
         {config && (
           <Button icon="save" onClick={() => textSave(file, config)}>
-            Save {file}
+            Download {file}
           </Button>
         )}
         <Button look="solid" onClick={onClose}>
@@ -259,16 +259,16 @@ function Scan({ config, name, peers }: { config: string; name: string; peers: nu
   if (!drawing) {
     return (
       <p>
-        With {plural(peers, "other machine")}, the settings are too long for a QR code. Use the file. Behind a gateway,
-        the settings have a single peer and fit.
+        With {plural(peers, "other machine")}, the configuration is too long for a QR code. Download the file instead.
+        With a gateway, the configuration has a single peer and fits.
       </p>
     );
   }
   return (
     <div className="grid justify-items-center gap-2">
-      <QrCode drawing={drawing} label={`QR code with the settings of ${name}`} />
+      <QrCode drawing={drawing} label={`QR code with the configuration of ${name}`} />
       <p className="text-muted">
-        In the WireGuard app, add a tunnel from this QR code. On this phone itself, add it from the file.
+        Scan this QR code with the WireGuard app. If you are on the device itself, import the file instead.
       </p>
     </div>
   );
@@ -285,17 +285,17 @@ interface NotesProps {
 function Notes({ cvlan, privateKey, peers, complete }: NotesProps) {
   return (
     <div className="grid gap-1 text-muted">
-      {!complete && <p className="text-warn">Only the first {count(NODES_MAX)} machines are in these settings.</p>}
+      {!complete && <p className="text-warn">Only the first {count(NODES_MAX)} machines are in this configuration.</p>}
       {peers === 0 && (
         <p className="text-warn">
-          These settings have no peer, because {cvlan.name} has no other machine yet. The device cannot connect. Set a
-          gateway, choose “Use the gateway” on the page of the device, and then “New key”.
+          This configuration has no peers, because {cvlan.name} has no other machine yet. The device cannot connect. Set
+          a gateway, choose “Use the gateway” on the device's page, and then “New key”.
         </p>
       )}
       <p>
-        {!privateKey && "Only the device has its private key. Insert it where the text says so. "}
-        Machines that join later are missing in these settings.
-        {privateKey && " “New key” on the page of the device issues newer settings."}
+        {!privateKey && "Only the device has its private key. Replace the PrivateKey placeholder with it. "}
+        This configuration does not include machines that join later.
+        {privateKey && " “New key” on the device's page issues an up-to-date configuration."}
       </p>
     </div>
   );

@@ -37,7 +37,7 @@ export function NodeFields({ draft, set, withEndpoints }: FieldsProps) {
         value={draft.tags}
         onChange={(value) => set("tags")(value.toLowerCase())}
         placeholder="db eu"
-        hint="a–z, 0–9 and -; spaces between."
+        hint="a–z, 0–9 and -; separate tags with spaces."
       />
       {withEndpoints && (
         <Field
@@ -46,7 +46,7 @@ export function NodeFields({ draft, set, withEndpoints }: FieldsProps) {
           value={draft.endpoints}
           onChange={set("endpoints")}
           placeholder="192.0.2.1:51820"
-          hint="Where other machines reach it, the best first. Leave it empty if it connects to them."
+          hint="Addresses at which peers can reach it, in order of preference. Leave empty if it initiates all connections."
         />
       )}
     </>
@@ -100,11 +100,10 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
       }}
     >
       {enable ? (
-        <p>The other machines of the network connect to it again. It keeps the address that it had.</p>
+        <p>Its peers reconnect to it. It keeps its addresses.</p>
       ) : (
         <p>
-          The other machines of the network drop it at once. It keeps its name, its address and its keys until it is
-          enabled again.
+          Its peers disconnect from it immediately. It keeps its name, addresses and keys, and you can enable it again.
         </p>
       )}
       {!enable && <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: true }} />}
@@ -119,9 +118,11 @@ export function NodeWayDialog({ cvlan, node, onClose }: { cvlan: Cvlan; node: No
   const throughGateway = !node.throughGateway;
   return (
     <FormDialog
-      title={throughGateway ? `Let ${node.name} use the gateway?` : `Let ${node.name} leave the gateway?`}
+      title={
+        throughGateway ? `Connect ${node.name} through the gateway?` : `Connect ${node.name} directly to its peers?`
+      }
       refusal={throughGateway && gateways?.length === 0 && `${cvlan.name} has no gateway. Set one first.`}
-      action={throughGateway ? "Use the gateway" : "Leave the gateway"}
+      action={throughGateway ? "Use the gateway" : "Connect directly"}
       onClose={onClose}
       onSubmit={async () => {
         await nodeUpdate(node, { throughGateway }, {});
@@ -131,8 +132,8 @@ export function NodeWayDialog({ cvlan, node, onClose }: { cvlan: Cvlan; node: No
     >
       <p>
         {throughGateway
-          ? "It then needs a new file, with the gateway as its only peer. That file stays good when machines are added."
-          : "It then needs a new file, with all machines in it, and another one for each machine that is added later."}
+          ? "The device needs a new WireGuard configuration, with the gateway as its only peer. It stays valid when you add machines."
+          : "The device needs a new WireGuard configuration that lists every peer. You must reissue it whenever you add a machine."}
       </p>
     </FormDialog>
   );

@@ -59,8 +59,8 @@ export function NodeRoutesAndGroups({ tenant, node, mayWrite }: { tenant: Tenant
   return (
     <div className="border-t">
       <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
-        <Section title="Routes" query={routes} none="It routes no subnet." lines={routeLines} />
-        <Section title="Groups" query={groups} none="It is in no group." lines={groupLines} />
+        <Section title="Routes" query={routes} none="Not a subnet router or exit node." lines={routeLines} />
+        <Section title="Groups" query={groups} none="Not in any group." lines={groupLines} />
       </div>
     </div>
   );
@@ -101,7 +101,8 @@ export function NodeHistory({ node }: { node: Node }) {
         <Section title="History" query={history} none="Its events have been trimmed from the log." lines={lines}>
           {history.data?.complete === false && (
             <p className="py-2 text-warn">
-              Only {count(events.length)} events were loaded, from the oldest on. The page Changes has the newest.
+              Only {count(events.length)} events were loaded, starting with the oldest. The Events page shows the
+              newest.
             </p>
           )}
           {events.length > shown && (

@@ -65,7 +65,7 @@ function NodeGone({ parent, name, error }: GoneProps) {
         {error ? (
           <ProblemBox error={error} />
         ) : (
-          <p>There is no machine {name} in this network. The page Changes says who renamed or deleted it.</p>
+          <p>There is no machine {name} in this network. The Events page shows who renamed or deleted it.</p>
         )}
       </div>
     </>

@@ -10,17 +10,22 @@ import { UserDialog } from "../user/dialogs";
 import { useConnection } from "./connection";
 
 const LINKS: Record<Link, { text: string; title: string; look: string; dot: string }> = {
-  live: { text: "Live", title: "Following the log", look: "text-ok border-ok/30", dot: "bg-glow" },
-  connecting: { text: "Connecting", title: "Opening the stream", look: "text-muted", dot: "bg-edge breathe" },
+  live: { text: "Live", title: "Receiving live updates", look: "text-ok border-ok/30", dot: "bg-glow" },
+  connecting: {
+    text: "Connecting",
+    title: "Connecting to the event stream",
+    look: "text-muted",
+    dot: "bg-edge breathe",
+  },
   lost: {
     text: "Reconnecting",
-    title: "The controller does not answer. The page shows the state of the last event.",
+    title: "The controller is unreachable. This page shows the last known state.",
     look: "text-warn border-warn/40 bg-warn-wash",
     dot: "bg-warn breathe",
   },
   denied: {
     text: "Polling",
-    title: "Your role may not read events. The page reads its lists again every few seconds.",
+    title: "Your role cannot view events, so this page refreshes every few seconds.",
     look: "text-muted",
     dot: "bg-edge",
   },
@@ -66,7 +71,7 @@ export function Header({ user, tenant, onGoTo }: HeaderProps) {
         onClick={onGoTo}
       >
         <Icon name="search" className="size-3.5" />
-        <span className="truncate phone:sr-only">Find anything, or ask: can web reach db?</span>
+        <span className="truncate phone:sr-only">Search, or ask: can web reach db?</span>
         <kbd className="ml-auto shrink-0 rounded border bg-panel px-1 font-sans text-2xs touch:hidden">Ctrl K</kbd>
       </button>
       <LinkState />

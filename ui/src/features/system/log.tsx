@@ -45,7 +45,7 @@ export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
               <span className="text-muted"> at #{count(Number(cluster.digestSeq))}</span>
             </span>
           ) : (
-            <span className="text-muted">no checkpoint was asked for yet</span>
+            <span className="text-muted">no checkpoint yet</span>
           )}
         </Fact>
         {cluster.viewCheckpoint && (
@@ -54,10 +54,10 @@ export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
         {cluster.postgres && (
           <Fact term="PostgreSQL view">
             {!cluster.postgres.up
-              ? "away"
+              ? "unreachable"
               : cluster.postgres.writer
-                ? "written by this member"
-                : "another member writes it, or none"}{" "}
+                ? "written by this controller"
+                : "not written by this controller"}{" "}
             <span className="text-muted">{cluster.postgres.url}</span>
           </Fact>
         )}
@@ -79,7 +79,7 @@ function Verify() {
           {verify.isPending ? "Replaying…" : "Verify the log"}
         </Button>
         <span className="text-muted">
-          Replays every event that is kept, and compares the Merkle root and the state's digest.
+          Replays all retained events, and compares the Merkle root and the state digest.
         </span>
       </div>
       <ProblemBox error={verify.error} />
@@ -90,7 +90,7 @@ function Verify() {
 
 function Verdict({ verdict }: { verdict: LogVerification }) {
   const from = Number(verdict.fromSeq);
-  const before = from > 1 ? `, from event ${count(from)} on: of what was before, the state is kept` : "";
+  const before = from > 1 ? `, starting at event ${count(from)}; earlier events were compacted into a snapshot` : "";
   return (
     <div
       role="status"
@@ -98,7 +98,7 @@ function Verdict({ verdict }: { verdict: LogVerification }) {
     >
       <p className={`flex items-center gap-1.5 font-semibold ${verdict.ok ? "text-ok" : "text-bad"}`}>
         <Icon name={verdict.ok ? "check" : "close"} />
-        {verdict.ok ? (from > 1 ? "The log is in order" : "The log is whole") : "The log does not verify"}
+        {verdict.ok ? (from > 1 ? "The retained log is intact" : "The log is intact") : "Log verification failed"}
       </p>
       <p className="mt-0.5 text-muted">
         {verdict.problem ||

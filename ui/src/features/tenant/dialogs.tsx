@@ -42,7 +42,7 @@ export function TenantCreateDialog({ onClose }: { onClose: () => void }) {
         value={name}
         onChange={setName}
         placeholder="Acme Inc."
-        hint="For people. May be empty."
+        hint="Optional display name."
       />
     </FormDialog>
   );

@@ -11,8 +11,8 @@ export function FirstSteps({ user }: { user: User }) {
   return (
     <Empty alone title="Three steps to the first ping">
       <p className="text-muted">
-        A tenant owns virtual networks, which cvlanctl calls CVLANs. Machines join a network with a token. Begin here or
-        in your shell:
+        Create a tenant, a network (CVLAN) in it, and a registration token for your machines. Start here or with
+        cvlanctl:
       </p>
       <Commands
         label="Copy the commands"

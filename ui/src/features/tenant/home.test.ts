@@ -13,8 +13,8 @@ describe("the place of a user", () => {
     ["t1", "#/~cluster", undefined],
     ["t3", "#/", undefined],
     ["", "#/", "#/acme"],
-    ["", "#/~changes", undefined],
-    ["t1", "#/~changes", "#/acme"],
+    ["", "#/~events", undefined],
+    ["t1", "#/~events", "#/acme"],
   ])("of tenant “%s” at %s: %s", (tenantId, hash, href) => {
     expect(homeHref({ ...USER, tenantId }, tenants, routeParse(hash))).toBe(href);
   });

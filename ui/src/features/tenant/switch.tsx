@@ -62,9 +62,11 @@ function TenantDialog({ user, tenant, onClose }: SwitchProps & { onClose: () => 
         {found.slice(0, SHOWN_MAX).map((each) => (
           <Line key={each.id} {...{ user, onClose }} tenant={each} current={each.id === tenant?.id} />
         ))}
-        {found.length === 0 && <li className="px-2.5 py-1 text-muted">No tenant has this name.</li>}
+        {found.length === 0 && <li className="px-2.5 py-1 text-muted">No tenant matches.</li>}
         {found.length > SHOWN_MAX && (
-          <li className="px-2.5 py-1 text-xs text-muted">{count(found.length - SHOWN_MAX)} more: find them by name.</li>
+          <li className="px-2.5 py-1 text-xs text-muted">
+            {count(found.length - SHOWN_MAX)} more. Search by name to find them.
+          </li>
         )}
       </ul>
       <footer className="flex flex-wrap items-center gap-x-4 gap-y-1 border-t bg-ground px-4 py-3">

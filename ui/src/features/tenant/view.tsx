@@ -20,6 +20,7 @@ export function SectionsView({ user, tenant }: ViewProps) {
     <>
       <PageHead
         title="Networks"
+        more="In cvlanctl, a network is called a CVLAN."
         lined
         actions={data && mayManageNetworks(user) && <CvlanCreateButton tenant={tenant} />}
       />

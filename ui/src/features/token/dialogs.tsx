@@ -41,8 +41,8 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
   if (made) return <TokenSecret made={made} cvlan={name} onClose={onClose} />;
   return (
     <FormDialog
-      title="Let machines in"
-      action="Make token"
+      title="New registration token"
+      action="Create token"
       ready={cvlan !== "" && Number.isInteger(maxUses) && maxUses >= 1 && maxUses <= USES_MAX}
       onClose={onClose}
       onSubmit={async () => {
@@ -51,22 +51,28 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
       }}
     >
       <p className="text-muted">
-        A machine joins the network with a token. The token names the network and the certificate authority of this
-        cluster, so the machine cannot choose another network.
+        Machines join with a registration token (auth key). The token is bound to one network and pins this cluster's
+        certificate authority.
       </p>
       <Select label="Network" value={cvlan} options={cvlans} onChange={setCvlan} />
       <Choice label="Valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
       <div className="grid grid-cols-[7rem_1fr] gap-4">
         <Field
-          label="Machines"
+          label="Maximum uses"
           type="number"
           min={1}
           max={USES_MAX}
           value={uses}
           onChange={setUses}
-          hint="How many may use it."
+          hint="One use per machine."
         />
-        <Field label="Tags" value={tags} onChange={setTags} placeholder="server berlin" hint="Given to each machine." />
+        <Field
+          label="Tags"
+          value={tags}
+          onChange={setTags}
+          placeholder="server berlin"
+          hint="Applied to each machine."
+        />
       </div>
       <Field label="Note" dir="auto" value={note} onChange={setNote} placeholder="Laptops of the Paris office" />
     </FormDialog>
@@ -85,10 +91,10 @@ function TokenSecret({
   const { token, secret = "", warnings = [], installLine } = made;
   if (made.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
-    return <SecretLost title={`A machine for ${cvlan}`} todo={`Revoke token ${name}`} onClose={onClose} />;
+    return <SecretLost title={`Add a machine to ${cvlan}`} todo={`Revoke token ${name}`} onClose={onClose} />;
   }
   return (
-    <Dialog title={`A machine for ${cvlan}`} wide once onClose={onClose}>
+    <Dialog title={`Add a machine to ${cvlan}`} wide once onClose={onClose}>
       <div className="grid gap-4 px-5 py-4">
         {warnings.map((warning) => (
           <p
@@ -100,19 +106,19 @@ function TokenSecret({
           </p>
         ))}
         <p>
-          Run this on the machine as root. The token lets in {plural(token?.maxUses ?? 1, "machine")}
-          {token?.expiresAt && ` until ${timeFull(token.expiresAt)}`}. The page does not show it again.
+          Run this on the machine as root. The token is valid for {plural(token?.maxUses ?? 1, "machine")}
+          {token?.expiresAt && ` until ${timeFull(token.expiresAt)}`}. It is shown only once.
         </p>
-        {installLine && <Commands label="Copy the line that installs CVLAN" tall lines={[installLine]} />}
+        {installLine && <Commands label="Copy the install command" tall lines={[installLine]} />}
         <p>
           {installLine
-            ? "This line also installs CVLAN. If the package cvlan is installed already, these commands are enough:"
-            : "This controller has no packages to offer. Install the package cvlan on the machine first, then run:"}
+            ? "The install command installs the agent and registers the machine. If the cvlan package is already installed, run these commands instead:"
+            : "This controller serves no packages. Install the cvlan package on the machine first, then run:"}
         </p>
         <Commands label="Copy the commands" tall lines={enrolCommands(secret)} />
         <p className="text-muted">
-          It appears in the list and in the timeline as soon as it has joined. Its keys are made on the machine and stay
-          there.
+          The machine appears on the Machines page when it joins. Its private keys are generated locally and never leave
+          it.
         </p>
       </div>
       <DialogDone onClose={onClose} />
@@ -140,7 +146,7 @@ export function TokenDeleteDialog({ token, onClose }: { token: Token; onClose: (
           </>
         )}
         {token.uses === 0 ? "No machine has" : `${plural(token.uses, "machine")} ${token.uses === 1 ? "has" : "have"}`}{" "}
-        joined with it. {token.uses > 0 && "They stay. "}From now on no machine can.
+        joined with it. {token.uses > 0 && "Existing machines stay registered. "}New machines cannot use it.
       </p>
     </FormDialog>
   );

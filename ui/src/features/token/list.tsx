@@ -21,7 +21,7 @@ interface ListProps {
 
 /** Says that the tenant has more tokens than the page holds. */
 export function TokensPartial() {
-  return <p className="py-2 text-xs text-warn">Only the tenant's newest {count(TOKENS_MAX)} tokens are looked at.</p>;
+  return <p className="py-2 text-xs text-warn">Only the tenant's newest {count(TOKENS_MAX)} tokens are loaded.</p>;
 }
 
 /** Tokens, with the valid ones first. */

@@ -27,7 +27,9 @@ export function TokenSection({ user, tenant }: SectionProps) {
           </Button>
         )}
       </div>
-      {data?.items.length === 0 && <p className="py-2 text-muted">A machine joins a network with a token.</p>}
+      {data?.items.length === 0 && (
+        <p className="py-2 text-muted">No tokens. Machines join a network with a registration token (auth key).</p>
+      )}
       {data && <TokenList tokens={data.items} cvlanName={nameOf} mayDelete={mayWrite} />}
       {data?.complete === false && <TokensPartial />}
       <Refusals tenantId={tenant.id} />

@@ -51,7 +51,7 @@ function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose
   if (made) return <HandOver {...made} tenantId={tenantId} onClose={onClose} />;
   return (
     <FormDialog
-      title={tenant ? `New user in ${tenant.slug}` : "New user of the whole cluster"}
+      title={tenant ? `New user in ${tenant.slug}` : "New cluster-wide user"}
       action="Create user"
       ready={name !== "" && passwordReady(password)}
       onClose={onClose}
@@ -66,7 +66,7 @@ function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose
         value={name}
         onChange={(value) => setName(value.trim().toLowerCase())}
         placeholder="ada"
-        hint="To log in with: a–z, 0–9 and . _ @ -"
+        hint="Login name: a–z, 0–9 and . _ @ -"
         autoCapitalize="none"
         maxLength={63}
         required
@@ -96,7 +96,7 @@ function HandOver({ name, tenantId, password, onClose }: HandOverProps) {
     <Dialog title={`${name} can log in`} once onClose={onClose}>
       <div className="grid gap-3 px-5 py-4">
         <p>
-          Give this to {name}. The page does not show the password again. {name} can change it after logging in.
+          Send these details to {name}. The password is shown only once. {name} can change it after logging in.
         </p>
         <dl className="rounded-lg border bg-ground px-3 py-1.5">
           <Fact term="Login link">
@@ -129,7 +129,7 @@ interface UserDialogProps {
 function useRefusal(user: User): string | undefined {
   const users = useUsers("", user.role === "superadmin").data?.items;
   return users && isLastSuperadmin(user, users)
-    ? `${user.name} is the last superadmin. Make another superadmin first.`
+    ? `${user.name} is the last superadmin. Create another superadmin first.`
     : undefined;
 }
 
@@ -152,7 +152,7 @@ function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) 
       <RoleField tenantId={user.tenantId} value={role} onChange={setRole} />
       {own ? (
         <p className="text-warn">
-          This is your own account. You are logged out, and only another administrator can give the role back.
+          This is your own account. You are logged out, and only another administrator can restore your role.
         </p>
       ) : (
         <p className="text-muted">{user.name} is logged out everywhere, and has to log in again.</p>
@@ -179,7 +179,7 @@ function PasswordDialog({ user, onClose }: UserDialogProps) {
       }}
     >
       <PasswordField value={password} onChange={setPassword} />
-      <p className="text-muted">{name} is logged out everywhere. A lock after wrong passwords ends.</p>
+      <p className="text-muted">{name} is logged out everywhere. Any lockout from failed logins is cleared.</p>
     </FormDialog>
   );
 }

@@ -59,12 +59,12 @@ export function PasswordPair({ value, onChange }: PasswordProps) {
         required
       />
       <Field
-        label="Repeat it"
+        label="Confirm password"
         type="password"
         autoComplete="new-password"
         value={value.again}
         onChange={(again) => onChange({ ...value, again })}
-        hint={passwordDiffers(value) && <span className="text-bad">Not the same.</span>}
+        hint={passwordDiffers(value) && <span className="text-bad">Passwords do not match.</span>}
         required
       />
     </div>
@@ -72,8 +72,8 @@ export function PasswordPair({ value, onChange }: PasswordProps) {
 }
 
 const WAYS = [
-  ["drawn", "Generate it"],
-  ["typed", "Type it"],
+  ["drawn", "Generate"],
+  ["typed", "Enter manually"],
 ] as const;
 
 /** A password for another user: made here, or typed. */
@@ -87,7 +87,7 @@ export function PasswordField({ value, onChange }: PasswordProps) {
         onChange={(way) => onChange({ ...value, drawn: way === "drawn" ? passwordDraw() : "" })}
       />
       {value.drawn ? (
-        <p className="text-xs text-muted">The page shows the password next, a single time.</p>
+        <p className="text-xs text-muted">The next step shows the password, only once.</p>
       ) : (
         <PasswordPair value={value} onChange={onChange} />
       )}

@@ -64,7 +64,7 @@ export function Login({ why }: { why: string | undefined }) {
             onChange={(tenant) => setTyped({ ...typed, tenant, isGuess: false })}
             autoComplete="organization"
             autoCapitalize="none"
-            hint="Your administrator gives it to you. Users of the whole cluster leave it empty."
+            hint="Ask your administrator. Cluster-wide users leave it empty."
           />
           <ProblemBox error={error} />
           <Button type="submit" look="solid" className="h-9 justify-center" disabled={busy || !name || !password}>

@@ -49,14 +49,14 @@ export const isLastSuperadmin = (user: User, globals: readonly User[]) =>
 
 /** The roles, and what each may do. */
 const TENANT_ROLES = [
-  ["tenantadmin", "Everything in this tenant, its people too."],
-  ["member", "Networks, machines and tokens."],
-  ["readonly", "Looks at networks, machines and tokens."],
-  ["auditor", "Looks at everything, the log too."],
+  ["tenantadmin", "Full access to this tenant, including its users."],
+  ["member", "Manages networks, machines and tokens."],
+  ["readonly", "Read-only access to networks, machines and tokens."],
+  ["auditor", "Read-only access to this tenant, including users and events."],
 ] as const;
 const GLOBAL_ROLES = [
-  ["superadmin", "Everything, everywhere."],
-  ["auditor", "Looks at everything, everywhere, the log too."],
+  ["superadmin", "Full access to all tenants and the cluster."],
+  ["auditor", "Read-only access to all tenants and the cluster, including events."],
 ] as const;
 
 /** The roles that a user may have there; "" is the whole cluster. */

@@ -36,9 +36,9 @@ export function People({ me, tenant }: PeopleProps) {
     .filter(({ name, role }) => `${name} ${role}`.includes(text.trim().toLowerCase()))
     .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   return (
-    <section aria-label={tenant ? "People" : "People of the whole cluster"}>
+    <section aria-label={tenant ? "Users" : "Cluster-wide users"}>
       <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">{tenant ? `People of ${tenant.slug}` : "People of the whole cluster"}</h2>
+        <h2 className="label">{tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}</h2>
         <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
         {mayWrite && (
           <Button
@@ -53,7 +53,7 @@ export function People({ me, tenant }: PeopleProps) {
       </div>
       {!data && !error && <Waiting rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
-      {data && all.length === 0 && <p className="py-2 text-muted">No user yet. Superadmins manage this tenant.</p>}
+      {data && all.length === 0 && <p className="py-2 text-muted">No users yet. Superadmins manage this tenant.</p>}
       {(all.length > FIND_ABOVE || text) && (
         <input
           type="search"
@@ -70,9 +70,9 @@ export function People({ me, tenant }: PeopleProps) {
         ))}
       </ul>
       {found.length > SHOWN && (
-        <p className="py-2 text-xs text-muted">{count(found.length - SHOWN)} more: find them by name.</p>
+        <p className="py-2 text-xs text-muted">{count(found.length - SHOWN)} more. Search by name to find them.</p>
       )}
-      {text && found.length === 0 && <p className="py-2 text-muted">No user has this name or role.</p>}
+      {text && found.length === 0 && <p className="py-2 text-muted">No user matches.</p>}
     </section>
   );
 }

@@ -8,10 +8,10 @@ export function PeopleView({ user, tenant }: { user: User; tenant?: Tenant }) {
   const mayRead = mayReadPeople(user, tenant?.id ?? "");
   return (
     <>
-      <PageHead title="People" lined />
+      <PageHead title="Users" lined />
       {!mayRead && (
-        <Empty title="Your role may not see the people">
-          <p className="text-muted">They are for administrators and auditors.</p>
+        <Empty title="Your role cannot view users">
+          <p className="text-muted">Only administrators and auditors can view them.</p>
         </Empty>
       )}
       <div className="grid min-h-0 max-w-2xl flex-1 content-start gap-7 overflow-auto px-4 py-4">

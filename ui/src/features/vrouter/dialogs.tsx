@@ -29,13 +29,14 @@ export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
   return (
     <FormDialog
       title="Add a vrouter"
-      action="Make join token"
+      action="Create join token"
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => setMade(await vrouterAdd({ name, expiresInSeconds: lifetime }, keys))}
     >
       <p className="text-muted">
-        A vrouter plays the gateways of networks, on a host that phones and machines can reach by UDP.
+        A vrouter (virtual router) hosts the gateways of networks. Devices and machines must be able to reach it over
+        UDP.
       </p>
       <Field
         label="Name"
@@ -46,7 +47,7 @@ export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
         maxLength={63}
         required
       />
-      <Choice label="May join within" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
+      <Choice label="Token valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
     </FormDialog>
   );
 }
@@ -63,18 +64,18 @@ function JoinToken({ made: { vrouter, joinToken = "" }, name, onClose }: JoinTok
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
       <div className="grid gap-4 px-5 py-4">
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-          The page does not show the token again. It works once
+          The token is shown only once. It is valid for one use
           {vrouter?.expiresAt && `, until ${timeFull(vrouter.expiresAt)}`}.
         </p>
         <Field
-          label={`Address of ${name} for phones and machines`}
+          label={`Address of ${name} for devices and machines`}
           value={address}
           onChange={setAddress}
           placeholder="gw.example.net:51820"
-          hint="Its first gateway has this UDP port, each further gateway the next. It replaces HOST in the commands below."
+          hint="The first gateway uses this UDP port, and each additional gateway the next port. It replaces HOST in the commands below."
         />
         <div className="grid gap-1">
-          <p>On its host, where vrouterd is installed:</p>
+          <p>Install vrouterd on its host, then run:</p>
           <Commands label="Copy the commands" tall lines={startCommands(joinToken, address)} />
         </div>
         <Arrival id={vrouter?.id ?? ""} name={name} />
@@ -91,8 +92,8 @@ function Arrival({ id, name }: { id: string; name: string }) {
     <p role="status" className="flex items-center gap-2.5 text-muted">
       <Dot state={isHere ? "on" : "none"} className={isHere ? "" : "breathe"} />
       {isHere
-        ? `${name} has joined. Choose it on the page of a network.`
-        : `Waiting for ${name}. This line changes when it has joined.`}
+        ? `${name} has joined. To use it, open a network and select Set gateway.`
+        : `Waiting for ${name} to join…`}
     </p>
   );
 }
@@ -101,8 +102,8 @@ export function VRouterDrainDialog({ vrouter, onClose }: { vrouter: VRouter; onC
   const { id, name, draining } = vrouter;
   return (
     <FormDialog
-      title={draining ? `Let ${name} play gateways again?` : `Drain vrouter ${name}?`}
-      action={draining ? "End draining" : "Drain vrouter"}
+      title={draining ? `Stop draining ${name}?` : `Drain vrouter ${name}?`}
+      action={draining ? "Stop draining" : "Drain vrouter"}
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
@@ -112,8 +113,8 @@ export function VRouterDrainDialog({ vrouter, onClose }: { vrouter: VRouter; onC
     >
       <p>
         {draining
-          ? "It may get gateways again. None moves back by itself."
-          : "Each gateway with a second vrouter moves there, and devices follow. Gateways without one stay."}
+          ? "It can host gateways again. Gateways that were moved do not fail back automatically."
+          : "Each gateway fails over to its standby vrouter, and its devices follow. Gateways without a standby stay on this vrouter."}
       </p>
     </FormDialog>
   );
@@ -138,7 +139,7 @@ export function VRouterRemoveDialog({ vrouter, onClose }: { vrouter: VRouter; on
       <Consequences of={`/vrouters/${segment(id)}`} />
       <p>
         {state === "joined"
-          ? "Its program stops. To return, it has to join again with a new token."
+          ? "vrouterd stops on its host. To rejoin, it needs a new join token."
           : "It has not joined. Its join token becomes invalid."}
       </p>
       <Field label={`Type ${name} to confirm`} value={typed} onChange={setTyped} />

@@ -37,8 +37,8 @@ export function VRoutersView({ user }: { user: User }) {
         }
       />
       {!mayRead && (
-        <Empty title="Your role may not see the vrouters">
-          <p className="text-muted">They are for superadmins, and for auditors of the whole cluster.</p>
+        <Empty title="Your role cannot view vrouters">
+          <p className="text-muted">Only superadmins and cluster-wide auditors can view them.</p>
         </Empty>
       )}
       {mayRead && isPending && <Waiting />}
@@ -48,10 +48,10 @@ export function VRoutersView({ user }: { user: User }) {
         </div>
       )}
       {data && sorted.length === 0 && (
-        <Empty title="There is no vrouter yet">
+        <Empty title="No vrouters yet">
           <p>
-            A vrouter plays the gateways of networks. Through a gateway, phones, printers and other plain WireGuard
-            devices reach the machines, and their files stay good when machines are added.
+            A vrouter (virtual router) hosts gateways. A gateway connects WireGuard devices without the agent, such as
+            phones and printers, to a network. Their configuration stays valid when you add machines.
           </p>
           {mayWrite && (
             <div>
@@ -122,7 +122,7 @@ function Line({ vrouter, mayWrite }: { vrouter: VRouter; mayWrite: boolean }) {
       {open && mayWrite && vrouter.state === "joined" && (
         <div className="pb-1.5 pl-5.5">
           <Button onClick={() => dialogOpen((close) => <VRouterDrainDialog vrouter={vrouter} onClose={close} />)}>
-            {vrouter.draining ? "End draining" : "Drain"}
+            {vrouter.draining ? "Stop draining" : "Drain"}
           </Button>
         </div>
       )}
@@ -137,13 +137,13 @@ function State({ vrouter }: { vrouter: VRouter }) {
   if (online === false) {
     return (
       <span title={timeFull(lastSeenAt)} className="block text-xs text-bad">
-        offline{lastSeenAt && `, seen ${age(lastSeenAt, now)} ago`}
+        offline{lastSeenAt && `, last seen ${age(lastSeenAt, now)} ago`}
       </span>
     );
   }
   const [text, time] = {
     joined: [`joined ${age(joinedAt, now)} ago`, joinedAt],
-    draining: ["draining: its gateways move to their second vrouters", joinedAt],
+    draining: ["draining: its gateways fail over to their standby vrouters", joinedAt],
     expected: [`has not joined; its token is valid for ${remaining(expiresAt, now)}`, expiresAt],
     expired: ["has not joined; its token has expired", expiresAt],
   }[vrouterState(vrouter, now)];
@@ -170,7 +170,7 @@ function Gateways({ id, name }: { id: string; name: string }) {
         </li>
       ))}
       {data.items.length === 0 && (
-        <li className="text-muted">None. The page of a network lets you choose this vrouter as its gateway.</li>
+        <li className="text-muted">No gateways. To use this vrouter, open a network and select Set gateway.</li>
       )}
     </ul>
   );
