@@ -90,7 +90,7 @@ export function Timeline({ tenant, text }: TimelineProps) {
           {plural(news, "new event")}
         </Button>
       )}
-      <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Events, newest first">
+      <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Timeline, newest first">
         {link === "denied" ? (
           <p className="p-4 text-muted">
             Your role cannot view events. Administrators and auditors can view them here or with{" "}

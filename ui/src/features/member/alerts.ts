@@ -135,7 +135,7 @@ function clocks(members: readonly Member[], own: string, about: About): Alert[] 
   if (answering && off.length > 1 && alike) {
     const nearest = Math.min(...off.map(({ skew }) => Math.abs(skew)));
     const by = skewWords((off[0]?.skew ?? 0) > 0 ? -nearest : nearest);
-    const text = `It is at least ${by} of all others. ${what}`;
+    const text = `It is at least ${by}, compared with all others. ${what}`;
     return [about(answering, "skew", "warn", `The clock of ${answering.name} is wrong`, text)];
   }
   return off.map(({ member, skew }) =>

@@ -189,7 +189,7 @@ describe("alerts", () => {
     [
       "one that was removed",
       [voter(2, { role: "leader" }), voter(3), voter(4)],
-      ["bad: member 1 is not a cluster member"],
+      ["bad: controller 1 is not a cluster member"],
     ],
   ])("%s", (_, members, wanted) => expectAlerts(members, wanted));
 
@@ -231,10 +231,12 @@ describe("alerts", () => {
     const status = { memberId: "1", role: "leader", members: [leader(), voter(2), { ...lost(3), heardMs: "34000" }] };
     expect(alertsOf(status, NOW).at(-1)).toMatchObject({
       memberId: "3",
-      text: expect.stringMatching(/^For 34 s\. /),
+      text: expect.stringMatching(/^Last seen 34 s ago\. /),
     });
     const off = [leader(), voter(2, { skewMs: "9000" }), voter(3, { skewMs: "7200" })];
-    expect(alertsOf({ ...status, members: off }, NOW)[0]?.text).toMatch(/^It is at least 7\.2 s behind of all others/);
+    expect(alertsOf({ ...status, members: off }, NOW)[0]?.text).toMatch(
+      /^It is at least 7\.2 s behind, compared with all others/,
+    );
   });
 });
 
