@@ -131,7 +131,7 @@ step("a token's text is shown once, with the machine's command", async () => {
   await page.getByRole("main").getByRole("link", { name: "prod" }).click();
   await page.getByRole("button", { name: "Add machine" }).click();
   await page.getByRole("dialog", { name: "New registration token" }).getByLabel("Note").fill("end to end");
-  await page.getByRole("button", { name: "Create token" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Create token" }).click();
   const dialog = page.getByRole("dialog", { name: "Add a machine to prod" });
   await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} >\/etc\/cvlan\/token/).waitFor();
   await shot("token");
