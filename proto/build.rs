@@ -65,11 +65,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.DeletedName",
         ".cvlan.v1.DeletedNameList",
         ".cvlan.v1.Delta",
+        ".cvlan.v1.DeviceFile",
         ".cvlan.v1.LogBackup",
         ".cvlan.v1.LogSink",
         ".cvlan.v1.LogSnapshot",
         ".cvlan.v1.LogStats",
         ".cvlan.v1.Map",
+        ".cvlan.v1.Node",
         ".cvlan.v1.Peer",
         ".cvlan.v1.Redirect",
         ".cvlan.v1.Refusal",
@@ -77,6 +79,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.RelabelledPeer",
         ".cvlan.v1.RelabelledPeers",
         ".cvlan.v1.Self",
+        ".cvlan.v1.Sentence",
+        ".cvlan.v1.SentencePart",
     ];
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?

@@ -1,7 +1,7 @@
 //! The WireGuard configuration of a device: its content today, and how that differs from the file that the device has.
 //!
-//! Clients render the file, because only they have the private key. They then ask the controller to record its content.
-//! A device without a record has an unknown file. `cli/src/cvlanctl/device.rs` renders what [`Configs::wanted`] lists.
+//! `device_file.rs` renders the file, and a client inserts the private key. The client then asks the controller to record
+//! the content that [`Configs::wanted`] lists. A device without a record has an unknown file.
 
 use crate::gateway::no_gateway;
 use crate::id::{CvlanId, NodeId};
@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 pub use crate::node_details::IssuedConfig;
 
 /// The default routes of a device with an exit node.
-const INTERNET: [&str; 2] = ["0.0.0.0/0", "::/0"];
+pub(crate) const INTERNET: [&str; 2] = ["0.0.0.0/0", "::/0"];
 
 /// A part of the file that has changed since it was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -192,13 +192,15 @@ pub(crate) fn grants(
 /// Maximum number of a resource's updates that are searched for its name.
 const NAMINGS_MAX: usize = 64;
 
-/// The events that may hold the last name of a resource: its newest updates, then its creation.
-pub(crate) fn namings(db: &(impl Ask + ?Sized), id: Uuid) -> Result<Vec<Seq>, Error> {
+/// The events that may hold the last name of a resource before an event: its newest updates, then its creation.
+pub(crate) fn namings(db: &(impl Ask + ?Sized), id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
     let mut found = Vec::new();
-    for kind in ["updated", "created"] {
+    for kind in ["updated", "created", "admitted"] {
         let mut sql =
             Sql { text: "SELECT seq FROM audit WHERE id = ".to_owned(), args: Vec::new() };
         sql.arg(Value::Bytes(id.as_bytes().to_vec()));
+        sql.push(" AND seq < ");
+        sql.arg(Value::Int(int(before.0)));
         sql.push(&format!(" AND kind = '{kind}' ORDER BY seq DESC LIMIT {NAMINGS_MAX}"));
         db.ask(&sql, &mut |row| {
             found.push(Seq(row.number()?));

@@ -125,9 +125,9 @@ impl Views {
         self.read(|db| audit::grants(db, actor, limit))
     }
 
-    /// The events that may hold the last name of a resource, newest first.
-    pub fn namings(&self, id: Uuid) -> Result<Vec<Seq>, Error> {
-        self.read(|db| audit::namings(db, id))
+    /// The events that may hold the last name of a resource before an event, newest first.
+    pub fn namings(&self, id: Uuid, before: Seq) -> Result<Vec<Seq>, Error> {
+        self.read(|db| audit::namings(db, id, before))
     }
 
     /// True once a read or write met damage: reads say [`Error::Busy`] until [`Views::rebuild`] has

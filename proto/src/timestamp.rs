@@ -17,6 +17,14 @@ pub struct Timestamp {
     pub nanos: i32,
 }
 
+impl Timestamp {
+    /// To the second, as tables show it: `2026-01-31 09:15:00Z`. Empty if it is out of range.
+    pub fn to_utc_text(self) -> String {
+        let moment = jiff::Timestamp::from_second(self.seconds);
+        moment.map(|moment| moment.strftime("%Y-%m-%d %H:%M:%SZ").to_string()).unwrap_or_default()
+    }
+}
+
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let digits = match self.nanos {

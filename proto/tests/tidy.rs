@@ -307,7 +307,7 @@ const FLOORS: [Floors; 9] = [
             &["client"],
             &["target"],
             &["nouns"],
-            &["event", "event_text", "history", "name_completion"],
+            &["event", "event_line", "history", "name_completion"],
         ],
         upward_max: 0,
         circle_max: 1,

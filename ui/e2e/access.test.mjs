@@ -96,7 +96,7 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await page.keyboard.press("Control+Enter");
   await live(rule("tag ci 1 machine may not reach tag db 1 machine"));
   await add.waitFor({ state: "detached" });
-  await live(said("db-closed, on trial"));
+  await live(said(/awaiting confirmation: .*db-closed/));
   const trial = page.getByRole("region", { name: "Change awaiting confirmation" });
   await trial.getByText("unless it is confirmed").waitFor();
   await axeCheck(page, "access-trial", shot);
@@ -106,7 +106,7 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await trial.getByRole("link", { name: `access rules of ${slug}` }).click();
   await trial.getByRole("button", { name: "Confirm" }).click();
   await trial.waitFor({ state: "detached" });
-  await live(said("confirmed the access rules"));
+  await live(said("access rules confirmed"));
   const goTo = await ask("can ci reach db", "No. Rule db-closed denies it.");
   await page.keyboard.press("Enter");
   await goTo.waitFor({ state: "detached" });
@@ -245,7 +245,7 @@ step("a subnet gets a name, and a rule takes a bare name and port", async () => 
   await add.getByLabel("Prefixes").fill("192.168.7.77");
   await add.getByRole("button", { name: "Add subnet" }).click();
   await live(rule("printer is 192.168.7.77"));
-  await live(said("changed the subnets of the access rules"));
+  await live(said("subnets edited"));
   await tab("Rules").click();
   await page.getByRole("button", { name: "Rule", exact: true }).click();
   const deny = form("Add rule");

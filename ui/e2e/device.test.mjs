@@ -85,8 +85,8 @@ step("a node gets another name, other tags and a description in a single request
   await details("relay").getByText("Backups of Europe").waitFor();
   page.off("request", note);
   assert.deepEqual(sent, [["PATCH", { name: "relay", description: "Backups of Europe", tags: ["db", "eu"] }]]);
-  await live(said("renamed a machine to relay and changed its description"));
-  await live(said("tagged relay with db, eu"));
+  await live(said("renamed to relay, described as"));
+  await live(said("relay is tagged db, eu"));
 });
 
 step("an edit does not overwrite that of somebody else: the form says what changed, and keeps the input", async () => {
@@ -139,12 +139,12 @@ step("a node is disabled and enabled again", async () => {
   await shot("node-disable");
   await page.keyboard.press("Enter");
   await details("relay").getByRole("status").getByText("Disabled", { exact: true }).waitFor();
-  await live(said("disabled relay").getByText("“lost”"));
+  await live(said("relay disabled").getByText("“lost”"));
   await shot("node-disabled");
   await details("relay").getByRole("button", { name: "Enable" }).click();
   await dialog("Enable relay?").getByRole("button", { name: "Enable machine" }).click();
-  await details("relay").getByRole("status").getByText("Not known: no agent").waitFor();
-  await live(said("enabled relay"));
+  await details("relay").getByRole("status").getByText("Unknown: no agent").waitFor();
+  await live(said("relay enabled"));
 });
 
 step("a phone is added: its settings as a QR code, a text and a file, its private key nowhere else", async () => {
@@ -185,7 +185,7 @@ Address = ${ipv4}/24, ${ipv6}/64`,
   page.off("request", note);
   assert(bodies.some((body) => body.includes(wgPublicKey)) && !bodies.some((body) => body.includes(privateKey)));
   await settings.getByRole("button", { name: "Done" }).click();
-  await live(said("added device phone to prod"));
+  await live(said("phone was added to prod"));
 });
 
 step("a device's settings are there again later, without its key", async () => {

@@ -51,7 +51,7 @@ step("a vrouter is added, and the page shows its token with the commands for its
   await start.getByText(`${edge} has joined.`).waitFor();
   await start.getByRole("button", { name: "Done" }).click();
   await line().getByText(endpoint).waitFor();
-  await live(said(`Vrouter ${edge} joined at ${endpoint}`));
+  await live(said(`vrouter ${edge} joined at ${endpoint}`));
 });
 
 step("it plays the gateway of a CVLAN", async () => {
@@ -157,7 +157,7 @@ step("taking the gateway away names the devices that lose their way", async () =
   await shot("gateway-unset");
   await unset.getByRole("button", { name: "Remove gateway" }).click();
   await live(about().getByRole("button", { name: "Set gateway" }));
-  await live(said("took the gateway of office away"));
+  await live(said("the gateway of CVLAN office was removed"));
 });
 
 step("removing a vrouter names the CVLANs that lose their gateway", async () => {
@@ -173,7 +173,7 @@ step("removing a vrouter names the CVLANs that lose their gateway", async () => 
   await shot("vrouter-remove");
   await page.keyboard.press("Enter");
   await live(line(), { state: "detached" });
-  await live(said(`removed vrouter ${edge}`));
+  await live(said(`vrouter ${edge} removed`));
 });
 
 step("nothing was blocked, and there were no errors", () => {

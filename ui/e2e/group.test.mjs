@@ -49,7 +49,7 @@ step("a group is made of nodes and users that exist", async () => {
   await shot("group-create");
   await create.getByRole("button", { name: "Create group" }).click();
   await live(group("eu").getByText("1 machine and 1 user"));
-  await live(said("created group eu with web and bob"));
+  await live(said("group eu created with node web and user bob"));
 });
 
 step("members come and go, also by somebody else meanwhile", async () => {
@@ -61,7 +61,7 @@ step("members come and go, also by somebody else meanwhile", async () => {
   await edit.getByRole("button", { name: "Save" }).click();
   await edit.waitFor({ state: "detached" });
   await live(group("eu").getByText("3 machines"));
-  await live(said("added db to group eu and removed bob from it"));
+  await live(said("group eu gained node db, lost user bob"));
   // The browser itself reports the refused write, which the form repeated.
   assert(
     complaints.every((complaint) => complaint.includes("412")),
@@ -106,7 +106,7 @@ step("a group is deleted, and its members stay", async () => {
   await dialog("Delete group eu?").getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog("Delete group eu?").getByRole("button", { name: "Delete group" }).click();
   await live(group("eu"), { state: "detached" });
-  await live(said("deleted group eu"));
+  await live(said("group eu deleted"));
   const { items } = await elsewhere("GET", `/tenants/${slug}/nodes`);
   assert.equal(items.length, 3);
 });

@@ -27,7 +27,7 @@ step("the menu counts the machines, until it has to count faults", async () => {
   await live(menu("Machines").getByText("3", { exact: true }));
   const { secret } = await elsewhere("POST", `${tenant}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
   agent = await agentStart("nas", secret);
-  await page.getByRole("row").filter({ hasText: "nas" }).getByText("Works", { exact: true }).waitFor();
+  await page.getByRole("row").filter({ hasText: "nas" }).getByText("Online", { exact: true }).waitFor();
   await agent.stopProgram("cvland");
   await menu("Machines").getByRole("img", { name: "1 needs attention" }).waitFor();
   assert.equal(await menu("Machines").textContent(), "Machines1");

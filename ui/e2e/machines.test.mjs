@@ -109,7 +109,7 @@ step("arrows walk, X selects, and the selected machines are changed together", a
   await tags.waitFor({ state: "detached" });
   for (const name of ["db-1", "printer"]) {
     await live(row(name).getByText("eu", { exact: true }));
-    await live(said(`tagged ${name} with eu`));
+    await live(said(`${name} is tagged eu`));
   }
   await selected.waitFor({ state: "detached" });
 });

@@ -92,7 +92,7 @@ step("a tenant created on the page is chosen at the top, and its first page says
   await page.keyboard.press("Enter");
   await live(page.getByRole("banner").getByRole("button", { name: `Tenant: ${slug}` }));
   await page.getByRole("heading", { name: `${slug} has no network yet` }).waitFor();
-  await live(said(`created tenant ${slug}`));
+  await live(said(`tenant ${slug} created`));
 });
 
 step("a CVLAN created on the page is among the networks and the changes", async () => {
@@ -103,7 +103,7 @@ step("a CVLAN created on the page is among the networks and the changes", async 
   await dialog.getByRole("button", { name: "Create network" }).click();
   await title("prod").waitFor();
   await page.getByText("No machines in prod yet").waitFor();
-  await live(said("created network prod, 10.77.0.0/24"));
+  await live(said("CVLAN prod created with 10.77.0.0/24"));
   await menu("Networks").click();
   const line = page.getByRole("region", { name: "Networks" }).getByRole("listitem").filter({ hasText: "prod" });
   await line.getByText("10.77.0.0/24").waitFor();
@@ -136,7 +136,7 @@ step("a token's text is shown once, with the machine's command", async () => {
   await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} >\/etc\/cvlan\/token/).waitFor();
   await shot("token");
   await dialog.getByRole("button", { name: "Done" }).click();
-  await live(said("made a token for one machine in prod (end to end)"));
+  await live(said('"end to end" created for 1 machine in prod'));
   await page.getByRole("region", { name: "About prod" }).getByText("end to end").waitFor();
 });
 
@@ -166,7 +166,7 @@ step("a name that runs from right to left does not turn the words beside it", as
   assert(await runsRight(row, "for"), "the list");
   const line = said(note);
   await live(line);
-  assert(await runsRight(line, " made a token for"), "the changes");
+  assert(await runsRight(line, " created for"), "the changes");
   await network("prod");
 });
 
@@ -196,9 +196,9 @@ step("a node made elsewhere appears by itself", async () => {
   await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey });
   const row = page.getByRole("row").filter({ hasText: "printer" });
   await live(row);
-  await live(said("added device printer to prod"));
+  await live(said("printer was added to prod"));
   // It has no agent, so nothing is said of its state.
-  await row.getByText("Not known: no agent").waitFor();
+  await row.getByText("Unknown: no agent").waitFor();
 });
 
 step(
@@ -224,7 +224,7 @@ step(
 
 step("an event opens to its JSON, and the things in its sentence lead to their places", async () => {
   await menu("Events").click();
-  const line = said("added device printer to prod", page);
+  const line = said("printer was added to prod", page);
   const record = line.getByRole("button", { name: /^Event JSON/ });
   await record.click();
   const event = JSON.parse(await line.locator("pre").textContent());
@@ -273,7 +273,7 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   await dialog.getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog.getByRole("button", { name: "Delete machine" }).click();
   await live(page.getByRole("row").filter({ hasText: "printer" }), { state: "detached" });
-  await live(said("deleted machine printer"));
+  await live(said("node printer deleted"));
   await live(said("“retired: e2e – ä”"));
 });
 
@@ -328,7 +328,7 @@ step("who is admitted and has not joined is listed, drawn and said aloud", async
     .getByRole("listitem")
     .getByText("m2 was added but has not joined yet")
     .waitFor();
-  await live(said("admitted member m2"));
+  await live(said(/member m2 .* may join/));
   await shot("cluster-admitted");
 });
 
@@ -350,7 +350,7 @@ step("a member is removed by keyboard, after its name was typed", async () => {
   await page.keyboard.press("Enter");
   await dialog.waitFor({ state: "detached" });
   await memberRow("m2").waitFor({ state: "detached" });
-  await live(said("removed member m2"));
+  await live(said("member m2 removed"));
 });
 
 step("the cluster's page in light and dark, and in a small window, does not scroll sideways", async () => {
@@ -391,7 +391,7 @@ step("the controller dies and comes back; the page says so, and goes on where it
   await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "afterwards" });
   await menu("Networks").click();
   await live(page.getByRole("main").getByRole("link", { name: "afterwards" }));
-  await live(said("created network afterwards"));
+  await live(said("CVLAN afterwards created"));
 });
 
 step("a user who may only look is offered nothing else", async () => {

@@ -66,7 +66,7 @@ step("a user is created in a tenant; the password that was made is shown once", 
   await shot("people-password");
   await made.getByRole("button", { name: "Done" }).click();
   await live(person("eve").getByText("tenantadmin"));
-  await live(said("created user eve with the role tenantadmin"));
+  await live(said("user eve created with the role tenantadmin"));
 });
 
 step("she logs in with it, sees her tenant's people and not the cluster, and is told who she is", async () => {
@@ -96,7 +96,7 @@ step("she changes her own password: a wrong one is refused, and she stays logged
   await own.getByLabel("Old password").fill(password);
   await change.click();
   await own.waitFor({ state: "detached" });
-  await live(said("eve changed their own password"));
+  await live(said("eve has a new password · by eve"));
   await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await theirs.reload();
   await person("eve", theirs).waitFor();
@@ -112,7 +112,7 @@ step("another role logs her out, and then she may only look", async () => {
   await shot("people-role");
   await change.click();
   await live(person("eve").getByText("readonly"));
-  await live(said("changed the role of eve to readonly"));
+  await live(said("eve was given the role readonly"));
 
   await ended();
   await logIn(theirs, "eve", typed, slug);
@@ -132,7 +132,7 @@ step("a new password logs her out, and is good", async () => {
   await shot("people-reset");
   await page.keyboard.press("Enter");
   await reset.waitFor({ state: "detached" });
-  await live(said("changed the password of eve"));
+  await live(said(`eve has a new password · by ${controller.user}`));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await title("Users", theirs).waitFor();
@@ -155,7 +155,7 @@ step("she is deleted, and logged out for good", async () => {
   await person("eve").getByRole("button", { name: "Delete eve" }).click();
   await dialog("Delete eve?").getByRole("button", { name: "Delete user" }).click();
   await live(person("eve"), { state: "detached" });
-  await live(said("deleted user eve"));
+  await live(said("user eve deleted"));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await theirs.getByRole("alert").waitFor();
@@ -195,7 +195,7 @@ step("a user of the whole cluster is made, and a superadmin changes the own pass
   await page.reload();
   await everywhere().getByText("watcher", { exact: true }).waitFor();
   await page.goto(`${controller.url}#/~events`);
-  await live(said("changed their own password", page));
+  await live(said("has a new password", page));
 });
 
 step("there were no other errors", () => {

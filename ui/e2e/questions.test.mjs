@@ -97,7 +97,7 @@ question("Why can ci not reach db?", 1, async () => {
 });
 
 question("Is Mara's phone connected?", 1, async () => {
-  const state = row("mara-phone").getByText(phone ? "Connected" : "Never connected", { exact: true });
+  const state = row("mara-phone").getByText(phone ? "Online" : "Never connected", { exact: true });
   await state.waitFor();
 });
 
@@ -109,7 +109,7 @@ question("Who may reach the database?", 1, async () => {
 
 question("What changed yesterday?", 1, async () => {
   await menu("Events").click();
-  await page.getByRole("region", { name: "Events" }).getByText("added device").first().waitFor();
+  await page.getByRole("region", { name: "Events" }).getByText("was added to").first().waitFor();
 });
 
 question("How do I add a machine?", 1, async () => {

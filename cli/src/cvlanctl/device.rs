@@ -1,45 +1,34 @@
 //! Plain WireGuard devices: their keys, and their settings as wg-quick(8) and WireGuard's apps read
-//! them. The web page prints the same: a change here needs the same one in
-//! `ui/src/features/node/config.ts`.
+//! them. The controller renders the settings, and this module inserts the private key.
 
 use crate::Global;
-use crate::client::{Client, LIST_MAX, segment};
+use crate::client::{Client, segment};
 use crate::cvlan;
-use crate::cvlan_routes;
-use crate::device_config::{gateway_remedy, is_unsupported, record, unusable_reason};
+use crate::device_config::{fetch, gateway_remedy, is_unsupported, record, unusable_reason};
 use crate::failure::Failure;
 use crate::file::io;
 use crate::node_columns::NOUN;
-use crate::print::{Format, Names, document, lines, plain, talk, text};
+use crate::print::{Format, Names, document, lines, talk, text};
 use crate::qr::SettingsCode;
 use crate::target::{Target, find, find_whole, only};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
-use cvlan_core::device_config::preferred_endpoint;
+use cvlan_core::device_file::{FileOptions, TUNNEL_NAME_MAX, tunnel_name};
 use cvlan_core::name::secret_pasted;
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
-use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// An address translator between keeps the way open for so long, seconds, as agents have it.
-const KEEPALIVE_S: u32 = 25;
-
-/// What a device with an exit sends to the gateway.
-const INTERNET: &str = "0.0.0.0/0, ::/0";
-
 /// How long a vrouter may take to start a new gateway.
 const GATEWAY_TIME: Duration = Duration::from_secs(30);
 /// How often it is looked whether it has.
 const LOOK: Duration = Duration::from_millis(250);
-/// Characters of a tunnel's name, which WireGuard takes from the file's.
-const TUNNEL_NAME_MAX: usize = 15;
 
 /// What a device's settings are written for.
 #[derive(Args, Clone, Default)]
@@ -56,23 +45,6 @@ pub struct Form {
 }
 
 impl Form {
-    /// The settings without what the device cannot use.
-    fn fitted(&self, settings: &str) -> String {
-        let line = |line: &str| {
-            let (name, value) = line.split_once(" = ").unwrap_or_default();
-            match name {
-                "DNS" if self.no_dns => None,
-                "Address" | "AllowedIPs" | "DNS" if self.ipv4_only => {
-                    let kept = value.split(", ").filter(|item| !item.contains(':'));
-                    let kept = kept.collect::<Vec<_>>().join(", ");
-                    (!kept.is_empty()).then(|| format!("{name} = {kept}"))
-                }
-                _ => Some(line.to_owned()),
-            }
-        };
-        settings.lines().filter_map(line).map(|line| format!("{line}\n")).collect()
-    }
-
     /// Records a file of this form, and returns the device. The file also works without a record, so errors only warn.
     async fn record(&self, client: &mut Client, home: &str, node: Value) -> Value {
         match record(client, home, &node, self.request(None)).await {
@@ -97,19 +69,6 @@ impl Form {
         talk(&format!("{} has the QR code, with the private key", path.display()));
         Ok(())
     }
-}
-
-/// The name of a device as a tunnel's: short enough, and no other device's.
-fn tunnel_name(name: &str) -> String {
-    if name.len() <= TUNNEL_NAME_MAX {
-        return name.to_owned();
-    }
-    // FNV-1a.
-    let hash = name
-        .bytes()
-        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let begin = name.get(..TUNNEL_NAME_MAX - 5).unwrap_or_default().trim_end_matches('-');
-    format!("{begin}-{:04x}", hash & 0xffff)
 }
 
 /// Says so if WireGuard would refuse a file for its name.
@@ -218,7 +177,7 @@ async fn deliver(
     (secret, file, form): (&str, Option<KeyFile>, &Form),
 ) -> Result<(), Failure> {
     let name = NOUN.name_of(&node);
-    let settings = match settings(&mut client, global, home, &node, (secret, form)).await {
+    let settings = match settings(&mut client, global, home, &node, (Some(secret), form)).await {
         Ok(settings) => settings,
         Err(failure) => return rescue_key(&name, secret, failure),
     };
@@ -373,10 +332,8 @@ impl Reissue {
         if has_agent {
             talk(&format!("warning: {name} runs cvlan-ctrl, which needs no such file"));
         }
-        let key = match &self.private_key {
-            Some(path) => read_private_key(path, &node)?,
-            None => format!("(the private half of {})", text(&node, "wgPublicKey")),
-        };
+        let key =
+            self.private_key.as_ref().map(|path| read_private_key(path, &node)).transpose()?;
         check_printable(&mut client, home, &node).await?;
         if self.mark_current {
             node = record(&mut client, home, &node, form.request(None)).await?;
@@ -387,7 +344,7 @@ impl Reissue {
                 "{name} has an outdated file. Add --new-key for a complete one, or --mark-current if you insert the key yourself"
             ));
         }
-        let settings = settings(&mut client, global, home, &node, (&key, form)).await?;
+        let settings = settings(&mut client, global, home, &node, (key.as_deref(), form)).await?;
         lines([settings.trim_end().to_owned()])?;
         let code = SettingsCode::new(&settings);
         if self.qr {
@@ -484,98 +441,32 @@ async fn gateway_of(client: &mut Client, home: &str, node: &Value) -> Result<Val
     })
 }
 
-/// The gateway of a device's CVLAN, as the device's only peer, and what the device has as `DNS`.
-async fn gateway_peer(
-    client: &mut Client,
-    home: &str,
-    node: &Value,
-) -> Result<(String, String), Failure> {
-    let gateway = gateway_of(client, home, node).await?;
-    if let Some(at) = elsewhere(&gateway) {
+/// Warns during a failover, when the gateway is not at the endpoint in the file.
+fn warn_if_failed_over(gateway: &Value) {
+    let [active, at, endpoint] =
+        ["active", "activeEndpoint", "endpoint"].map(|it| text(gateway, it));
+    if !at.is_empty() && at != endpoint {
         talk(&format!(
-            "warning: vrouter {} plays the gateway, at {at}. The settings have {}, the address that the gateway goes back to",
-            text(&gateway, "active"),
-            text(&gateway, "endpoint")
+            "warning: vrouter {active} plays the gateway, at {at}. The settings have {endpoint}, the address that the gateway goes back to"
         ));
     }
-    Ok((gateway_section(&gateway, node), text(&gateway, "dns").replace(',', ", ")))
 }
 
-/// Where the gateway is while it is not at the address that devices have.
-fn elsewhere(gateway: &Value) -> Option<String> {
-    let at = text(gateway, "activeEndpoint");
-    (!at.is_empty() && at != text(gateway, "endpoint")).then_some(at)
-}
-
-fn gateway_section(gateway: &Value, node: &Value) -> String {
-    let active = text(gateway, "active");
-    let title = match elsewhere(gateway) {
-        Some(at) => format!("the gateway, at {at} while {active} plays it"),
-        None => format!("{active}, the gateway"),
-    };
-    let allowed = match text(node, "exitId").as_str() {
-        "" => text(gateway, "routes").replace(',', ", "),
-        _ => INTERNET.to_owned(),
-    };
-    format!(
-        "\n# {title}\n[Peer]\nPublicKey = {}\nAllowedIPs = {allowed}\nEndpoint = {}\n\
-         PersistentKeepalive = {KEEPALIVE_S}",
-        text(gateway, "wgPublicKey"),
-        text(gateway, "endpoint")
-    )
-}
-
-/// The settings of `node` with the private key `key`. Its peers are the gateway alone, or the machines
-/// that exist now.
+/// The settings of `node` with the private key `key`, or with a placeholder for it.
 async fn settings(
     client: &mut Client,
     global: &Global,
     home: &str,
     node: &Value,
-    (key, form): (&str, &Form),
+    (key, form): (Option<&str>, &Form),
 ) -> Result<String, Failure> {
-    let cvlan = text(node, "cvlanId");
-    let place = client.get(&format!("{home}/cvlans/{}", segment(&cvlan)?)).await?;
-    let (peers, dns, remark) = if is(node, "throughGateway") {
-        let (peer, dns) = gateway_peer(client, home, node).await?;
-        (vec![peer], dns, "They stay good when machines are added.")
-    } else {
-        let all = format!("{home}/nodes?cvlan={}&status=active", segment(&cvlan)?);
-        let (mut all, own) = (client.list(&all, LIST_MAX).await?, text(node, "id"));
-        if form.ipv4_only {
-            all.iter_mut().for_each(without_ipv6);
-        }
-        // Devices behind a gateway answer the gateway alone.
-        let others = all.iter().filter(|n| text(n, "id") != own && !is(n, "throughGateway"));
-        let routes = cvlan_routes::fetch(client, home, &cvlan).await?;
-        let exit = text(node, "exitId");
-        let networks = |other| cvlan_routes::networks_of(&routes, other, text(other, "id") == exit);
-        let peers = others.map(|other| peer(other, &place, &networks(other))).collect();
-        (peers, String::new(), "Get these settings again after adding machines.")
-    };
-    let head = [
-        format!(
-            "# {} in {} of {}. {remark}",
-            plain(&NOUN.name_of(node)),
-            text(&place, "name"),
-            client.tenant(global)
-        ),
-        "[Interface]".to_owned(),
-        format!("PrivateKey = {key}"),
-        format!("Address = {}", addresses(node, &place).join(", ")),
-    ];
-    let dns = (!dns.is_empty()).then(|| format!("DNS = {dns}"));
-    // The others are told to find it there.
-    let port = endpoint(node).map(|at| format!("ListenPort = {}", at.port()));
-    let lines = head.into_iter().chain(dns).chain(port).chain(peers);
-    Ok(form.fitted(&lines.collect::<Vec<_>>().join("\n")))
-}
-
-/// Only the endpoints that a device without IPv6 can call.
-fn without_ipv6(peer: &mut Value) {
-    if let Some(Value::Array(endpoints)) = peer.get_mut("endpoints") {
-        endpoints.retain(|at| at.as_str().is_some_and(|at| !at.starts_with('[')));
+    if is(node, "throughGateway") {
+        warn_if_failed_over(&gateway_of(client, home, node).await?);
     }
+    let options = FileOptions { no_dns: form.no_dns, ipv4_only: form.ipv4_only };
+    let tenant = client.tenant(global).to_owned();
+    let file = fetch(client, (home, tenant), node, options).await?;
+    Ok([&file.before_key, key.unwrap_or(&file.key_placeholder), &file.after_key].concat())
 }
 
 /// The private key in a file that has it alone, or in a device's settings.
@@ -593,66 +484,13 @@ fn public_of(key: &str) -> Option<String> {
     Some(BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes()))
 }
 
-/// With the lengths of the CVLAN's prefixes: what is in them goes through the tunnel.
-fn addresses(node: &Value, place: &Value) -> Vec<String> {
-    let one = |address: &str, range: &str| {
-        let (address, range) = (text(node, address), text(place, range));
-        let length = range.rsplit_once('/').map(|(_, length)| length.to_owned())?;
-        (!address.is_empty()).then(|| format!("{address}/{length}"))
-    };
-    [one("ipv4", "ipv4Cidr"), one("ipv6", "ipv6Cidr")].into_iter().flatten().collect()
-}
-
 fn is(node: &Value, field: &str) -> bool {
     node.get(field).and_then(Value::as_bool).unwrap_or_default()
-}
-
-/// A gateway has the ranges of the CVLAN: WireGuard sends it what no other peer has. A router has the
-/// networks behind it.
-fn peer(peer: &Value, place: &Value, networks: &[String]) -> String {
-    let allowed = if is(peer, "gateway") {
-        [text(place, "ipv4Cidr"), text(place, "ipv6Cidr")]
-    } else {
-        let own = |field, length| match text(peer, field) {
-            address if address.is_empty() => address,
-            address => format!("{address}/{length}"),
-        };
-        [own("ipv4", 32), own("ipv6", 128)]
-    };
-    let allowed = allowed.into_iter().filter(|range| !range.is_empty());
-    let allowed: Vec<_> = allowed.chain(networks.iter().cloned()).collect();
-    let endpoint = endpoint(peer).map(|at| format!("\nEndpoint = {at}")).unwrap_or_default();
-    format!(
-        "\n# {}\n[Peer]\nPublicKey = {}\nAllowedIPs = {}{endpoint}\nPersistentKeepalive = {KEEPALIVE_S}",
-        plain(&text(peer, "name")),
-        text(peer, "wgPublicKey"),
-        allowed.join(", ")
-    )
-}
-
-/// There is room for one: the first that can be reached from anywhere, else the first.
-fn endpoint(peer: &Value) -> Option<SocketAddr> {
-    let all =
-        peer.get("endpoints").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    preferred_endpoint(all.iter().filter_map(|at| at.as_str()?.parse().ok()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_peer_is_called_where_everybody_reaches_it() {
-        let endpoints = ["100.64.0.5:1", "[fd00::1]:1", "1.1.1.1:1", "[2606:4700::1]:1"];
-        for (given, wanted) in [
-            (&endpoints[..], Some("1.1.1.1:1")),
-            (&endpoints[..2], Some("100.64.0.5:1")),
-            (&[], None),
-        ] {
-            let found = endpoint(&json!({ "endpoints": given }));
-            assert_eq!(found, wanted.map(|at| at.parse().unwrap()));
-        }
-    }
 
     /// RFC 7748, section 6.1.
     #[test]
@@ -683,70 +521,5 @@ mod tests {
         assert_eq!(public_of(&secret), Some(public));
         let bytes = BASE64.decode(&secret).unwrap();
         assert_eq!((bytes[0] & 7, bytes[31] & 192), (0, 64));
-    }
-
-    #[test]
-    fn names_of_tunnels_fit_and_differ() {
-        for (name, wanted) in [
-            ("phone", "phone"),
-            ("fifteen-letters", "fifteen-letters"),
-            ("storage-frankfurt-rack-12", "storage-fr-575c"),
-            ("storage-frankfurt-rack-13", "storage-fr-58ef"),
-        ] {
-            assert_eq!(tunnel_name(name), wanted);
-        }
-    }
-
-    #[test]
-    fn settings_are_without_what_a_device_cannot_use() {
-        let settings = "[Interface]\nAddress = 10.0.0.2/24, fd00::2/64\nDNS = 10.0.0.1, fd00::1\n\n# gw\n[Peer]\n\
-                        AllowedIPs = fd00::/64\nEndpoint = gw.example:1\n";
-        let form = Form { ipv4_only: true, ..Form::default() };
-        assert_eq!(
-            form.fitted(settings),
-            "[Interface]\nAddress = 10.0.0.2/24\nDNS = 10.0.0.1\n\n# gw\n[Peer]\nEndpoint = gw.example:1\n"
-        );
-        let form = Form { no_dns: true, ..Form::default() };
-        assert_eq!(form.fitted(settings), settings.replace("DNS = 10.0.0.1, fd00::1\n", ""));
-        let mut peer = json!({"endpoints": ["[fd00::1]:1", "192.0.2.1:1"]});
-        without_ipv6(&mut peer);
-        assert_eq!(peer, json!({"endpoints": ["192.0.2.1:1"]}));
-    }
-
-    #[test]
-    fn a_gateway_has_the_address_that_stays() {
-        let mut gateway = json!({
-            "active": "edge1", "endpoint": "192.0.2.1:1", "activeEndpoint": "192.0.2.1:1", "wgPublicKey": "KEY=",
-            "routes": ["10.64.0.0/24", "fd00::/64"],
-        });
-        let device = json!({});
-        let section = gateway_section(&gateway, &device);
-        assert!(section.starts_with("\n# edge1, the gateway\n[Peer]\n"), "{section}");
-        assert!(section.contains("\nAllowedIPs = 10.64.0.0/24, fd00::/64\n"), "{section}");
-        gateway["active"] = "edge2".into();
-        gateway["activeEndpoint"] = "192.0.2.2:1".into();
-        let section = gateway_section(&gateway, &json!({"exitId": "gw"}));
-        for line in [
-            "# the gateway, at 192.0.2.2:1 while edge2 plays it",
-            "Endpoint = 192.0.2.1:1",
-            "AllowedIPs = 0.0.0.0/0, ::/0",
-        ] {
-            assert!(section.lines().any(|found| found == line), "{line} is not in {section}");
-        }
-    }
-
-    #[test]
-    fn what_wg_quick_reads() {
-        let node = json!({
-            "name": "server", "ipv4": "10.64.0.2", "ipv6": "fd00::2", "wgPublicKey": "KEY=", "endpoints": ["192.0.2.1:51820"],
-        });
-        let place = json!({"ipv4Cidr": "10.64.0.0/24", "ipv6Cidr": ""});
-        assert_eq!(addresses(&node, &place), ["10.64.0.2/24"]);
-        assert_eq!(
-            peer(&node, &place, &["192.168.1.0/24".to_owned()]),
-            "\n# server\n[Peer]\nPublicKey = KEY=\nAllowedIPs = 10.64.0.2/32, fd00::2/128, 192.168.1.0/24\n\
-             Endpoint = 192.0.2.1:51820\n\
-             PersistentKeepalive = 25"
-        );
     }
 }

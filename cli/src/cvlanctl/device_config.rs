@@ -1,13 +1,54 @@
-//! The controller's record of WireGuard files, and warnings about files that do not work.
+//! WireGuard files as the controller renders and records them, and warnings about files that do not work.
 
-use crate::client::{Client, segment};
+use crate::client::{Client, LIST_MAX, segment};
+use crate::cvlan_routes;
 use crate::failure::Failure;
 use crate::print::{number, talk, text};
+use cvlan_core::device_file::{FileOptions, FileSource, Peers};
+use cvlan_proto::v1::DeviceFile;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Returns true if the cluster has a member that is too old to record files.
 pub fn is_unsupported(failure: &Failure) -> bool {
     ["feature_level", "route_not_found", "method_not_allowed"].contains(&failure.code.as_str())
+}
+
+fn parse<T: DeserializeOwned>(response: impl Into<Value>) -> Result<T, Failure> {
+    serde_json::from_value(response.into()).map_err(|error| {
+        Failure::new("answer_broken", format!("cannot read the controller's response: {error}"))
+    })
+}
+
+/// The file of a device, without its private key. For an older controller it is rendered here.
+pub async fn fetch(
+    client: &mut Client,
+    (tenant_path, tenant): (&str, String),
+    node: &Value,
+    options: FileOptions,
+) -> Result<DeviceFile, Failure> {
+    let (id, cvlan) = (segment(&text(node, "id"))?, text(node, "cvlanId"));
+    let FileOptions { no_dns, ipv4_only } = options;
+    let path = format!("{tenant_path}/nodes/{id}/config?noDns={no_dns}&ipv4Only={ipv4_only}");
+    match client.get(&path).await {
+        Err(failure) if is_unsupported(&failure) => {}
+        response => return parse(response?),
+    }
+    let cvlan_path = format!("{tenant_path}/cvlans/{}", segment(&cvlan)?);
+    let device: cvlan_proto::v1::Node =
+        parse(client.get(&format!("{tenant_path}/nodes/{id}")).await?)?;
+    let peers = if device.through_gateway {
+        Peers::Gateway(parse(client.get(&format!("{cvlan_path}/gateway")).await?)?)
+    } else {
+        let nodes = format!("{tenant_path}/nodes?cvlan={}&status=active", segment(&cvlan)?);
+        let nodes = parse(client.list(&nodes, LIST_MAX).await?)?;
+        Peers::Direct {
+            nodes,
+            routes: parse(cvlan_routes::fetch(client, tenant_path, &cvlan).await?)?,
+        }
+    };
+    let cvlan = parse(client.get(&cvlan_path).await?)?;
+    Ok(FileSource { tenant, cvlan, device, peers }.render(options))
 }
 
 /// Tells the controller that this device gets a new file. Returns the device.

@@ -3,7 +3,7 @@
 use crate::Global;
 use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
 use crate::clock::{rfc_3339, time_text};
-use crate::event_text::Known;
+use crate::event_line::Rows;
 use crate::failure::Failure;
 use crate::print::{
     Column, Format, Names, Noun, document, fitting, lines, number, plain, talk, text,
@@ -53,7 +53,7 @@ pub struct Events {
     limit: Option<usize>,
 }
 
-/// An event, as people see it: made by [`Known::line`].
+/// An event, as people see it: made by [`Rows::row`].
 pub const NOUN: Noun = Noun {
     name: "event",
     path: "events",
@@ -93,7 +93,7 @@ impl Events {
         let since = self.since.map(|since| format!("/log/events?since={}", encoded(&since)));
         if self.follow {
             let begins = match (&since, self.from) {
-                (Some(since), _) => pages(&mut client, since, 1, |_| true)
+                (Some(since), _) => pages(&mut client, since, 1, false, |_| true)
                     .await?
                     .0
                     .first()
@@ -106,8 +106,8 @@ impl Events {
         let begins = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
         let limit = self.limit.unwrap_or(if begins.is_some() { LIST_MAX } else { LAST });
         let events = match begins {
-            Some(path) => pages(&mut client, &path, limit, whose).await?.0,
-            None => last(&mut client, head, limit, whose).await?,
+            Some(path) => pages(&mut client, &path, limit, is_table(global), whose).await?.0,
+            None => last(&mut client, head, limit, is_table(global), whose).await?,
         };
         show(&mut client, global, events).await
     }
@@ -132,13 +132,14 @@ async fn last(
     client: &mut Client,
     head: u64,
     limit: usize,
+    display: bool,
     whose: impl Fn(&Value) -> bool,
 ) -> Result<Vec<Value>, Failure> {
     let mut span = limit as u64;
     loop {
         let from = head.saturating_sub(span) + 1;
         let path = format!("/log/events?from={from}&to={head}");
-        let mut found = pages(client, &path, span as usize, &whose).await?.0;
+        let mut found = pages(client, &path, span as usize, display, &whose).await?.0;
         if found.len() >= limit || from == 1 || span >= SPAN_MAX {
             return Ok(found.split_off(found.len().saturating_sub(limit)));
         }
@@ -146,11 +147,17 @@ async fn last(
     }
 }
 
-/// Events, page by page, and the first that they may be complete from.
+/// Returns true if the output shows sentences.
+pub fn is_table(global: &Global) -> bool {
+    matches!(global.output, Format::Table | Format::Wide)
+}
+
+/// Events, page by page, and the first that they may be complete from. `display` requests their sentences.
 pub async fn pages(
     client: &mut Client,
     path: &str,
     limit: usize,
+    display: bool,
     whose: impl Fn(&Value) -> bool,
 ) -> Result<(Vec<Value>, u64), Failure> {
     let (mut events, mut next, mut complete_from) = (Vec::new(), 0, 1);
@@ -160,7 +167,11 @@ pub async fn pages(
             0 => path.to_owned(),
             next => format!("{}&from={next}", without_from(path)),
         };
-        let mut page = client.read(&format!("{at}&limit={PAGE_MAX}")).await?;
+        let at = format!("{at}&limit={PAGE_MAX}");
+        let mut page = match client.read(&with_display(&at, display)).await {
+            Err(failure) if display && lacks_display(&failure) => client.read(&at).await?,
+            page => page?,
+        };
         complete_from = complete_from.max(page.complete_from);
         next = number(&page.body, "nextSeq");
         if let Some(Value::Array(items)) = page.body.get_mut("items").map(Value::take) {
@@ -181,6 +192,15 @@ pub async fn pages(
     }
 }
 
+fn with_display(path: &str, display: bool) -> String {
+    format!("{path}{}", if display { "&display=true" } else { "" })
+}
+
+/// An older controller refuses the parameter `display`.
+fn lacks_display(failure: &Failure) -> bool {
+    failure.code == "query_invalid"
+}
+
 fn without_from(path: &str) -> String {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let begins = |pair: &&str| pair.starts_with("from=") || pair.starts_with("since=");
@@ -194,9 +214,9 @@ pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> R
         Format::Json | Format::Yaml => document(global.output, &json!({ "items": events })),
         Format::Name => lines(events.iter().map(|e| text(e, "seq"))),
         Format::Table | Format::Wide => {
-            let (mut known, mut rows) = (Known::default(), Vec::with_capacity(events.len()));
+            let (mut maker, mut rows) = (Rows::default(), Vec::with_capacity(events.len()));
             for event in &events {
-                rows.push(known.line(client, event).await?);
+                rows.push(maker.row(client, event).await?);
             }
             NOUN.list(global, rows, &Names::default())
         }
@@ -207,7 +227,7 @@ pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> R
 struct Follow<'a> {
     global: &'a Global,
     columns: Vec<&'static Column>,
-    known: Known,
+    rows: Rows,
     next: u64,
     left: usize,
 }
@@ -215,7 +235,7 @@ struct Follow<'a> {
 impl<'a> Follow<'a> {
     fn new(global: &'a Global, next: u64, left: usize) -> Result<Self, Failure> {
         let columns = fitting(global, NOUN.chosen(global)?, |column| width(column.name));
-        Ok(Self { global, columns, known: Known::default(), next, left })
+        Ok(Self { global, columns, rows: Rows::default(), next, left })
     }
 
     async fn run(
@@ -223,13 +243,12 @@ impl<'a> Follow<'a> {
         mut client: Client,
         whose: impl Fn(&Value) -> bool,
     ) -> Result<(), Failure> {
-        let table = matches!(self.global.output, Format::Table | Format::Wide);
-        if table && !self.global.no_headers {
+        if is_table(self.global) && !self.global.no_headers {
             let heads: Vec<_> =
                 self.columns.iter().map(|c| (c.name, c.name.to_uppercase())).collect();
             lines([padded(&heads)])?;
         }
-        let mut stream = Some(client.follow(&self.path()).await?);
+        let mut stream = Some(self.connect(&mut client).await?);
         while self.left > 0 {
             match stream.take() {
                 Some(live) => self.read(&mut client, live, &whose).await?,
@@ -240,7 +259,7 @@ impl<'a> Follow<'a> {
             }
             // It ended: a session's time was over, the controller stopped, or the network did.
             // Nothing is left out.
-            stream = match client.follow(&self.path()).await {
+            stream = match self.connect(&mut client).await {
                 Ok(live) => Some(live),
                 Err(failure)
                     if matches!(failure.code.as_str(), "unreachable" | "timeout")
@@ -255,8 +274,13 @@ impl<'a> Follow<'a> {
         Ok(())
     }
 
-    fn path(&self) -> String {
-        format!("/log/events?follow=true&from={}", self.next)
+    async fn connect(&self, client: &mut Client) -> Result<Response, Failure> {
+        let path = format!("/log/events?follow=true&from={}", self.next);
+        let display = is_table(self.global);
+        match client.follow(&with_display(&path, display)).await {
+            Err(failure) if display && lacks_display(&failure) => client.follow(&path).await,
+            stream => stream,
+        }
     }
 
     /// Until the stream ends.
@@ -292,7 +316,7 @@ impl<'a> Follow<'a> {
             }
             Format::Name => lines([text(event, "seq")]),
             Format::Table | Format::Wide => {
-                let line = self.known.line(client, event).await?;
+                let line = self.rows.row(client, event).await?;
                 let cells =
                     self.columns.iter().map(|c| (c.name, (c.value)(&line, &Names::default())));
                 lines([padded(&cells.collect::<Vec<_>>())])

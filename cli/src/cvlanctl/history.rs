@@ -3,8 +3,7 @@
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
-use crate::event::{pages, show};
-use crate::event_text;
+use crate::event::{is_table, pages, show};
 use crate::failure::Failure;
 use crate::nouns::NOUNS;
 use crate::print::{Noun, talk, text};
@@ -12,6 +11,9 @@ use crate::target::find;
 use crate::user;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use cvlan_core::sentence::{name_in, render};
+use cvlan_proto::v1::Event;
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -67,7 +69,8 @@ impl History {
         // Without the noun: the cluster's own events have the addresses of a member. Known limit: of
         // the members that `--force-new-cluster` removed, only the first has that event here.
         let path = format!("/log/events?id={id}");
-        let (events, complete_from) = pages(&mut client, &path, LIST_MAX, |_| true).await?;
+        let (events, complete_from) =
+            pages(&mut client, &path, LIST_MAX, is_table(global), |_| true).await?;
         if complete_from > 1 {
             talk(&format!(
                 "warning: the audit is being rebuilt; events before {complete_from} are not in it yet"
@@ -90,10 +93,17 @@ async fn called(
     };
     let ours = |event: &Value| noun.name == "tenant" || text(event, "tenantId") == tenant;
     let path = format!("/log/events?noun={}", noun.code());
-    let (events, _) = pages(client, &path, LIST_MAX, ours).await?;
+    let (events, _) = pages(client, &path, LIST_MAX, false, ours).await?;
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for event in &events {
-        names.entry(event_text::subject(event)).or_default().extend(event_text::named(event));
+    for event in events.iter().filter_map(|event| Event::deserialize(event).ok()) {
+        let Some(subject) = render(&event).parts.into_iter().find(|part| part.kind == noun.code())
+        else {
+            continue;
+        };
+        names
+            .entry(subject.id)
+            .or_default()
+            .extend(name_in(&event).map(|(_, name)| name.to_owned()));
     }
     let pick = |fits: &dyn Fn(&str) -> bool| -> Vec<_> {
         names

@@ -34,7 +34,7 @@ mod device;
 mod device_config;
 mod device_file;
 mod event;
-mod event_text;
+mod event_line;
 mod failure;
 mod file;
 mod gateway;

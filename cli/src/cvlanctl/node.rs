@@ -68,7 +68,7 @@ Machines that run cvlan-ctrl come with a token instead:
     /// List the nodes of a tenant; words filter them, as on the web page
     #[command(after_help = "\
 All words have to hold; not turns one round:
-  tag db  network office  system linux  state offline  way relayed
+  tag db  network office  system linux  state offline  path relayed
   version below 0.9  off 30 days  trouble
 Other words are a part of the name, an address or the description, or at least
 the first 8 characters of an id.

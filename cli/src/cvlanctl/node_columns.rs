@@ -1,7 +1,11 @@
 //! What is shown of a node: by `node.rs`, and by the commands that add devices.
 
 use crate::print::{Column, Names, Noun, text, time, with_fault};
+use cvlan_core::node_state::set_state;
+use cvlan_proto::v1::Node;
+use serde::Deserialize;
 use serde_json::Value;
+use std::borrow::Cow;
 
 /// A node, as people see it.
 pub const NOUN: Noun = Noun {
@@ -68,14 +72,33 @@ fn version(item: &Value) -> String {
     }
 }
 
-/// A plain WireGuard device has no agent that says whether it is connected. Its gateway may report that.
+/// The node with `state` and `attention`. An older controller sends neither, so core derives them here.
+pub fn with_state(item: &Value, is_depended_on: bool) -> Cow<'_, Value> {
+    if item.get("state").is_some() {
+        return Cow::Borrowed(item);
+    }
+    let mut node = Node::deserialize(item).unwrap_or_default();
+    set_state(&mut node, is_depended_on);
+    let mut item = item.clone();
+    if let Some(fields) = item.as_object_mut() {
+        fields.insert("state".to_owned(), node.state.into());
+        fields.insert("attention".to_owned(), node.attention.into());
+    }
+    Cow::Owned(item)
+}
+
 fn presence(item: &Value, _: &Names) -> String {
+    let fault = item.pointer("/faults/0").unwrap_or(&Value::Null);
     let is = |field| item.get(field).and_then(Value::as_bool).unwrap_or_default();
-    let has_agent = is("gateway") || !text(item, "tokenId").is_empty();
-    match (is("online"), has_agent || is("presenceKnown")) {
-        (_, false) => "not known".to_owned(),
-        (true, true) => with_fault("online", item.pointer("/faults/0").unwrap_or(&Value::Null)),
-        (false, true) => "offline".to_owned(),
+    match text(&with_state(item, false), "state").as_str() {
+        "online" | "faulty" => with_fault("online", fault),
+        // The column STATUS shows that it is disabled. This one shows whether it is still connected.
+        "disabled" if is("online") => with_fault("online", fault),
+        "disabled" if is("presenceKnown") || !text(item, "tokenId").is_empty() => {
+            "offline".to_owned()
+        }
+        "device" | "disabled" => "not known".to_owned(),
+        state => state.to_owned(),
     }
 }
 
@@ -108,6 +131,8 @@ mod tests {
         let fault = json!([{"code": "tunnel_down"}]);
         for (node, wanted) in [
             (json!({"online": false}), "not known"),
+            (json!({"online": false, "cvlanName": "office", "tokenId": "t"}), "offline"),
+            (json!({"state": "offline"}), "offline"),
             (json!({"online": false, "presenceKnown": true}), "offline"),
             (json!({"online": true, "presenceKnown": true}), "online"),
             (json!({"tokenId": "t", "online": true}), "online"),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  filter  = { [ "not" ] term }
-//!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, way
+//!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way)
 //!          | "version" [ "below" | "above" ] NUMBERS
 //!          | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
 //!          | "trouble"
@@ -18,7 +18,6 @@ use cvlan_proto::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 
 /// What a filter knows of a machine. Texts are in small letters.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -58,12 +57,13 @@ pub struct NodeFilter(Vec<(bool, Wanted)>);
 const STATES: [&str; 6] = ["online", "faulty", "offline", "disabled", "device", "refused"];
 const WAYS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields with names, what they may be, and an example.
-const FIELDS: [(&str, &[&str], &str); 6] = [
+const FIELDS: [(&str, &[&str], &str); 7] = [
     ("tag", &[], "tag db"),
     ("network", &[], "network office"),
     ("owner", &[], "owner mara"),
     ("system", &[], "system linux"),
     ("state", &STATES, "state offline"),
+    ("path", &WAYS, "path relayed"),
     ("way", &WAYS, "way relayed"),
 ];
 /// Minimum length of a word that is compared with the start of an id.
@@ -175,9 +175,9 @@ impl NodeFilter {
         unknown.map_or(Ok(()), |name| Err(format!("not network: there is no CVLAN {name:?}")))
     }
 
-    /// True for a node of a list that meets all terms. `needed`: ids of routers and gateways, which are in trouble while off.
-    pub fn holds(&self, node: &Value, needed: &BTreeSet<String>, now_ms: u64) -> bool {
-        self.holds_for(&facts(node, needed), now_ms)
+    /// True for a node of a list that meets all terms. The node needs its `state` and `attention`.
+    pub fn holds(&self, node: &Value, now_ms: u64) -> bool {
+        self.holds_for(&facts(node), now_ms)
     }
 
     fn holds_for(&self, facts: &Facts, now_ms: u64) -> bool {
@@ -221,7 +221,7 @@ impl Wanted {
         match self {
             Self::Named(field, names) => names.iter().any(|name| match *field {
                 "tag" => facts.tags.contains(name),
-                "way" => facts.ways.contains(name),
+                "path" | "way" => facts.ways.contains(name),
                 "system" => facts.system.contains(name),
                 "network" => facts.network == *name,
                 "owner" => facts.owner == *name,
@@ -243,28 +243,16 @@ impl Wanted {
     }
 }
 
-fn facts(node: &Value, needed: &BTreeSet<String>) -> Facts {
+fn facts(node: &Value) -> Facts {
     let is = |field: &str| node.get(field).and_then(Value::as_bool).unwrap_or_default();
     let small = |field: &str| text(node, field).to_lowercase();
     let list = |field: &str| -> Vec<String> {
         let items = node.get(field).and_then(Value::as_array).into_iter().flatten();
         items.filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let faults =
-        node.get("faults").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let is_total = |fault: &Value| text(fault, "networks").is_empty();
-    let has_agent = is("gateway") || !text(node, "tokenId").is_empty();
-    let is_known = has_agent || is("presenceKnown");
-    let state = match (text(node, "status").as_str(), is("online")) {
-        ("disabled", _) => "disabled",
-        (_, true) if faults.iter().any(is_total) => "faulty",
-        (_, true) => "online",
-        (_, false) if is_known => "offline",
-        (_, false) => "device",
-    };
+    let state = text(node, "state");
     let health = node.get("health").unwrap_or(&Value::Null);
-    let complains = ["unreached", "warnings"].iter().any(|field| !text(health, field).is_empty());
-    let ways = match state {
+    let ways = match state.as_str() {
         _ if is("throughGateway") => vec!["gateway"],
         "online" => {
             ["direct", "relayed"].into_iter().filter(|way| number(health, way) > 0).collect()
@@ -282,15 +270,10 @@ fn facts(node: &Value, needed: &BTreeSet<String>) -> Facts {
         network: small("cvlanName"),
         owner: String::new(),
         system: small("os"),
-        state: state.to_owned(),
+        state: state.clone(),
         ways: ways.into_iter().map(str::to_owned).collect(),
         version: text(node, "agentVersion"),
-        trouble: match state {
-            "online" | "offline" | "device" if text(node, "configState") == "outdated" => true,
-            "online" => !faults.is_empty() || complains,
-            "offline" => needed.contains(&text(node, "id")),
-            state => state == "faulty",
-        },
+        trouble: !text(node, "attention").is_empty(),
         off_since_ms: since
             .filter(|_| state == "offline")
             .map(|since| u64::try_from(since.seconds).unwrap_or_default() * 1_000),
@@ -301,7 +284,7 @@ fn facts(node: &Value, needed: &BTreeSet<String>) -> Facts {
 mod tests {
     use super::*;
     use serde_json::json;
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -345,10 +328,10 @@ mod tests {
     #[test]
     fn a_node_of_a_list_has_these_facts() {
         let node = json!({
-            "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "cvlanName": "office", "tokenId": "t", "online": false, "status": "active",
+            "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "cvlanName": "office", "tokenId": "t", "state": "offline", "attention": "outage",
             "lastSeenAt": "2026-12-20T12:00:00Z", "tags": ["lab"], "os": "Linux 6.1", "agentVersion": "0.2.0+c0ffee12",
         });
-        let (now_ms, needed) = (1_797_940_800_000, BTreeSet::from(["n1".to_owned()]));
+        let now_ms = 1_797_940_800_000;
         for (text, holds) in [
             ("nas tag lab network office system linux version 0.2 off 2 days", true),
             ("trouble", true),
@@ -359,8 +342,8 @@ mod tests {
             ("state online", false),
         ] {
             let filter = NodeFilter::parse(text).unwrap();
-            assert_eq!(filter.holds(&node, &needed, now_ms), holds, "{text}");
+            assert_eq!(filter.holds(&node, now_ms), holds, "{text}");
         }
-        assert!(!NodeFilter::parse("trouble").unwrap().holds(&node, &BTreeSet::new(), now_ms));
+        assert!(!NodeFilter::parse("trouble").unwrap().holds(&json!({"state": "offline"}), now_ms));
     }
 }

@@ -7,7 +7,7 @@ use crate::complete::targets;
 use crate::consequences::Consequences;
 use crate::cvlan;
 use crate::failure::Failure;
-use crate::node_columns::NOUN;
+use crate::node_columns::{NOUN, with_state};
 use crate::node_filter::NodeFilter;
 use crate::print::{Names, is_dialogue, number, talk, text};
 use crate::prompt::confirm;
@@ -111,12 +111,15 @@ pub async fn filtered(
     mut items: Vec<Value>,
     wanted: &NodeFilter,
 ) -> Result<Vec<Value>, Failure> {
-    let needed = match wanted.asks_for_trouble() {
+    // An older controller does not send the state of a node.
+    let lacks_state = items.iter().any(|item| item.get("state").is_none());
+    let needed = match lacks_state && wanted.asks_for_trouble() {
         true => needed(client, home).await?,
         false => BTreeSet::new(),
     };
     let now_ms = now_s() * 1_000;
-    items.retain(|item| wanted.holds(item, &needed, now_ms));
+    items
+        .retain(|item| wanted.holds(&with_state(item, needed.contains(&text(item, "id"))), now_ms));
     Ok(items)
 }
 

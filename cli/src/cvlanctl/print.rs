@@ -107,11 +107,6 @@ impl Noun {
         self.name.replace('-', "_")
     }
 
-    /// As an event's JSON has it: node, apiKey.
-    pub fn field(&self) -> &'static str {
-        if self.name == "api-key" { "apiKey" } else { self.name }
-    }
-
     /// The name of one of them.
     pub fn name_of(&self, item: &Value) -> String {
         text(item, self.key)

@@ -47,7 +47,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     admin.run("api-key delete ci --yes").ok();
     script.with_key(key, "cvlan list").fails(1, "(api_key_invalid)");
     let history = admin.run("history api-key ci --columns what --no-headers").ok().out;
-    assert!(history.starts_with("API key ci created as member until "), "{history}");
+    assert!(history.starts_with("API key ci created with the role member, until "), "{history}");
     assert!(history.ends_with("API key ci deleted\n"), "{history}");
 }
 

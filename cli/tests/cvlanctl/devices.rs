@@ -221,7 +221,11 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
     shell.run("node config tv --mark-current").ok();
     assert_eq!(["phone", "tv"].map(state), ["current\n"; 2]);
     let history = shell.run("history node phone --columns what --no-headers").ok().out;
-    assert_eq!(history.matches("got a WireGuard file with a new key").count(), 1, "{history}");
+    assert_eq!(
+        history.matches("was issued a WireGuard file with a new key").count(),
+        1,
+        "{history}"
+    );
 }
 
 #[test]

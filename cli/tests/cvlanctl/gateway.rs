@@ -67,9 +67,9 @@ fn a_phone_has_one_peer() {
     assert_eq!(shell.run("vrouter list -o name").ok().out, "");
     let history = shell.run("history cvlan office --columns what --no-headers").ok().out;
     for line in [
-        "CVLAN office has a gateway, played by vrouter edge1",
+        "the gateway of CVLAN office is hosted by vrouter edge1",
         "the gateway of CVLAN office is ready",
-        "CVLAN office has no gateway any more",
+        "the gateway of CVLAN office was removed",
     ] {
         assert!(history.contains(line), "{line} is not in: {history}");
     }

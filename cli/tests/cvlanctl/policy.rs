@@ -109,8 +109,8 @@ fn single_rules_come_and_go() {
     shell.run("policy delete rule-2 --yes").fails(1, "(rule_not_found)");
     assert_eq!(names(), "within-cvlan\nclosed\n");
     let events = shell.run("events --columns what --no-headers").ok().out;
-    assert!(events.contains("access rules changed: within-cvlan, rule-2 added\n"), "{events}");
-    assert!(events.contains("access rules changed: rule-2 ended\n"), "{events}");
+    assert!(events.contains("access rules changed: rule-2, within-cvlan added\n"), "{events}");
+    assert!(events.contains("access rules changed: rule-2 removed\n"), "{events}");
     let tests = shell.run("policy check").ok().err;
     assert!(tests.starts_with("no tests\n"), "{tests}");
     assert!(tests.contains("warning: rule closed has no effect yet"), "{tests}");

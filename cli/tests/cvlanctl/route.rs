@@ -47,9 +47,9 @@ fn a_network_behind_a_machine() {
     assert!(sheet.contains("via          nas-2\n") && sheet.contains("lab"), "{sheet}");
     let history = shell.run("history route 192.168.1.0/24 --columns what --no-headers").ok().out;
     for line in [
-        "machines of office reach 192.168.1.0/24 through nas",
-        "route 192.168.1.0/24 via nas described as \"lab\", lets hosts of its network open connections, too",
-        "route 192.168.1.0/24 via nas goes through nas-2, shows the addresses of machines",
+        "route 192.168.1.0/24 via nas added to office",
+        "route 192.168.1.0/24 via nas allows inbound connections, described as \"lab\"",
+        "route 192.168.1.0/24 via nas moved to nas-2, keeps source addresses",
     ] {
         assert!(history.contains(line), "{line} is not in: {history}");
     }

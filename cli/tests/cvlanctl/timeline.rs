@@ -82,7 +82,10 @@ fn a_thing_has_a_history_even_when_it_is_gone() {
     history("node nope").fails(1, "(node_not_found)");
     assert_eq!(history("cvlan office").ok().out, "CVLAN office created with 10.0.0.0/24\n");
     assert_eq!(history("tenant acme").ok().out, "tenant acme created\n");
-    assert_eq!(history("user admin --global").ok().out, "user admin created as superadmin\n");
+    assert_eq!(
+        history("user admin --global").ok().out,
+        "user admin created with the role superadmin\n"
+    );
 
     // A second thing of the same name that is gone as well: never guessed.
     node(&shell, "c", 3);

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 impl Route {
     /// What its machine does with packets now, in one word.
-    pub(super) fn state(&self, home: &TenantState) -> &'static str {
+    pub(crate) fn state(&self, home: &TenantState) -> &'static str {
         if self.waits {
             "offered"
         } else if !is_active(home, self.via) {

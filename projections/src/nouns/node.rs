@@ -119,6 +119,8 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         presence_known: false,
         config_state: String::new(),
         config_changes: Vec::new(),
+        state: String::new(),
+        attention: String::new(),
         description: r.text()?,
         health: None,
         faults: Vec::new(),

@@ -1,8 +1,10 @@
 /** The words, from proto/ (`npm run gen`), under the names this page uses. */
+import type { Event } from "../gen/cvlan/v1/log";
+import type { Sentence } from "../gen/cvlan/v1/sentence";
 import type { User } from "../gen/cvlan/v1/user";
 
 export type { Cvlan, CvlanCreateRequest, CvlanList } from "../gen/cvlan/v1/cvlan";
-export type { Actor, Event as LogEvent } from "../gen/cvlan/v1/log";
+export type { Actor } from "../gen/cvlan/v1/log";
 export type { Member, MemberAddRequest, MemberAddResponse } from "../gen/cvlan/v1/member";
 export type { Node, NodeCreated, NodeCreateRequest, NodeUpdated, NodeUpdateRequest } from "../gen/cvlan/v1/node";
 export type { Refusal, RefusalList } from "../gen/cvlan/v1/refusal";
@@ -35,3 +37,6 @@ export const USER: User = {
   role: "",
   revision: "0",
 };
+
+/** An event as `display=true` returns it. */
+export type LogEvent = Event & { sentence?: Sentence };

@@ -1,4 +1,4 @@
-/** Gateways: the gateway of a CVLAN, how events change it, and how they read. `cvlan/gateway.tsx` shows it. */
+/** Gateways: the gateway of a CVLAN, how events change it. `cvlan/gateway.tsx` shows it. */
 import { useQuery } from "@tanstack/react-query";
 import { request, requestJson } from "../api/session";
 import { type Cvlan, filled, type LogEvent } from "../api/types";
@@ -6,7 +6,6 @@ import type { Gateway, GatewaySetRequest } from "../gen/cvlan/v1/vrouter";
 import type { Fold, Snapshot } from "../live/fold";
 import { listRead, segment } from "../live/list";
 import { usePolling } from "../live/live";
-import { type Describe, thing, who } from "./sentence";
 
 export const GATEWAY: Gateway = {
   ...{ tenantId: "", tenant: "", cvlanId: "", cvlan: "", nodeId: "", vrouters: [], active: "" },
@@ -85,33 +84,4 @@ export const gatewaysFold: Fold<Gateway> = (items, event, { args: [tenantId] }) 
   if (event.vrouter && items.length > 0) return undefined;
   if (event.tenantId !== tenantId) return items;
   return event.gateway || (items.length > 0 && devicesMayChange(event)) ? undefined : items;
-};
-
-export const gatewayDescribe: Describe = (event, nameOf) => {
-  const { set, keyed, unset, sealed, moved, standbyChanged } = event.gateway ?? {};
-  const actor = who(event, nameOf);
-  const cvlan = (id: string) => thing(id, nameOf(id));
-  if (set) return { tone: "add", parts: [actor, " gave ", cvlan(set.cvlanId), " a gateway"] };
-  if (keyed) return { tone: "add", parts: ["The gateway of ", cvlan(keyed.cvlanId), " is ready"] };
-  if (sealed) {
-    const vrouter = thing(sealed.vrouterId, nameOf(sealed.vrouterId));
-    return { tone: "add", parts: ["Vrouter ", vrouter, " can take over the gateway of ", cvlan(sealed.cvlanId)] };
-  }
-  if (moved) {
-    const whys: Record<string, string> = {
-      draining: "; the other vrouter is draining",
-      failing: "; the other vrouter cannot play it",
-      back: ", whose address devices have",
-    };
-    const why = whys[moved.reason] ?? "; the other vrouter is silent";
-    const vrouter = thing(moved.vrouterId, nameOf(moved.vrouterId));
-    return { tone: "change", parts: ["The gateway of ", cvlan(moved.cvlanId), " moved to vrouter ", vrouter, why] };
-  }
-  if (standbyChanged) {
-    const { cvlanId, fault } = standbyChanged;
-    const can = fault ? " cannot take over" : " can take over";
-    return { tone: fault ? "remove" : "add", parts: ["The second vrouter of ", cvlan(cvlanId), can] };
-  }
-  if (unset) return { tone: "remove", parts: [actor, " took the gateway of ", cvlan(unset.cvlanId), " away"] };
-  return undefined;
 };

@@ -2,8 +2,7 @@ import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../api/types";
 import { snapshotFold } from "../live/fold";
 import { event, nodeDeleted, TENANT_ID, TIME } from "./fixtures";
-import { eventSentence, FOLDS } from "./registry";
-import { sentenceText } from "./sentence";
+import { FOLDS } from "./registry";
 
 const group = { id: "g1", tenantId: TENANT_ID, name: "eu", description: "", nodes: 2, users: 1, revision: "9" };
 const changed = { updatedAt: TIME, revision: "11" };
@@ -41,21 +40,4 @@ describe("the members of a group", () => {
     ["a member is renamed", event(11, { node: { updated: { nodeId: "n1", name: "www" } } }), [{ ...web, name: "www" }]],
     ["a member is deleted", nodeDeleted(11, "n1"), []],
   ])("%s", (_, change, items) => expect(folded("group-members", [TENANT_ID, "g1"], [web], change)).toEqual(items));
-});
-
-describe("the events of groups", () => {
-  const update = (fields: object) => of({ updated: { groupId: "eu", ...fields } });
-  it.each<[string, LogEvent]>([
-    ["ada created group eu", of({ created: { groupId: "eu", name: "eu" } })],
-    [
-      "ada created group eu with web and bob",
-      of({ created: { groupId: "eu", name: "eu", nodeIds: ["web"], userIds: ["bob"] } }),
-    ],
-    ["ada added web and db to group eu", update({ addedNodeIds: ["web", "db"] })],
-    ["ada added a, b, c and 2 more to group eu", update({ addedNodeIds: ["a", "b", "c", "d", "e"] })],
-    ["ada added web to group eu and removed bob from it", update({ addedNodeIds: ["web"], removedUserIds: ["bob"] })],
-    ["ada changed the description of group eu", update({ description: "Europe" })],
-    ["ada renamed a group to us and removed db from it", update({ name: "us", removedNodeIds: ["db"] })],
-    ["ada deleted group eu", of({ deleted: { groupId: "eu" } })],
-  ])("%s", (text, change) => expect(sentenceText(eventSentence(change, (id) => id))).toBe(text));
 });

@@ -8,7 +8,6 @@ import type {
   GroupCreateRequest,
   GroupMember,
   GroupMemberList,
-  GroupUpdated,
   GroupUpdateRequest,
 } from "../gen/cvlan/v1/group";
 import { IconButton } from "../kit/button";
@@ -20,7 +19,7 @@ import { dialogOpen } from "../kit/open";
 import { Waiting } from "../kit/panel";
 import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
-import { count, plural } from "../lib/format";
+import { plural } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemAdd, itemChange, itemRemove, type Snapshot, stamp } from "../live/fold";
 import { listRead, segment } from "../live/list";
@@ -28,7 +27,6 @@ import { usePolling } from "../live/live";
 import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
-import { type Describe, enumerate, type NameOf, type Part, thing, who } from "./sentence";
 import { usersFind } from "./user/api";
 import { mayManageNetworks, mayReadPeople } from "./user/model";
 
@@ -36,8 +34,6 @@ const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0
 const GROUPS_MAX = 5_000;
 /** Things that a picker shows for a text. */
 const PICKED_FROM = 50;
-/** Names in a sentence; a number stands for the others. */
-const NAMES_SAID = 3;
 
 // Requests.
 
@@ -118,51 +114,6 @@ const memberFold: Fold<GroupMember> = (items, { group, node, user }, { args: [, 
   if (gone) return itemRemove(items, gone);
   const { nodeId = "", name } = node?.updated ?? {};
   return name === undefined ? items : itemChange(items, nodeId, (item) => ({ ...item, name }));
-};
-
-function names(ids: readonly string[], nameOf: NameOf): Part[] {
-  const said: Part[][] = ids.slice(0, NAMES_SAID).map((id) => [thing(id, nameOf(id))]);
-  const more = ids.length - said.length;
-  return enumerate(more > 0 ? [...said, [`${count(more)} more`]] : said);
-}
-
-function updateClauses(updated: GroupUpdated, nameOf: NameOf): Part[][] {
-  const {
-    groupId,
-    name,
-    description,
-    addedNodeIds = [],
-    removedNodeIds = [],
-    addedUserIds = [],
-    removedUserIds = [],
-  } = updated;
-  const group = thing(groupId, name ?? nameOf(groupId));
-  const clauses: Part[][] = [];
-  /** Only the first clause names the group. */
-  const it = (): Part[] => (clauses.length > 0 ? ["it"] : ["group ", group]);
-  if (name !== undefined) clauses.push(["renamed a group to ", group]);
-  if (description !== undefined) clauses.push(["changed the description of ", ...it()]);
-  const [added, removed] = [
-    [...addedNodeIds, ...addedUserIds],
-    [...removedNodeIds, ...removedUserIds],
-  ];
-  if (added.length > 0) clauses.push(["added ", ...names(added, nameOf), " to ", ...it()]);
-  if (removed.length > 0) clauses.push(["removed ", ...names(removed, nameOf), " from ", ...it()]);
-  return clauses;
-}
-
-const groupDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted } = event.group ?? {};
-  const actor = who(event, nameOf);
-  if (created) {
-    const members = [...(created.nodeIds ?? []), ...(created.userIds ?? [])];
-    const group = thing(created.groupId, created.name);
-    const rest = members.length > 0 ? [" with ", ...names(members, nameOf)] : [];
-    return { tone: "add", parts: [actor, " created group ", group, ...rest] };
-  }
-  if (updated) return { tone: "change", parts: [actor, " ", ...enumerate(updateClauses(updated, nameOf))] };
-  if (!deleted) return undefined;
-  return { tone: "remove", parts: [actor, " deleted group ", thing(deleted.groupId, nameOf(deleted.groupId))] };
 };
 
 // Dialogs.
@@ -455,6 +406,5 @@ function Members({ tenant, group }: { tenant: Tenant; group: Group }) {
 }
 
 export const GROUP_NOUN: Noun = {
-  describe: groupDescribe,
   folds: { groups: groupFold, "group-members": memberFold },
 };

@@ -2,7 +2,6 @@
 import type { ComponentType } from "react";
 import type { Tenant, User } from "../api/types";
 import type { Folds } from "../live/fold";
-import type { Describe } from "./sentence";
 
 export interface SectionProps {
   /** The user who is logged in: decides what is offered. */
@@ -11,8 +10,6 @@ export interface SectionProps {
 }
 
 export interface Noun {
-  /** How its events read. */
-  describe: Describe;
   /** How its events change the lists. */
   folds?: Folds;
   /** Its part of the page Networks, with the actions that it offers. */

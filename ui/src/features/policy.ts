@@ -1,27 +1,7 @@
-/** Access rules: how their events read, and which events change what the page knows of them. */
+/** Access rules: which events change what the page knows of them. */
 import type { Policy } from "../gen/cvlan/v1/policy";
 import type { Fold } from "../live/fold";
 import type { Noun } from "./noun";
-import { type Describe, who } from "./sentence";
-
-/** Rules that a sentence names; beyond, it counts them. */
-const NAMED_MAX = 5;
-
-const policyDescribe: Describe = (event, nameOf) => {
-  const changed = event.policy?.changed;
-  if (!changed) return undefined;
-  const { added = [], ended = [], services, tests, subnets, routers, trialEnd } = changed;
-  const names = new Set([...added.map(({ rule }) => rule?.name ?? ""), ...ended.map(({ name }) => name)]);
-  const rules = names.size > NAMED_MAX ? `${names.size} access rules` : `access rules ${[...names].join(", ")}`;
-  const others = subnets ? "the subnets of the access rules" : "the tests or services of the access rules";
-  const mode = routers ? ` (routers: ${routers})` : "";
-  const what = `${names.size ? rules : routers ? "the access rules" : others}${mode}`;
-  const actor = who(event, nameOf);
-  if (trialEnd === "taken_back") return { tone: "change", parts: [actor, ` took back the change of ${what}`] };
-  if (names.size === 0 && !services && !tests && !subnets && !routers)
-    return { tone: "change", parts: [actor, " confirmed the access rules"] };
-  return { tone: "change", parts: [actor, ` changed ${what}${changed.confirmBy ? ", on trial" : ""}`] };
-};
 
 /**
  * The policy is read again when a name in it changes, because events have ids. `routersNamed` also depends on routes, tags
@@ -46,6 +26,5 @@ const answerFold: Fold<unknown> = (items, event, { args: [tenantId] }) => {
 };
 
 export const POLICY_NOUN: Noun = {
-  describe: policyDescribe,
   folds: { policies: policyFold, "policy-answers": answerFold },
 };

@@ -2,8 +2,7 @@ import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../api/types";
 import { snapshotFold } from "../live/fold";
 import { event, nodeDeleted, TENANT_ID } from "./fixtures";
-import { eventSentence, FOLDS } from "./registry";
-import { sentenceText } from "./sentence";
+import { FOLDS } from "./registry";
 
 const route = { id: "r1", tenantId: TENANT_ID, prefix: "192.168.1.0/24", viaId: "nas", state: "active" };
 const standby = { ...route, id: "r2", viaId: "nas-2", state: "standby" };
@@ -23,23 +22,4 @@ describe("routes", () => {
     const folded = snapshotFold<object>({ seq: 10, items: before, complete: true }, [change], fold, [TENANT_ID]);
     expect(folded?.items).toEqual(after);
   });
-});
-
-describe("the events of routes", () => {
-  it.each<[string, LogEvent]>([
-    [
-      "ada added a route to 10.9.0.0/24 via nas",
-      of({ created: { routeId: "r", prefix: "10.9.0.0/24", nodeId: "nas" } }),
-    ],
-    [
-      "ada changed the route to r: moved it to nas-2 and switched masquerading off",
-      of({ updated: { routeId: "r", nodeId: "nas-2", masquerade: false } }),
-    ],
-    [
-      "ada offers a route to 10.9.0.0/24",
-      of({ created: { routeId: "r", prefix: "10.9.0.0/24", nodeId: "nas", offered: true } }),
-    ],
-    ["ada changed the route to r: approved it", of({ updated: { routeId: "r", approved: true } })],
-    ["ada deleted the route to r", of({ deleted: { routeId: "r" } })],
-  ])("%s", (text, change) => expect(sentenceText(eventSentence(change, (id) => id))).toBe(text));
 });

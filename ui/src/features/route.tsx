@@ -2,7 +2,6 @@
 import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
 import { type Keys, keysCreate, request } from "../api/session";
-import type { Node } from "../api/types";
 import type { Route, RouteCreateRequest } from "../gen/cvlan/v1/route";
 import { Button, IconButton } from "../kit/button";
 import { FormDialog } from "../kit/dialog";
@@ -22,7 +21,6 @@ import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import { faultWords } from "./node/state";
 import type { Noun, SectionProps } from "./noun";
-import { type Describe, enumerate, type Part, thing, who } from "./sentence";
 import { mayManageNetworks } from "./user/model";
 
 const ROUTE: Route = {
@@ -57,13 +55,6 @@ function useRoutesRefresh(tenantId: string): () => Promise<void> {
   return () => client.invalidateQueries({ queryKey: ["routes", tenantId] });
 }
 
-/** The networks that packets to this node go on to. The internet is among them if a device has it as its exit. */
-export const networksOf = (routes: readonly Route[], { id }: Pick<Node, "id">, isExit = false): string[] =>
-  routes
-    .filter(({ viaId, state }) => viaId === id && (state === "active" || state === "offline"))
-    .map(({ prefix }) => prefix)
-    .filter((prefix) => isExit || !prefix.endsWith("/0"));
-
 // Events.
 
 /** Scope: [tenant id]. Names and states are in no event, so the list is read again for most of them. */
@@ -78,32 +69,6 @@ const routeFold: Fold<Route> = (items, { tenantId: whose, route, node }, { args:
   return items.some(({ id, prefix }) => id !== gone.id && prefix === gone.prefix)
     ? undefined
     : itemRemove(items, gone.id);
-};
-
-const routeDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted } = event.route ?? {};
-  const actor = who(event, nameOf);
-  if (created) {
-    const route = thing(created.routeId, created.prefix);
-    if (created.offered) return { tone: "add", parts: [actor, " offers a route to ", route] };
-    return {
-      tone: "add",
-      parts: [actor, " added a route to ", route, " via ", thing(created.nodeId, nameOf(created.nodeId))],
-    };
-  }
-  if (updated) {
-    const { routeId, nodeId, masquerade, description, approved, inbound } = updated;
-    const clauses: Part[][] = [];
-    if (approved) clauses.push(["approved it"]);
-    if (nodeId !== undefined) clauses.push(["moved it to ", thing(nodeId, nameOf(nodeId))]);
-    if (masquerade !== undefined) clauses.push([`switched masquerading ${masquerade ? "on" : "off"}`]);
-    if (inbound !== undefined) clauses.push([`${inbound ? "allowed" : "forbade"} connections from there`]);
-    if (description !== undefined) clauses.push(["changed its description"]);
-    const route = thing(routeId, nameOf(routeId));
-    return { tone: "change", parts: [actor, " changed the route to ", route, ": ", ...enumerate(clauses)] };
-  }
-  if (!deleted) return undefined;
-  return { tone: "remove", parts: [actor, " deleted the route to ", thing(deleted.routeId, nameOf(deleted.routeId))] };
 };
 
 // Dialogs.
@@ -302,7 +267,6 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
 }
 
 export const ROUTE_NOUN: Noun = {
-  describe: routeDescribe,
   folds: { routes: routeFold },
   section: RouteSection,
 };

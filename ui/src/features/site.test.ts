@@ -2,8 +2,7 @@ import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../api/types";
 import { snapshotFold } from "../live/fold";
 import { event, TENANT_ID } from "./fixtures";
-import { eventSentence, FOLDS } from "./registry";
-import { sentenceText } from "./sentence";
+import { FOLDS } from "./registry";
 import { settingsOf, stateOf } from "./site";
 
 const site = { id: "s1", tenantId: TENANT_ID, name: "berlin", state: "waiting" };
@@ -32,13 +31,4 @@ describe("sites", () => {
     const strongswan = '# SECRET\nsecret = "SECRET"\n';
     expect(settingsOf({ strongswan }, "abc")).toBe('# SECRET\nsecret = "abc"\n');
   });
-});
-
-describe("the events of sites", () => {
-  it.each<[string, LogEvent]>([
-    ["ada added site berlin", of({ created: { siteId: "s", name: "berlin" } })],
-    ["The tunnel to site s is up", of({ connected: { siteId: "s" } })],
-    ["The tunnel to site s is down", of({ disconnected: { siteId: "s" } })],
-    ["ada deleted site s", of({ deleted: { siteId: "s" } })],
-  ])("%s", (text, change) => expect(sentenceText(eventSentence(change, (id) => id))).toBe(text));
 });

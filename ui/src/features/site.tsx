@@ -17,7 +17,6 @@ import { type Fold, itemRemove } from "../live/fold";
 import { listRead, segment } from "../live/list";
 import { useCvlans } from "./cvlan/api";
 import type { Noun, SectionProps } from "./noun";
-import { type Describe, thing, who } from "./sentence";
 import { mayManageNetworks } from "./user/model";
 
 const SITE: Site = {
@@ -65,15 +64,6 @@ const secretMake = () =>
 const siteFold: Fold<Site> = (items, { tenantId: whose, site }, { args: [tenantId] }) => {
   if (whose !== tenantId || !site) return items;
   return site.deleted ? itemRemove(items, site.deleted.siteId) : undefined;
-};
-
-const siteDescribe: Describe = (event, nameOf) => {
-  const { created, deleted, connected, disconnected } = event.site ?? {};
-  const known = (id: string) => thing(id, nameOf(id));
-  if (created) return { tone: "add", parts: [who(event, nameOf), " added site ", thing(created.siteId, created.name)] };
-  if (deleted) return { tone: "remove", parts: [who(event, nameOf), " deleted site ", known(deleted.siteId)] };
-  if (connected) return { tone: "change", parts: ["The tunnel to site ", known(connected.siteId), " is up"] };
-  return disconnected && { tone: "change", parts: ["The tunnel to site ", known(disconnected.siteId), " is down"] };
 };
 
 // Dialogs.
@@ -268,7 +258,6 @@ function SiteLine({ site, mayWrite }: { site: Site; mayWrite: boolean }) {
 }
 
 export const SITE_NOUN: Noun = {
-  describe: siteDescribe,
   folds: { sites: siteFold },
   section: SiteSection,
 };

@@ -4,6 +4,7 @@
  */
 import type { QueryClient, QueryKey } from "@tanstack/react-query";
 import type { LogEvent, Node } from "../api/types";
+import type { NodeStateUpdate } from "../gen/cvlan/v1/node";
 import type { Fault } from "../gen/cvlan/v1/sync";
 import { directoryLearnList } from "./directory";
 import { type Folds, itemChange, type Snapshot, snapshotFold } from "./fold";
@@ -21,7 +22,7 @@ export interface Presence {
 }
 
 export interface Lists {
-  take(events: readonly LogEvent[], presence: ReadonlyMap<string, Presence>): void;
+  take(events: readonly LogEvent[], presence: ReadonlyMap<string, Presence>, updates: readonly NodeStateUpdate[]): void;
   /** A new stream is open. Presence may have changed in between, and lists that failed may work again. */
   reconnected(): void;
   stop(): void;
@@ -30,16 +31,25 @@ export interface Lists {
 /** `recent` has the newest events, for answers that are older than those. */
 export function listsKeep(client: QueryClient, folds: Folds, recent: () => readonly LogEvent[]): Lists {
   const online = new Map<string, boolean>();
+  /** The last update of each node, for responses that are older than the stream. */
+  const states = new Map<string, NodeStateUpdate>();
   const refresher = refresherCreate(client);
 
-  const foldInto = (key: QueryKey, events: readonly LogEvent[]) => {
+  const foldInto = (
+    key: QueryKey,
+    events: readonly LogEvent[],
+    updates: ReadonlyMap<string, NodeStateUpdate>,
+    isResponse = false,
+  ) => {
     const [noun, ...args] = key as string[];
     const fold = folds[noun ?? ""];
     const before = client.getQueryData<Snapshot<never>>(key);
     if (!fold || !before) return;
     const folded = snapshotFold(before, events, fold, args);
     if (!folded) return refresher.ask(key);
-    const after = noun === "nodes" ? presenceOverlay(folded, online) : folded;
+    // A response also reflects health reports, which have no event. It wins over an update of the same age.
+    const minSeq = isResponse ? before.seq + 1 : before.seq;
+    const after = noun === "nodes" ? statesOverlay(presenceOverlay(folded, online), updates, minSeq) : folded;
     if (after !== before) client.setQueryData(key, after);
   };
 
@@ -49,11 +59,20 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
     const [noun] = query.queryKey as string[];
     if (!noun || !folds[noun]) return;
     directoryLearnList(noun, (query.state.data as Snapshot<{ id: string }>).items);
-    foldInto(query.queryKey, recent());
+    foldInto(query.queryKey, recent(), states, true);
   });
 
   return {
-    take(events, presence) {
+    take(events, presence, updates) {
+      const latest = new Map(updates.map((update) => [update.nodeId, update]));
+      for (const [nodeId, update] of latest) {
+        states.delete(nodeId);
+        states.set(nodeId, update);
+      }
+      for (const nodeId of states.keys()) {
+        if (states.size <= PRESENCE_MAX) break;
+        states.delete(nodeId);
+      }
       for (const [nodeId, state] of presence) {
         online.delete(nodeId);
         online.set(nodeId, state.online);
@@ -65,7 +84,7 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
       for (const { queryKey } of client.getQueryCache().getAll()) {
         if (presence.size > 0 && hasOtherFaults(client.getQueryData(queryKey), queryKey, presence))
           refresher.ask(queryKey);
-        foldInto(queryKey, events);
+        foldInto(queryKey, events, latest);
         const nodes = queryKey[0] === "nodes" ? client.getQueryData<Snapshot<Node>>(queryKey) : undefined;
         // Whether its devices are connected is known while a gateway is.
         const hasGatewayNews = presence.size > 0 && nodes?.items.some(({ id, gateway }) => gateway && presence.has(id));
@@ -81,6 +100,7 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
     },
     reconnected() {
       online.clear();
+      states.clear();
       void client.invalidateQueries({
         predicate: ({ queryKey: [noun], state }) =>
           noun === "nodes" || noun === "cluster" || String(noun) in FAULTS_BY || state.status === "error",
@@ -109,6 +129,24 @@ function faultsPut(snapshot: Snapshot<Node>, presence: ReadonlyMap<string, Prese
     if (faults) items = itemChange(items, id, (node) => ({ ...node, faults }));
   }
   return items === snapshot.items ? snapshot : { ...snapshot, items };
+}
+
+function statesOverlay(
+  snapshot: Snapshot<Node>,
+  updates: ReadonlyMap<string, NodeStateUpdate>,
+  minSeq: number,
+): Snapshot<Node> {
+  if (updates.size === 0) return snapshot;
+  let changed = false;
+  const items = snapshot.items.map((node) => {
+    const update = updates.get(node.id);
+    if (!update || Number(update.seq) < minSeq) return node;
+    const { state, attention } = update;
+    if (state === node.state && attention === node.attention) return node;
+    changed = true;
+    return { ...node, state, attention };
+  });
+  return changed ? { ...snapshot, items } : snapshot;
 }
 
 function presenceOverlay(snapshot: Snapshot<Node>, online: ReadonlyMap<string, boolean>): Snapshot<Node> {

@@ -17,6 +17,7 @@ interface Stream {
   from: number;
   push(...events: LogEvent[]): void;
   presence(nodeId: string, online: boolean, faults?: object[]): void;
+  state(nodeId: string, state: string, seq: number): void;
   cut(): void;
 }
 
@@ -74,6 +75,8 @@ class Controller {
           },
           presence: (nodeId, online, faults) =>
             send(`event: presence\ndata: ${JSON.stringify({ nodeId, online, faults })}\n\n`),
+          state: (nodeId, state, seq) =>
+            send(`event: state\ndata: ${JSON.stringify({ nodeId, state, attention: "", seq: String(seq) })}\n\n`),
           cut: () => controller.close(),
         });
         signal?.addEventListener("abort", () => controller.error(new DOMException("aborted", "AbortError")));
@@ -235,6 +238,30 @@ describe("the stream", () => {
     await until(() => expect(faults()).toEqual([1, 2]));
     first.presence("a", true, []);
     await until(() => expect(faults()).toEqual([0, 2]));
+  });
+
+  it("takes node states from the stream without a request, unless the list is newer", async () => {
+    controller.seq = 5;
+    controller.nodes = ["a", "b"].map((name) => ({ ...node(name), state: "offline" }));
+    let release = () => {};
+    controller.hold = new Promise((resolve) => {
+      release = resolve;
+    });
+    const { stream, client, seqs } = await setUp(controller);
+    const states = () => client.getQueryData<Snapshot<Node>>(KEY)?.items.map(({ state }) => state);
+    const first = await stream(0);
+    first.state("a", "faulty", 4);
+    first.state("b", "online", 6);
+    first.state("c", "device", 7);
+    first.push(nodeCreated(7, "c"));
+    await until(() => expect(seqs()).toEqual([7]));
+    release();
+    await until(() => expect(states()).toEqual(["offline", "online", "device"]));
+    const requests = controller.requests.length;
+    first.state("a", "faulty", 4);
+    first.state("b", "disabled", 8);
+    await until(() => expect(states()).toEqual(["offline", "disabled", "device"]));
+    expect(controller.requests.length).toBe(requests);
   });
 
   it("brings an answer that lands late up to date", async () => {

@@ -2,8 +2,8 @@
  * Follows the log over server-sent events, keeps the newest events for the timeline, and passes all of them to the
  * lists.
  *
- *   GET /log/events?follow=true&from=SEQ ──▶ event ────▶ timeline, directory of names, folds into cached lists
- *                                        └─▶ presence ─▶ cached node lists
+ *   GET /log/events?follow=true&display=true&from=SEQ ──▶ event ────▶ timeline, directory of names, folds into cached lists
+ *                                        └─▶ presence, state ─▶ cached node lists
  *
  * After an interruption it continues with the event after the last one, so no event is missing or read twice. Presence
  * has no numbers. It may arrive twice, and node lists are read again after each interruption.
@@ -13,6 +13,7 @@ import { checkpointLog, checkpointNewest } from "../api/checkpoint";
 import { problemOf } from "../api/problem";
 import { request, requestJson } from "../api/session";
 import type { LogEvent } from "../api/types";
+import type { NodeStateUpdate } from "../gen/cvlan/v1/node";
 import { storeCreate, useStore } from "../lib/store";
 import { directoryClear, directoryLearnEvent } from "./directory";
 import { EVENTS_MAX, eventsAppend, eventsPrepend, type Live } from "./events";
@@ -50,9 +51,11 @@ function reset(): void {
 function messagesParse(messages: readonly SseMessage[]) {
   const events: LogEvent[] = [];
   const presence = new Map<string, Presence>();
+  const states: NodeStateUpdate[] = [];
   for (const { event, data } of messages) {
     try {
       if (event === "event") events.push(JSON.parse(data) as LogEvent);
+      else if (event === "state") states.push(JSON.parse(data) as NodeStateUpdate);
       else if (event === "presence") {
         const { nodeId, online = false, faults } = JSON.parse(data) as Partial<Presence & { nodeId: string }>;
         if (nodeId) presence.set(nodeId, { online, faults });
@@ -61,7 +64,7 @@ function messagesParse(messages: readonly SseMessage[]) {
       // A message that is no JSON is skipped: the next one may be fine.
     }
   }
-  return { events, presence };
+  return { events, presence, states };
 }
 
 /** The first event to read: the one after the last, or at first one shortly before the newest. */
@@ -105,10 +108,10 @@ export function liveStart(client: QueryClient, folds: Folds): () => void {
     const since = Date.now();
     for await (const batch of sseRead(body, SILENCE_MS, signal)) {
       backoff = BACKOFF_MIN_MS;
-      const { events, presence } = messagesParse(batch);
+      const { events, presence, states } = messagesParse(batch);
       for (const event of events) directoryLearnEvent(event);
       live.set(eventsAppend(live.get(), events));
-      lists.take(events, presence);
+      lists.take(events, presence, states);
     }
     // A stream ends with its access token. That is no problem to show.
     return Date.now() - since >= ORDERLY_MS;
@@ -159,7 +162,7 @@ export async function olderLoad(): Promise<void> {
     const before = live.get().from;
     if (before <= 1 || live.get().events.length >= EVENTS_MAX) return;
     const from = Math.max(1, before - OLDER_PAGE);
-    const path = `/log/events?from=${from}&to=${before - 1}&limit=${OLDER_PAGE}`;
+    const path = `/log/events?from=${from}&to=${before - 1}&limit=${OLDER_PAGE}&display=true`;
     const response = await request("GET", path, { accept: "application/x-ndjson" });
     const older = (await response.text())
       .split("\n")

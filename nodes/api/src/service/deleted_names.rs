@@ -7,9 +7,11 @@ use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::access::{Permission, permit};
+use cvlan_core::id::Seq;
 use cvlan_core::policy::selector::Term;
+use cvlan_core::sentence::name_in;
 use cvlan_core::state::TenantState;
-use cvlan_proto::v1::{self, cvlan_event, event::Body, node_event, user_event};
+use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::collections::BTreeMap;
 use uuid::Uuid;
@@ -51,21 +53,12 @@ pub async fn list(
 }
 
 async fn last_name(app: &App, caller: &Caller, id: Uuid) -> Result<Option<String>, Problem> {
-    for seq in app.read_view(caller.session.home(), move |views| views.namings(id)).await? {
-        if let Some(name) = app.kept_event(seq).await?.and_then(name_in) {
-            return Ok(Some(name));
+    let namings =
+        app.read_view(caller.session.home(), move |views| views.namings(id, Seq(u64::MAX)));
+    for seq in namings.await? {
+        if let Some((_, name)) = app.kept_event(seq).await?.as_ref().and_then(name_in) {
+            return Ok(Some(name.to_owned()));
         }
     }
     Ok(None)
-}
-
-fn name_in(event: v1::Event) -> Option<String> {
-    match event.body? {
-        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Created(e)) }) => Some(e.name),
-        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Updated(e)) }) => e.name,
-        Body::Cvlan(v1::CvlanEvent { kind: Some(cvlan_event::Kind::Created(e)) }) => Some(e.name),
-        Body::Cvlan(v1::CvlanEvent { kind: Some(cvlan_event::Kind::Updated(e)) }) => e.name,
-        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Created(e)) }) => Some(e.name),
-        _ => None,
-    }
 }

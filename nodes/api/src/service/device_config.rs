@@ -1,9 +1,11 @@
-//! The WireGuard files of devices: recording one, and finding the outdated ones.
+//! The WireGuard files of devices: rendering one, recording one, and finding the outdated ones.
 
 use crate::base::problem::Problem;
+use crate::service::list::Params;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device_config::{Change, ConfigState, Configs};
+use cvlan_core::device_file::{FileOptions, FileSource};
 use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
@@ -14,6 +16,19 @@ use std::net::IpAddr;
 
 /// Maximum number of devices in each list of a summary.
 const NAMES_MAX: usize = 20;
+
+/// The file of a device, without its private key. This records nothing.
+pub fn render(
+    head: &Head<State>,
+    tenant: &TenantState,
+    name: &str,
+    params: &Params,
+) -> Result<Output<v1::DeviceFile>, Problem> {
+    let options =
+        FileOptions { no_dns: params.flag("noDns")?, ipv4_only: params.flag("ipv4Only")? };
+    let source = FileSource::of(&head.machine, tenant, node::find(tenant, name)?)?;
+    Ok(Output::read(head, source.render(options)))
+}
 
 /// Records that a device gets a file with today's content, and replaces its key if the request has one.
 pub async fn issue(

@@ -14,7 +14,7 @@ use cvlan_core::presence::transitions;
 use cvlan_core::redact::show;
 use cvlan_core::rules::{NOUNS, tenant_of};
 use cvlan_projections::AuditQuery;
-use cvlan_proto::v1::{self, Event};
+use cvlan_proto::v1::Event;
 use cvlan_raft::HistoryError;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -227,11 +227,4 @@ async fn filtered(
     }
     page.next = found.next.filter(|n| *n <= query.to).map_or(0, |n| n.0);
     Ok((page, found.checkpoint))
-}
-
-impl EventPage {
-    /// As one JSON document.
-    pub fn to_proto(self) -> v1::EventList {
-        v1::EventList { items: self.items, next_seq: self.next }
-    }
 }

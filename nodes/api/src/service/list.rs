@@ -29,6 +29,18 @@ impl Params {
         })
     }
 
+    /// A boolean; absent = false, without a value = true.
+    pub fn flag(&self, name: &str) -> Result<bool, Problem> {
+        match self.get(name) {
+            Some("" | "true" | "1") => Ok(true),
+            None | Some("false" | "0") => Ok(false),
+            Some(text) => Err(Problem::invalid(
+                "query_invalid",
+                format!("{name} is true or false, not {text:?}"),
+            )),
+        }
+    }
+
     /// At most [`LIMIT_MAX`].
     pub fn limit(&self) -> Result<usize, Problem> {
         let limit = self.number("limit", LIMIT_DEFAULT as u64)? as usize;

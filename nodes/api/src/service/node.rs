@@ -11,6 +11,7 @@ use cvlan_core::node::{
     DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
     created_by, node_unknown, wg_key_parse,
 };
+use cvlan_core::node_state::set_state;
 use cvlan_core::rules::{EDITS_LEVEL, timestamp};
 use cvlan_core::state::{TenantState, WgKey};
 use cvlan_core::{Command, State};
@@ -36,10 +37,7 @@ pub async fn list(
         item.exit_id = node.and_then(|n| n.details.exit()).map(|id| id.text()).unwrap_or_default();
         let upgrade = node.and_then(|node| node.details.upgrade());
         item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
-        beside(app, &head.machine, item);
-        if let Some((configs, node)) = configs.as_mut().zip(node) {
-            add_config_state(configs, node, item);
-        }
+        complete(app, &head.machine, configs.as_mut().zip(node.map(|node| &**node)), item);
     }
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
@@ -65,24 +63,37 @@ fn beside(app: &App, state: &State, node: &mut v1::Node) {
     node.exit = exit.map(|exit| exit.name.to_string()).unwrap_or_default();
 }
 
-fn add_config_state(configs: &mut Configs<'_>, node: &Node, shown: &mut v1::Node) {
-    if let Some(state) = configs.state_of(node) {
-        (shown.config_state, shown.config_changes) =
-            (state.code().to_owned(), state.change_codes());
+/// Adds presence, the state of a device's file, and the node's state. `record` is `None` if the node or its tenant is gone.
+pub(super) fn complete(
+    app: &App,
+    state: &State,
+    record: Option<(&mut Configs<'_>, &Node)>,
+    shown: &mut v1::Node,
+) {
+    beside(app, state, shown);
+    let mut is_depended_on = false;
+    if let Some((configs, node)) = record {
+        if let Some(config) = configs.state_of(node) {
+            (shown.config_state, shown.config_changes) =
+                (config.code().to_owned(), config.change_codes());
+        }
+        let tenant = state.tenants.get(&node.tenant).filter(|_| !shown.online);
+        is_depended_on = tenant.is_some_and(|tenant| tenant.is_depended_on(node.id));
     }
+    set_state(shown, is_depended_on);
 }
 
 /// With its presence, and the state of a device's file.
 pub fn proto(app: &App, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
     let head = app.log.head();
-    beside(app, &head.machine, &mut proto);
-    if let Some(home) = head.machine.tenants.get(&node.tenant) {
-        add_config_state(&mut Configs::new(&head.machine, home), node, &mut proto);
-    } else if node.is_device() {
+    let tenant = head.machine.tenants.get(&node.tenant);
+    let mut configs = tenant.map(|tenant| Configs::new(&head.machine, tenant));
+    if configs.is_none() && node.is_device() {
         // A replayed response can outlive its tenant.
         ConfigState::Unknown.code().clone_into(&mut proto.config_state);
     }
+    complete(app, &head.machine, configs.as_mut().map(|configs| (configs, node)), &mut proto);
     proto
 }
 
@@ -196,7 +207,11 @@ fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
 pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
     let config_state = || ConfigState::Unknown.code().to_owned();
     let items = events.iter().filter_map(created_by);
-    let items = items.map(|node| v1::Node { config_state: config_state(), ..node.to_proto() });
+    let items = items.map(|node| {
+        let mut shown = v1::Node { config_state: config_state(), ..node.to_proto() };
+        set_state(&mut shown, false);
+        shown
+    });
     v1::NodeBulkResponse { items: items.collect() }
 }
 

@@ -6,6 +6,7 @@ use cvlan_core::address::ipv6_text;
 use cvlan_core::device_config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
 use cvlan_core::node::{Node, Reached, Status};
+use cvlan_core::node_state::NodeFacts;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use std::collections::HashMap;
@@ -19,8 +20,7 @@ pub fn node_columns(app: &App, state: &State, tenant: TenantId) -> v1::NodeColum
     let mut columns = Columns::default();
     let mut configs = Configs::new(state, home);
     for node in home.nodes.values().take(COLUMNS_MAX) {
-        columns.add(app, state, home, node);
-        columns.add_config(configs.state_of(node));
+        columns.add(app, state, home, node, configs.state_of(node));
     }
     columns.end()
 }
@@ -44,10 +44,19 @@ struct Columns {
     upgrades_to: Shared,
     statuses: Shared,
     configs: Shared,
+    states: Shared,
+    attentions: Shared,
 }
 
 impl Columns {
-    fn add(&mut self, app: &App, state: &State, home: &TenantState, node: &Node) {
+    fn add(
+        &mut self,
+        app: &App,
+        state: &State,
+        home: &TenantState,
+        node: &Node,
+        config: Option<ConfigState>,
+    ) {
         let answer = &mut self.answer;
         answer.ids.push(node.id.text());
         answer.names.push(node.name.to_string());
@@ -72,6 +81,19 @@ impl Columns {
         answer.through_gateway.push(yes(node.reached == Reached::ThroughGateway));
         answer.gateway.push(yes(node.reached == Reached::AsGateway));
         let faults = home.faults_shown(node.id);
+        let health = online.then(|| app.streams.health(node.id)).flatten();
+        let facts = NodeFacts {
+            is_disabled: node.status == Status::Disabled,
+            is_online: online,
+            is_presence_known: is_known,
+            is_config_outdated: matches!(config, Some(ConfigState::Outdated(_))),
+            is_depended_on: is_known && !online && home.is_depended_on(node.id),
+            faults: &faults,
+            health: health.as_ref(),
+        };
+        let (state_code, attention) = facts.codes();
+        self.states.add(state_code);
+        self.attentions.add(attention);
         if !faults.is_empty() {
             answer.faults.push(v1::NodeFaults {
                 node_id: node.id.text(),
@@ -79,7 +101,7 @@ impl Columns {
                 peer_changed: None,
             });
         }
-        if let Some(health) = online.then(|| app.streams.health(node.id)).flatten() {
+        if let Some(health) = health {
             let (node_id, health) = (node.id.text(), Some(health));
             answer.health.push(v1::NodeHealth { node_id, health });
         }
@@ -99,6 +121,7 @@ impl Columns {
         let upgrade = node.details.upgrade().map(|wanted| &*wanted.version);
         self.upgrades_to.add(upgrade.unwrap_or_default());
         self.statuses.add(Status::as_str(node.status));
+        self.add_config(config);
     }
 
     fn add_config(&mut self, state: Option<ConfigState>) {
@@ -129,6 +152,8 @@ impl Columns {
             upgrades_to: self.upgrades_to.end(),
             statuses: self.statuses.end(),
             configs: self.configs.end(),
+            states: self.states.end(),
+            attentions: self.attentions.end(),
             ..answer
         }
     }

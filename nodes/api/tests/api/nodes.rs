@@ -45,6 +45,9 @@ async fn the_columns_say_what_the_list_says() {
         let ipv4 = Ipv4Addr::from(u32::try_from(sum(&columns["ipv4Steps"], n)).unwrap());
         assert_eq!(ipv4.to_string(), item["ipv4"]);
         assert_eq!(shared(&columns["statuses"], n), item["status"]);
+        assert_eq!(item["state"], if item["name"] == "db" { "disabled" } else { "device" });
+        assert_eq!(shared(&columns["states"], n), item["state"]);
+        assert_eq!(shared(&columns["attentions"], n), item["attention"]);
         assert_eq!(shared(&columns["cvlanIds"], n), item["cvlanId"]);
         let tags = item["tags"].as_array().cloned().unwrap_or_default();
         let tags: Vec<_> = tags.iter().map(|tag| tag.as_str().unwrap()).collect();

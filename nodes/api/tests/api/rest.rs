@@ -389,6 +389,54 @@ pub async fn assert_a_write_wakes(admin: &Session<'_>, response: &mut reqwest::R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_for_display_has_sentences_and_node_states() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let machine = Machine::new("nas");
+    let given = machine.register(&controller, &admin.token(1).await).await;
+    let node = format!("/tenants/acme/nodes/{}", given.node_id);
+    let follow = admin.request(Method::GET, "/log/events?follow=true&display=true");
+    let (mut response, mut text) = (follow.send().await.unwrap(), String::new());
+    let mut received = Vec::new();
+    let mut next = async |kind: &str| loop {
+        if received.is_empty() {
+            received = messages(&mut response, &mut text, 1).await;
+        }
+        let (_, found, data) = received.remove(0);
+        if found == kind {
+            break data;
+        }
+    };
+    let sentence = |event: &Value| -> String {
+        let parts = event["sentence"]["parts"].as_array().unwrap();
+        parts.iter().map(|part| part["text"].as_str().unwrap()).collect()
+    };
+
+    // The event names only the route, but its offline router becomes an outage.
+    let route = json!({"prefix": "192.168.1.0/24", "via": given.node_id});
+    admin.post("/tenants/acme/routes", route).await.expect(201);
+    let update = next("state").await;
+    assert_eq!((&update["state"], &update["attention"]), (&json!("offline"), &json!("outage")));
+    assert_eq!(admin.get(&node).await.expect(200).json()["attention"], "outage");
+    let columns = admin.get("/tenants/acme/nodes:columns").await.expect(200).json();
+    assert_eq!(columns["attentions"]["texts"], json!(["outage"]));
+
+    admin.patch(&node, json!({"name": "storage", "status": "disabled"})).await.expect(200);
+    let renamed = next("event").await;
+    assert_eq!(sentence(&renamed), "node nas renamed to storage, disabled");
+    let update = next("state").await;
+    assert_eq!((&update["state"], &update["attention"]), (&json!("disabled"), &json!("")));
+
+    // A page has the same sentence after the node is gone, and none unless it is requested.
+    admin.delete(&node).await.expect(204);
+    let page = format!("/log/events?from={}&limit=1", renamed["seq"].as_str().unwrap());
+    assert_eq!(admin.get(&format!("{page}&display=true")).await.expect(200).json(), renamed);
+    assert_eq!(admin.get(&page).await.expect(200).json().get("sentence"), None);
+    admin.get("/log/events?display=maybe").await.problem(400, "query_invalid");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn events_live() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

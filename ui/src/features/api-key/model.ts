@@ -1,8 +1,7 @@
-/** API keys: how events change their list, and how these events read. */
+/** API keys: how events change their list. */
 import type { ApiKey } from "../../gen/cvlan/v1/api_key";
 import { plural, remaining } from "../../lib/format";
 import { type Fold, itemRemove } from "../../live/fold";
-import { type Describe, enumerate, thing, who } from "../sentence";
 
 export const API_KEY: ApiKey = { id: "", tenantId: "", name: "", role: "", status: "", revision: "0" };
 
@@ -22,21 +21,4 @@ export const apiKeyFold: Fold<ApiKey> = (items, { tenantId = "", apiKey, user },
   if (user?.deleted && items.some(({ createdBy }) => createdBy?.id === user.deleted?.userId)) return undefined;
   if (tenantId !== scope || !apiKey) return items;
   return apiKey.deleted ? itemRemove(items, apiKey.deleted.apiKeyId) : undefined;
-};
-
-export const apiKeyDescribe: Describe = (event, nameOf) => {
-  const { created, deleted, used } = event.apiKey ?? {};
-  const actor = who(event, nameOf);
-  const key = (id: string) => thing(id, nameOf(id));
-  if (created) {
-    const { apiKeyId, name, role } = created;
-    return { tone: "add", parts: [actor, " created API key ", thing(apiKeyId, name), ` with the role ${role}`] };
-  }
-  if (deleted) return { tone: "remove", parts: [actor, " deleted API key ", key(deleted.apiKeyId)] };
-  if (used) {
-    const keys = enumerate(used.apiKeyIds.map((id) => [key(id)]));
-    const isOne = used.apiKeyIds.length === 1;
-    return { tone: "quiet", parts: [isOne ? "API key " : "API keys ", ...keys, isOne ? " was used" : " were used"] };
-  }
-  return undefined;
 };

@@ -1,7 +1,6 @@
-/** CVLANs: how events change the list, and how they read. */
+/** CVLANs: how events change the list. */
 import type { Cvlan } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
-import { type Describe, thing, who } from "../sentence";
 
 export const CVLAN: Cvlan = {
   id: "",
@@ -35,28 +34,6 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
   if (event.node?.created) return counted(items, event.node.created.cvlanId, 1);
   if (event.node?.deleted) return counted(items, event.node.deleted.cvlanId, -1);
   return items;
-};
-
-export const cvlanDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted } = event.cvlan ?? {};
-  const actor = who(event, nameOf);
-  if (created) {
-    const ranges = [created.ipv4Cidr, created.ipv6Cidr].filter(Boolean).join(" and ");
-    return {
-      tone: "add",
-      parts: [actor, " created network ", thing(created.cvlanId, created.name), ranges ? `, ${ranges}` : ""],
-    };
-  }
-  if (updated) {
-    return {
-      tone: "change",
-      parts: [actor, " renamed a network to ", thing(updated.cvlanId, updated.name ?? nameOf(updated.cvlanId))],
-    };
-  }
-  if (deleted) {
-    return { tone: "remove", parts: [actor, " deleted network ", thing(deleted.cvlanId, nameOf(deleted.cvlanId))] };
-  }
-  return undefined;
 };
 
 /** The largest first: it is what most people mean if they name none. */

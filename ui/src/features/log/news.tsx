@@ -1,8 +1,6 @@
 import { useStore } from "../../lib/store";
-import { nameOf } from "../../live/directory";
 import { live } from "../../live/live";
-import { eventSentence } from "../registry";
-import { sentenceText } from "../sentence";
+import { sentenceText } from "./sentence";
 
 /** Events that are younger are read out. */
 export const NEWS_MS = 10_000;
@@ -12,10 +10,9 @@ export function News() {
   const { events } = useStore(live, (value) => value);
   const last = events.at(-1);
   const fresh = last?.time !== undefined && Date.now() - Date.parse(last.time) < NEWS_MS;
-  const sentence = last && fresh ? eventSentence(last, nameOf) : undefined;
   return (
     <p role="status" className="visible sr-only">
-      {sentence && sentence.tone !== "quiet" ? sentenceText(sentence) : ""}
+      {last && fresh && last.sentence?.tone !== "quiet" ? sentenceText(last) : ""}
     </p>
   );
 }

@@ -9,7 +9,7 @@ it("a thing of a sentence leads to its place, until it is deleted", () => {
   directoryLearnList("tenants", [{ id: TENANT_ID, slug: "acme" }]);
   directoryLearnList("vrouters", [{ id: "v", name: "edge" }]);
   for (const each of [cvlanCreated(1, CVLAN_ID, "prod"), nodeCreated(2, "web")]) directoryLearnEvent(each);
-  const href = (id: string) => thingHref({ id, name: "" }, { tenantId: TENANT_ID });
+  const href = (id: string) => thingHref({ id }, { tenantId: TENANT_ID });
   expect([TENANT_ID, CVLAN_ID, "web", "user-1", "v", "strange", ""].map(href)).toEqual([
     ...["#/acme", "#/acme/prod", "#/acme/~/web", "#/acme/~users", "#/~vrouters", undefined, undefined],
   ]);
@@ -21,5 +21,5 @@ it("a thing of a sentence leads to its place, until it is deleted", () => {
 
 it("an event of the whole cluster leads to its people", () => {
   directoryLearnEvent(event(1, {}));
-  expect(thingHref({ id: "user-1", name: "ada" }, { tenantId: "" })).toBe("#/~users");
+  expect(thingHref({ id: "user-1" }, { tenantId: "" })).toBe("#/~users");
 });

@@ -10,10 +10,9 @@ import {
   routeHref,
 } from "../../lib/route";
 import { nameOf, nounOf } from "../../live/directory";
-import type { Thing } from "../sentence";
 
 /** Undefined for a thing that was deleted, or that has no place. */
-export function thingHref({ id }: Thing, { tenantId = "" }: Pick<LogEvent, "tenantId">): string | undefined {
+export function thingHref({ id }: { id: string }, { tenantId = "" }: Pick<LogEvent, "tenantId">): string | undefined {
   const noun = nounOf(id);
   if (noun === "tenant") return routeHref(nameOf(id));
   if (noun === "member") return routeHref(ROUTE_CLUSTER);

@@ -9,11 +9,10 @@ import { directoryVersion, nameOf } from "../../live/directory";
 import { EVENTS_MAX } from "../../live/events";
 import { eventSeq } from "../../live/fold";
 import { live, olderLoad } from "../../live/live";
-import { eventNoun, eventSentence } from "../registry";
-import { type Part, type Sentence, sentenceText, type Tone } from "../sentence";
+import { eventNoun } from "../registry";
 import { jsonPieces } from "./json";
 import { NEWS_MS } from "./news";
-import { thingHref } from "./place";
+import { EventSentence, sentenceText } from "./sentence";
 
 /** Lines drawn at first, and per "older". */
 const SHOWN_STEP = 200;
@@ -23,16 +22,15 @@ const AT_TOP_PX = 24;
 interface Line {
   event: LogEvent;
   seq: number;
-  sentence: Sentence;
 }
 
-const asLine = (event: LogEvent): Line => ({ event, seq: eventSeq(event), sentence: eventSentence(event, nameOf) });
+const asLine = (event: LogEvent): Line => ({ event, seq: eventSeq(event) });
 
-function lineMatches({ event, seq, sentence }: Line, words: readonly string[]): boolean {
+function lineMatches({ event, seq }: Line, words: readonly string[]): boolean {
   const { reason, source, tenantId, time } = event;
   const tenant = tenantId ? nameOf(tenantId) : "";
   const hay = [
-    sentenceText(sentence),
+    sentenceText(event),
     eventNoun(event),
     reason,
     source,
@@ -63,7 +61,7 @@ export function Timeline({ tenant, text }: TimelineProps) {
 
   const scope = tenant?.id;
   const asked = useDeferredValue(text.trim().toLowerCase());
-  // biome-ignore lint/correctness/useExhaustiveDependencies: names change what the sentences say
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the search matches the names of tenants
   const lines = useMemo(() => {
     const words = asked.split(/\s+/).filter(Boolean);
     const found: Line[] = [];
@@ -149,7 +147,7 @@ function Lines({ lines, open, onToggle, showTenant }: LinesProps) {
   let before = "";
   return (
     <ol>
-      {lines.map(({ event, seq, sentence }) => {
+      {lines.map(({ event, seq }) => {
         const today = day(event.time);
         const heading = today === before ? undefined : today;
         before = today;
@@ -158,7 +156,7 @@ function Lines({ lines, open, onToggle, showTenant }: LinesProps) {
             {heading && (
               <h2 className="sticky top-0 z-2 border-b bg-ground px-4 py-1.5 text-xs font-semibold">{heading}</h2>
             )}
-            <EventLine {...{ event, seq, sentence, onToggle }} open={open === seq} showTenant={showTenant} />
+            <EventLine {...{ event, seq, onToggle }} open={open === seq} showTenant={showTenant} />
           </li>
         );
       })}
@@ -166,7 +164,7 @@ function Lines({ lines, open, onToggle, showTenant }: LinesProps) {
   );
 }
 
-const MARKS: Record<Tone, string> = {
+const MARKS: Readonly<Record<string, string>> = {
   add: "bg-glow",
   change: "bg-accent",
   remove: "bg-bad",
@@ -179,13 +177,16 @@ interface EventLineProps extends Line {
   showTenant: boolean;
 }
 
-const EventLine = memo(function EventLine({ event, seq, sentence, open, onToggle, showTenant }: EventLineProps) {
+const EventLine = memo(function EventLine({ event, seq, open, onToggle, showTenant }: EventLineProps) {
+  const tone = event.sentence?.tone ?? "change";
+  // Links and the tenant come from the directory.
+  useStore(directoryVersion, (version) => version);
   const fresh = event.time !== undefined && Date.now() - Date.parse(event.time) < NEWS_MS;
   const tenant = showTenant && event.tenantId ? nameOf(event.tenantId) : "";
   return (
     <article className={`border-b border-line/60 ${fresh ? "arrive" : ""}`}>
       <div className="relative grid grid-cols-[0.5rem_minmax(0,1fr)_auto] items-baseline gap-x-3 px-4 py-1.75 hover:bg-raised/60 touch:py-2.5 not-phone:grid-cols-[0.5rem_4.5rem_minmax(0,1fr)_auto]">
-        <span aria-hidden="true" className={`size-2 rounded-full ${MARKS[sentence.tone]}`} />
+        <span aria-hidden="true" className={`size-2 rounded-full ${MARKS[tone]}`} />
         <time
           dateTime={event.time}
           title={timeFull(event.time)}
@@ -193,11 +194,8 @@ const EventLine = memo(function EventLine({ event, seq, sentence, open, onToggle
         >
           {clock(event.time)}
         </time>
-        <span className={`min-w-0 wrap-anywhere ${sentence.tone === "quiet" ? "text-muted" : ""}`}>
-          {sentence.parts.map((part, at) =>
-            // biome-ignore lint/suspicious/noArrayIndexKey: a sentence does not change its order
-            typeof part === "string" ? part : <Named key={at} {...{ part, event }} />,
-          )}
+        <span className={`min-w-0 wrap-anywhere ${tone === "quiet" ? "text-muted" : ""}`}>
+          <EventSentence event={event} />
           {event.reason && (
             <span className="block text-muted">
               “<bdi>{event.reason}</bdi>”
@@ -220,18 +218,6 @@ const EventLine = memo(function EventLine({ event, seq, sentence, open, onToggle
     </article>
   );
 });
-
-/** A link to the thing, if it has a place. The rest of the line opens the record. */
-export function Named({ part, event }: { part: Exclude<Part, string>; event: LogEvent }) {
-  if ("quote" in part) return <bdi>{part.quote}</bdi>;
-  const href = thingHref(part, event);
-  if (!href) return <bdi className="font-semibold">{part.name}</bdi>;
-  return (
-    <a href={href} className="relative z-1 font-semibold hover:text-accent hover:underline">
-      <bdi>{part.name}</bdi>
-    </a>
-  );
-}
 
 const PIECES = { key: "text-accent", text: "text-ok", other: "text-warn", plain: "text-muted" } as const;
 

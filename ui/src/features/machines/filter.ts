@@ -3,7 +3,7 @@
  * filter.cases.json has the examples; another program that takes these words should pass them, too.
  *
  *   filter  = { [ "not" ] term }
- *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, way
+ *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way)
  *           | "version" [ "below" | "above" ] NUMBERS
  *           | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
  *           | "trouble"
@@ -30,7 +30,7 @@ export interface Facts {
   /** How it reaches others. */
   ways: readonly string[];
   version: string;
-  /** Somebody has to look after it. */
+  /** It needs attention. */
   trouble: boolean;
   /** Since when it is not connected, in milliseconds since 1970; absent if it is connected, or if that is not known. */
   offSinceMs?: number | undefined;
@@ -132,6 +132,7 @@ const FIELDS: Readonly<Record<string, Read>> = {
   owner: named("owner mara", ({ owner }, name) => owner === name),
   system: named("system linux", ({ system }, name) => system.includes(name)),
   state: named("state offline", ({ state }, name) => state === name, STATES),
+  path: named("path relayed", ({ ways }, name) => ways.includes(name), WAYS),
   way: named("way relayed", ({ ways }, name) => ways.includes(name), WAYS),
   version,
   off,
@@ -141,7 +142,7 @@ const FIELDS: Readonly<Record<string, Read>> = {
 /** `tag:db`, as access rules write it, is `tag db`. */
 function wordsOf(text: string): Words {
   const all = (text.toLowerCase().match(/"[^"]*"?|\S+/g) ?? []).flatMap((word) => {
-    const [, field, value] = /^(tag|network|owner|system|state|way)[:=](.*)$/.exec(word) ?? [];
+    const [, field, value] = /^(tag|network|owner|system|state|path|way)[:=](.*)$/.exec(word) ?? [];
     return field === undefined || value === undefined ? [word] : [field, value];
   });
   let at = 0;

@@ -10,7 +10,7 @@ const NOW = Date.parse("2026-12-22T12:00:00Z");
 const at = (hours: number) => new Date(NOW + hours * 3_600_000).toISOString();
 
 const node = (name: string, more: Partial<Node> = {}): Node => ({
-  ...{ ...NODE, id: name, name, cvlanId: "c1", tokenId: "t", online: true, createdAt: at(-99) },
+  ...{ ...NODE, id: name, name, cvlanId: "c1", tokenId: "t", online: true, state: "online", createdAt: at(-99) },
   ...more,
 });
 const refusal = (hostname: string, hours: number): Refusal => ({
@@ -20,9 +20,16 @@ const refusal = (hostname: string, hours: number): Refusal => ({
 const sources: Sources = {
   nodes: [
     node("web-10", { ipv4: "10.0.0.9", agentVersion: "0.9.0+aa" }),
-    node("web-2", { ipv4: "10.0.0.10", online: false, lastSeenAt: at(-2), ownerId: "u1" }),
-    node("router", { ipv4: "10.0.0.2", online: false, lastSeenAt: at(-1), agentVersion: "0.10.0" }),
-    node("printer", { tokenId: "", online: false, cvlanId: "c2" }),
+    node("web-2", { ipv4: "10.0.0.10", online: false, state: "offline", lastSeenAt: at(-2), ownerId: "u1" }),
+    node("router", {
+      ipv4: "10.0.0.2",
+      state: "offline",
+      attention: "outage",
+      online: false,
+      lastSeenAt: at(-1),
+      agentVersion: "0.10.0",
+    }),
+    node("printer", { tokenId: "", online: false, state: "device", cvlanId: "c2" }),
   ],
   cvlans: [
     { ...CVLAN, id: "c1", name: "prod" },

@@ -2,12 +2,11 @@
 import type { Cvlan, Node, Refusal, Token } from "../../api/types";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
-import { toneCalls, toneCompare } from "../../kit/state";
+import { toneCompare } from "../../kit/state";
 import { naturalCompare, versionShort } from "../../lib/format";
 import { inOrder } from "../../live/fold";
 import { nodeTextsLine } from "../node/fields";
-import { type Condition, isDevice, type Loss, nodeCondition, nodeState, nodeWays } from "../node/state";
-import type { NameOf } from "../sentence";
+import { type Condition, isDevice, type Loss, nodeCondition, nodeWays } from "../node/state";
 import { refusalsOf } from "../token/model";
 import { type Facts, versionCompare } from "./filter";
 
@@ -66,7 +65,7 @@ function timeMs(time: string): number {
 function machineOf(node: Node, network: string, owner: string, losses: readonly Loss[] | undefined): Machine {
   const { id, name, ipv4, ipv6, endpoints, hostname, os, tags, agentVersion, online, lastSeenAt, createdAt } = node;
   const condition = nodeCondition(node, losses);
-  const state = nodeState(node);
+  const { state } = node;
   const written = `${hostname} ${nodeTextsLine(node)}`.toLowerCase();
   const text = `${name} ${ipv4} ${written}`;
   const since = state === "offline" ? (lastSeenAt ?? createdAt) : undefined;
@@ -94,7 +93,7 @@ function machineOf(node: Node, network: string, owner: string, losses: readonly 
       version: agentVersion,
       ways: nodeWays(node),
       system: os.toLowerCase(),
-      trouble: toneCalls(condition.tone),
+      trouble: node.attention !== "",
       offSinceMs: since ? timeMs(since) : undefined,
     },
   };
@@ -132,7 +131,7 @@ function refusalsOpen({ refusals, nodes }: Sources, nowMs: number): Refusal[] {
 /** `before` are the machines of an earlier state. Those that are as they were stay the same objects. */
 export function machinesOf(
   sources: Sources,
-  nameOf: NameOf,
+  nameOf: (id: string) => string,
   nowMs: number,
   before: readonly Machine[] = [],
 ): Machine[] {

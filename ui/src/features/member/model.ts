@@ -1,7 +1,6 @@
-/** Members of the cluster: their events, the part of each, and the quorum. Pure. */
+/** Members of the cluster: the part of each and the quorum. Pure. */
 import type { ClusterStatus, Member } from "../../api/types";
 import { millis, plural, shellWord } from "../../lib/format";
-import { type Describe, thing, who } from "../sentence";
 
 export const MEMBER: Member = {
   id: "0",
@@ -190,19 +189,3 @@ export function joinCommand(token: string, address: string): string {
     `--advertise-cluster ${shellWord(`${host}:8445`)}`,
   ].join(" \\\n  ");
 }
-
-export const memberDescribe: Describe = (event, nameOf) => {
-  const { admitted, joined, removed } = event.member ?? {};
-  const actor = who(event, nameOf);
-  if (admitted) return { tone: "add", parts: [actor, " admitted member ", thing(admitted.memberId, admitted.name)] };
-  if (joined) {
-    return {
-      tone: "add",
-      parts: ["Member ", thing(joined.memberId, nameOf(joined.memberId)), ` joined at ${joined.address}`],
-    };
-  }
-  if (removed) {
-    return { tone: "remove", parts: [actor, " removed member ", thing(removed.memberId, nameOf(removed.memberId))] };
-  }
-  return undefined;
-};

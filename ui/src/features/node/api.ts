@@ -1,14 +1,15 @@
 import { keepPreviousData, useQuery, useQueryClient } from "@tanstack/react-query";
 import { type Keys, request, requestJson } from "../../api/session";
 import { filled, type Node, type NodeCreateRequest, type NodeUpdateRequest } from "../../api/types";
-import type { NodeColumns, NodeConfigRequest } from "../../gen/cvlan/v1/node";
+import type { DeviceFile, NodeColumns, NodeConfigRequest } from "../../gen/cvlan/v1/node";
 import type { Snapshot } from "../../live/fold";
 import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
 import { nodesOfColumns } from "./columns";
+import type { Without } from "./config";
 import { NODE } from "./model";
 
-/** What the controller finds for a text, and the settings of a device, have so many nodes at most. */
+/** Maximum number of nodes in the result of a search. */
 export const NODES_MAX = 5_000;
 
 /** Events do not change a node that is read by itself, so it is read again. */
@@ -69,17 +70,6 @@ export const useNode = (tenantId: string, name: string) =>
     refetchInterval: NODE_MS,
   });
 
-/** The other nodes in the settings of a device. They are read once: the settings do not change either. */
-export const usePeers = ({ id, tenantId, cvlanId }: Node) =>
-  useQuery({
-    queryKey: ["peers", tenantId, cvlanId, id],
-    queryFn: ({ signal }) => {
-      const params = { cvlan: cvlanId, status: "active" };
-      return listRead(`/tenants/${segment(tenantId)}/nodes`, params, NODE, NODES_MAX, signal);
-    },
-    gcTime: 0,
-  });
-
 /** Without events, as for some roles, the page would show a changed node as it was. Events change the list by themselves. */
 export function useNodesRefresh(): (node: Pick<Node, "tenantId">) => Promise<void> {
   const client = useQueryClient();
@@ -117,3 +107,15 @@ export async function nodeConfigIssue({ tenantId, id }: Node, body: NodeConfigRe
 export async function nodeDelete(tenantId: string, id: string, reason: string): Promise<void> {
   await request("DELETE", nodePath(tenantId, id), { reason });
 }
+
+/** A device's file without its private key. It is not reloaded while it is shown, except while the gateway is starting. */
+export const useDeviceFile = ({ tenantId, id }: Node, { dns, ipv6 }: Without) =>
+  useQuery({
+    queryKey: ["device-file", tenantId, id, dns, ipv6],
+    queryFn: async ({ signal }) => {
+      const path = `${nodePath(tenantId, id)}/config?noDns=${dns}&ipv4Only=${ipv6}`;
+      return (await requestJson<DeviceFile>("GET", path, { signal })).body as DeviceFile;
+    },
+    refetchInterval: ({ state }) => state.status === "error" && NODE_MS,
+    gcTime: 0,
+  });

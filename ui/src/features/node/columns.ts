@@ -61,6 +61,8 @@ const byNode = <T extends { nodeId: string }>(list: readonly T[] = []) =>
 const isSame = (old: Node, now: Node) =>
   old.revision === now.revision &&
   old.online === now.online &&
+  old.state === now.state &&
+  old.attention === now.attention &&
   old.presenceKnown === now.presenceKnown &&
   old.lastSeenAt === now.lastSeenAt &&
   old.hostname === now.hostname &&
@@ -90,6 +92,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
     upgradeTo: shared(wire.upgradesTo, text),
     config: shared(wire.configs, configOf),
     status: shared(wire.statuses, text),
+    state: shared(wire.states, text),
+    attention: shared(wire.attentions, text),
     createdAt: times(wire.createdS),
     lastSeenAt: times(wire.lastSeenS),
     online: yes(wire.online),
@@ -115,6 +119,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       tags: of.tags(place),
       ownerId: of.ownerId(place),
       status: of.status(place),
+      state: of.state(place),
+      attention: of.attention(place),
       hostname: of.hostname(place),
       os: of.os(place),
       agentVersion: of.agentVersion(place),

@@ -15,7 +15,7 @@ import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeStatusDialog, NodeWayDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
-import { type Condition, conditionWords, configWords, nodeCondition, nodeState } from "./state";
+import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
 
@@ -84,7 +84,7 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
       ? ["System", <Text key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} />]
       : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
     ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
-    ["Paths", node.tokenId && nodeState(node) === "online" && <Paths key="p" node={node} />],
+    ["Paths", node.tokenId && node.state === "online" && <Paths key="p" node={node} />],
     ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
     ["ID", copyable(node.id, "the ID")],
     ["Joined", <Joined key="j" node={node} now={now} />],

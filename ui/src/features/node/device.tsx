@@ -14,10 +14,8 @@ import { count, ipv4Capacity, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { textSave } from "../../lib/save";
 import { CVLAN } from "../cvlan/model";
-import { useGateway } from "../gateway";
-import { useRoutes } from "../route";
-import { NODES_MAX, nodeConfigIssue, nodeCreate, useNodesRefresh, usePeers } from "./api";
-import { configBare, configFile, configFitted, configText, type Without } from "./config";
+import { nodeConfigIssue, nodeCreate, useDeviceFile, useNodesRefresh } from "./api";
+import { configBare, configText, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
 import { type KeyPair, keyPairMake } from "./keys";
@@ -164,20 +162,12 @@ interface ConfigProps {
 }
 
 /** The settings of a device, to scan, to copy and to save. */
-export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClose }: ConfigProps) {
-  const machines = usePeers(node);
-  const gateway = useGateway(cvlan, node.throughGateway);
-  const routes = useRoutes(tenant.id);
-  const others = machines.data?.items.filter(({ id }) => id !== node.id) ?? [];
-  const peers = node.throughGateway ? gateway : machines;
-  const known = node.throughGateway ? gateway.data?.items[0] : machines.data && routes.data && others;
-  const isReady = known && !("routes" in known && !known.wgPublicKey);
+export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: ConfigProps) {
   const [form, setForm] = useState<"all" | "dns" | "ipv6" | "both">("all");
-  const whole =
-    isReady && configText({ node, cvlan, tenant: tenant.slug, privateKey, peers: known, routes: routes.data?.items });
   const without = { dns: form === "dns" || form === "both", ipv6: form === "ipv6" || form === "both" };
-  const config = whole && configFitted(whole, without);
-  const file = configFile(node.name);
+  const query = useDeviceFile(node, without);
+  const config = query.data && configText(query.data, privateKey);
+  const { fileName: file = "", peerCount = 0 } = query.data ?? {};
   const record = useRecord(node, without, Boolean(config) && privateKey !== undefined);
   return (
     <Dialog title={`Configuration of ${node.name}`} wide once={privateKey !== undefined} onClose={onClose}>
@@ -187,36 +177,23 @@ export function DeviceConfig({ tenant, cvlan, node, privateKey, mayWrite, onClos
             The private key is shown only once. It was generated in this browser and is not stored.
           </p>
         )}
-        {peers.isPending && <Waiting />}
-        <ProblemBox error={peers.data ? undefined : peers.error} onRetry={() => void peers.refetch()} />
-        <ProblemBox error={routes.data ? undefined : routes.error} onRetry={() => void routes.refetch()} />
+        <ProblemBox error={query.data ? undefined : query.error} onRetry={() => void query.refetch()} />
         <ProblemBox error={record.error} onRetry={record.send} />
-        {config && (
-          <Choice
-            label="Omit settings that the device does not support"
-            value={form}
-            onChange={setForm}
-            options={[
-              ["all", "Nothing"],
-              ["dns", "DNS server"],
-              ["ipv6", "IPv6"],
-              ["both", "Both"],
-            ]}
-          />
-        )}
-        {config && privateKey && <Scan config={config} name={node.name} peers={others.length} />}
+        <Choice
+          label="Omit settings that the device does not support"
+          value={form}
+          onChange={setForm}
+          options={[
+            ["all", "Nothing"],
+            ["dns", "DNS server"],
+            ["ipv6", "IPv6"],
+            ["both", "Both"],
+          ]}
+        />
+        {query.isPending && <Waiting />}
+        {config && privateKey && <Scan config={config} name={node.name} peers={peerCount} />}
         {config && <TextBlock text={config} label="Copy the configuration" tall={!privateKey} />}
-        {known && !isReady && (
-          <p className="text-warn">The vrouter of {cvlan.name} has not started its gateway yet. Try again later.</p>
-        )}
-        {node.throughGateway && gateway.data?.items.length === 0 && (
-          <p className="text-warn">
-            {node.name} reaches the machines through a gateway, and {cvlan.name} has none. Set a gateway first.
-          </p>
-        )}
-        {config && machines.data && !node.throughGateway && (
-          <Notes {...{ cvlan, privateKey }} peers={others.length} complete={machines.data.complete} />
-        )}
+        {config && !node.throughGateway && <Notes {...{ cvlan, privateKey }} peers={peerCount} />}
       </div>
       <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
         {config && !privateKey && mayWrite && node.configState !== "current" && (
@@ -278,14 +255,12 @@ interface NotesProps {
   cvlan: Cvlan;
   privateKey: string | undefined;
   peers: number;
-  complete: boolean;
 }
 
 /** The limits of the settings. */
-function Notes({ cvlan, privateKey, peers, complete }: NotesProps) {
+function Notes({ cvlan, privateKey, peers }: NotesProps) {
   return (
     <div className="grid gap-1 text-muted">
-      {!complete && <p className="text-warn">Only the first {count(NODES_MAX)} machines are in this configuration.</p>}
       {peers === 0 && (
         <p className="text-warn">
           This configuration has no peers, because {cvlan.name} has no other machine yet. The device cannot connect. Set

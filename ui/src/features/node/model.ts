@@ -1,8 +1,7 @@
-/** Nodes: how events change the list, and how they read. */
-import type { LogEvent, Node, NodeUpdated } from "../../api/types";
+/** Nodes: how events change the list. */
+import type { LogEvent, Node } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
-import { type Describe, enumerate, type NameOf, type Part, type Sentence, type Thing, thing, who } from "../sentence";
-import { NODE_TEXTS, nodeTexts, nodeTextsGiven } from "./fields";
+import { nodeTexts, nodeTextsGiven } from "./fields";
 
 export const NODE: Node = {
   id: "",
@@ -31,6 +30,8 @@ export const NODE: Node = {
   upgradeTo: "",
   configState: "",
   configChanges: [],
+  state: "",
+  attention: "",
   ...nodeTexts({}),
 };
 
@@ -61,6 +62,9 @@ function affectsConfigs(items: readonly Node[], event: LogEvent, tenantId: strin
 export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, search], complete }) => {
   const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   if (affectsConfigs(items, event, tenantId)) return undefined;
+  // The stream sends no state for the former router of a route.
+  const mayEndOutage = event.tenantId === tenantId && (event.route?.updated || event.route?.deleted);
+  if (mayEndOutage && items.some(({ attention }) => attention === "outage")) return undefined;
   if (configIssued) {
     const current = { configState: "current", configChanges: [] };
     return itemChange(items, configIssued.nodeId, (item) => ({ ...item, ...current }));
@@ -118,79 +122,4 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
     return itemChange(items, nodeId, (item) => ({ ...item, tags, ...stamp(event) }));
   }
   return items;
-};
-
-const STATUS_VERBS: Record<string, string> = { active: "enabled", disabled: "disabled" };
-
-/** An event has only the fields that changed: mostly a single field. */
-function describeUpdate(updated: NodeUpdated, actor: Thing, nameOf: NameOf): Sentence {
-  const { nodeId, name, status, throughGateway, exitId, upgradeTo } = updated;
-  const node = thing(nodeId, name ?? nameOf(nodeId));
-  const texts = NODE_TEXTS.filter(({ key }) => updated[key] !== undefined).map(({ label }) => label.toLowerCase());
-  const clauses: Part[][] = [];
-  if (name !== undefined) clauses.push(["renamed a machine to ", node]);
-  if (status !== undefined) {
-    const object = clauses.length > 0 ? "it" : node;
-    const verb = STATUS_VERBS[status];
-    clauses.push(verb ? [verb, " ", object] : ["set ", object, ` to ${status}`]);
-  }
-  if (texts.length > 0) {
-    const what = texts.join(" and ");
-    clauses.push(clauses.length > 0 ? [`changed its ${what}`] : [`changed the ${what} of `, node]);
-  }
-  if (throughGateway !== undefined) {
-    const object = clauses.length > 0 ? "it" : node;
-    clauses.push(["had ", object, throughGateway ? " go through the gateway" : " reach the machines itself"]);
-  }
-  if (exitId !== undefined) {
-    const object = clauses.length > 0 ? "it" : node;
-    const way = exitId ? [" through ", thing(exitId, nameOf(exitId))] : [" by its own network"];
-    clauses.push(["had ", object, " reach the internet", ...way]);
-  }
-  if (upgradeTo !== undefined) {
-    const object = clauses.length > 0 ? "it" : node;
-    clauses.push(upgradeTo ? ["asked ", object, ` to upgrade to ${upgradeTo}`] : ["let ", object, " keep its version"]);
-  }
-  return { tone: "change", parts: [actor, " ", ...enumerate(clauses)] };
-}
-
-export const nodeDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
-  const actor = who(event, nameOf);
-  if (configIssued) {
-    const file = configIssued.wgPublicKey ? "a WireGuard file with a new key" : "a WireGuard file";
-    const device = thing(configIssued.nodeId, nameOf(configIssued.nodeId));
-    return { tone: "change", parts: [actor, ` issued ${file} for `, device] };
-  }
-  if (created) {
-    const node = thing(created.nodeId, created.name);
-    const cvlan = thing(created.cvlanId, nameOf(created.cvlanId));
-    const address = created.ipv4 || created.ipv6;
-    const at = address ? ` as ${address}` : "";
-    if (created.enrolment) return { tone: "add", parts: [node, " joined ", cvlan, at] };
-    return { tone: "add", parts: [actor, " added device ", node, " to ", cvlan, at] };
-  }
-  if (updated?.about) {
-    const { hostname = "", os = "", agentVersion = "" } = updated.about;
-    const said = [hostname, os, agentVersion && `agent ${agentVersion}`].filter(Boolean).join(", ");
-    return { tone: "change", parts: [thing(updated.nodeId, nameOf(updated.nodeId)), ` reports ${said}`] };
-  }
-  if (updated) return describeUpdate(updated, actor, nameOf);
-  if (deleted) {
-    return { tone: "remove", parts: [actor, " deleted machine ", thing(deleted.nodeId, nameOf(deleted.nodeId))] };
-  }
-  if (endpointsChanged) {
-    const node = thing(endpointsChanged.nodeId, nameOf(endpointsChanged.nodeId));
-    const [first, ...others] = endpointsChanged.endpoints ?? [];
-    if (!first) return { tone: "quiet", parts: [node, " has no endpoint any more"] };
-    const more = others.length > 0 ? ` and ${others.length} more` : "";
-    return { tone: "quiet", parts: [node, ` is reachable at ${first}${more}`] };
-  }
-  if (tagsChanged) {
-    const node = thing(tagsChanged.nodeId, nameOf(tagsChanged.nodeId));
-    const tags = tagsChanged.tags ?? [];
-    if (tags.length === 0) return { tone: "change", parts: [actor, " took all tags off ", node] };
-    return { tone: "change", parts: [actor, " tagged ", node, ` with ${tags.join(", ")}`] };
-  }
-  return undefined;
 };

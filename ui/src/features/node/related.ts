@@ -35,7 +35,12 @@ async function historyRead(id: string, signal: AbortSignal): Promise<Snapshot<Lo
   const items: LogEvent[] = [];
   let [seq, from] = [0, 0];
   for (let pages = 0; pages < HISTORY_PAGES_MAX; pages += 1) {
-    const query = new URLSearchParams({ id, limit: String(HISTORY_PAGE), ...(from > 0 && { from: String(from) }) });
+    const query = new URLSearchParams({
+      id,
+      display: "true",
+      limit: String(HISTORY_PAGE),
+      ...(from > 0 && { from: String(from) }),
+    });
     const page = await requestJson<EventList>("GET", `/log/events?${query}`, { signal });
     items.push(...(page.body.items ?? []));
     seq = page.seq;

@@ -8,9 +8,8 @@ import { count, moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { useStore } from "../../lib/store";
-import { directoryVersion, nameOf } from "../../live/directory";
-import { Named } from "../log/timeline";
-import { eventSentence } from "../registry";
+import { directoryVersion } from "../../live/directory";
+import { EventSentence } from "../log/sentence";
 import { RouteLine, useRoutes } from "../route";
 import { useNodeGroups, useNodeHistory } from "./related";
 
@@ -71,7 +70,7 @@ export function NodeHistory({ node }: { node: Node }) {
   const history = useNodeHistory(node);
   const [shown, setShown] = useState(HISTORY_STEP);
   const now = useMinute();
-  // Names that arrive later change the sentences.
+  // Resources that are loaded later become links.
   useStore(directoryVersion, (version) => version);
   const events = history.data?.items ?? [];
   const lines = events
@@ -83,10 +82,7 @@ export function NodeHistory({ node }: { node: Node }) {
           {event.time && moment(event.time, now)}
         </time>
         <span className="min-w-0 wrap-anywhere">
-          {eventSentence(event, nameOf).parts.map((part, at) =>
-            // biome-ignore lint/suspicious/noArrayIndexKey: a sentence does not change its order
-            typeof part === "string" ? part : <Named key={at} {...{ part, event }} />,
-          )}
+          <EventSentence event={event} />
           {event.reason && (
             <span className="block text-muted">
               “<bdi>{event.reason}</bdi>”

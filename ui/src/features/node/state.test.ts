@@ -1,52 +1,46 @@
 import { expect, it } from "vitest";
 import type { Node } from "../../api/types";
 import { NODE } from "./model";
-import { conditionWords, nodeCondition, nodeState, wayWords } from "./state";
+import { conditionWords, nodeCondition, wayWords } from "./state";
 
-const machine = { ...NODE, tokenId: "t" };
+const machine = { ...NODE, tokenId: "t", state: "offline" };
 const phone = { ...NODE, throughGateway: true };
-const online = { ...machine, online: true };
+const online = { ...machine, online: true, state: "online" };
 /** As JSON has it: without the empty list of networks. */
 const down = { code: "tunnel_down", detail: "cvland does not run; start it" } as Node["faults"][number];
 const cut = { code: "network_down", detail: "its interface eth1 is down", networks: ["192.168.1.0/24"] };
 const health = { direct: 6, relayed: 3 } as Node["health"];
 const loss = { what: "192.168.1.0/24", remedy: "switch it on" };
 
-it.each<[string, string, string, Node]>([
-  ["online", "ok: Works", "", online],
-  ["faulty", "bad: Connected, but no packets pass", down.detail, { ...online, faults: [cut, down] }],
-  ["online", "warn: Works in part", cut.detail, { ...online, faults: [cut] }],
-  [
-    "online",
-    "warn: Works in part",
-    "It does not reach db",
-    { ...online, health: { unreached: ["db"] } as Node["health"] },
-  ],
+it.each<[string, string, string, string, Node]>([
+  ["online", "", "ok: Online", "", online],
+  ["faulty", "faulty", "bad: Online, but no packets pass", down.detail, { ...online, faults: [cut, down] }],
+  ["online", "degraded", "warn: Degraded", cut.detail, { ...online, faults: [cut] }],
+  ["online", "degraded", "warn: Degraded", "reach db", { ...online, health: { unreached: ["db"] } as Node["health"] }],
   [
     "device",
+    "config_outdated",
     "warn: Config outdated",
     "Outdated: gateway key, routes.",
     { ...phone, configState: "outdated", configChanges: ["gateway_key", "routes"] },
   ],
-  ["disabled", "off: Disabled", "", { ...phone, configState: "outdated", status: "disabled" }],
-  ["offline", "off: Off", "", { ...machine, faults: [down] }],
-  ["offline", "off: Off", "", { ...NODE, gateway: true }],
-  ["device", "none: Not known: no agent", "", NODE],
-  ["device", "none: Not known by its gateway", "", phone],
-  ["offline", "off: Never connected", "", { ...phone, presenceKnown: true }],
-  ["online", "ok: Connected", "", { ...phone, presenceKnown: true, online: true }],
-  ["disabled", "off: Disabled", "", { ...online, status: "disabled", faults: [down] }],
-])("a node is %s: %s (%s)", (state, said, remedy, node) => {
-  const { tone, text, remedies } = nodeCondition(node);
-  expect([nodeState(node), `${tone}: ${text}`]).toEqual([state, said]);
+  ["disabled", "", "off: Disabled", "", { ...phone, configState: "outdated" }],
+  ["offline", "", "off: Offline", "", { ...machine, faults: [down] }],
+  ["offline", "", "off: Offline", "", { ...NODE, gateway: true }],
+  ["device", "", "none: Unknown: no agent", "", NODE],
+  ["device", "", "none: Unknown: not reported by its gateway", "", phone],
+  ["offline", "", "off: Never connected", "", phone],
+])("a node in the state %s %s is shown as %s", (state, attention, shown, remedy, node) => {
+  const { tone, text, remedies } = nodeCondition({ ...node, state, attention });
+  expect(`${tone}: ${text}`).toBe(shown);
   expect(remedies.join(" ")).toContain(remedy);
   expect(remedies.length > 0).toBe(remedy !== "");
 });
 
 it("a machine that is off calls for help only if it cuts a network off", () => {
-  expect(nodeCondition(machine, [loss])).toEqual({
+  expect(nodeCondition({ ...machine, attention: "outage" }, [loss])).toEqual({
     tone: "bad",
-    text: "Off: no machine reaches 192.168.1.0/24",
+    text: "Offline: no machine reaches 192.168.1.0/24",
     remedies: ["switch it on"],
   });
 });
@@ -54,10 +48,10 @@ it("a machine that is off calls for help only if it cuts a network off", () => {
 it("a machine says since when it is off", () => {
   const now = Date.parse("2026-12-22T12:00:00");
   const seen = { ...machine, lastSeenAt: new Date(now - 60_000).toISOString() };
-  expect(conditionWords(nodeCondition(seen), seen, now)).toBe("Off since 11:59");
-  expect(conditionWords(nodeCondition(machine), machine, now)).toBe("Off");
+  expect(conditionWords(nodeCondition(seen), seen, now)).toBe("Offline since 11:59");
+  expect(conditionWords(nodeCondition(machine), machine, now)).toBe("Offline");
   const gone = { ...seen, tokenId: "", presenceKnown: true };
-  expect(conditionWords(nodeCondition(gone), gone, now)).toBe("Not connected since 11:59");
+  expect(conditionWords(nodeCondition(gone), gone, now)).toBe("Offline since 11:59");
 });
 
 it.each([

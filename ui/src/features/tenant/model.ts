@@ -1,7 +1,6 @@
-/** Tenants: how events change the list, and how they read. */
+/** Tenants: how events change the list. */
 import type { LogEvent, Tenant } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
-import { type Describe, thing, who } from "../sentence";
 
 export const TENANT: Tenant = {
   id: "",
@@ -36,25 +35,4 @@ export const tenantFold: Fold<Tenant> = (items, event) => {
   if (event.node?.created) return counted(items, event, "nodeCount", 1);
   if (event.node?.deleted) return counted(items, event, "nodeCount", -1);
   return items;
-};
-
-export const tenantDescribe: Describe = (event, nameOf) => {
-  const { created, updated, deleted } = event.tenant ?? {};
-  const actor = who(event, nameOf);
-  if (created) {
-    const { tenantId, slug, name } = created;
-    const long = name && name !== slug ? [" (", { quote: name }, ")"] : [];
-    return { tone: "add", parts: [actor, " created tenant ", thing(tenantId, slug), ...long] };
-  }
-  if (updated) {
-    const what = thing(updated.tenantId, nameOf(updated.tenantId));
-    return { tone: "change", parts: [actor, " renamed tenant ", what, " to “", { quote: updated.name ?? "" }, "”"] };
-  }
-  if (deleted) {
-    return {
-      tone: "remove",
-      parts: [actor, " deleted tenant ", thing(deleted.tenantId, nameOf(deleted.tenantId))],
-    };
-  }
-  return undefined;
 };

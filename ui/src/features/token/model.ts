@@ -1,8 +1,7 @@
-/** Registration tokens: how events change the list, and how they read. */
+/** Registration tokens: how events change the list. */
 import type { Refusal, Token } from "../../api/types";
-import { plural, shellWord } from "../../lib/format";
+import { shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
-import { type Describe, thing, who } from "../sentence";
 
 /** Enrols a machine that has the package. The token is in no process's arguments, and only root can read its file. */
 export const enrolCommands = (secret: string) => [
@@ -71,19 +70,4 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (cvlanId) return items.map((item) => (item.cvlanId === cvlanId ? { ...item, status: "cvlan_deleted" } : item));
   const tokenId = event.node?.created?.enrolment?.tokenId;
   return tokenId ? itemChange(items, tokenId, (item) => ({ ...item, uses: item.uses + 1 })) : items;
-};
-
-export const tokenDescribe: Describe = (event, nameOf) => {
-  const { created, deleted } = event.token ?? {};
-  const actor = who(event, nameOf);
-  if (created) {
-    const cvlan = thing(created.cvlanId, nameOf(created.cvlanId));
-    const uses = (created.maxUses ?? 1) === 1 ? "one machine" : plural(created.maxUses, "machine");
-    const note = created.note ? [" (", { quote: created.note }, ")"] : [];
-    return { tone: "add", parts: [actor, ` made a token for ${uses} in `, cvlan, ...note] };
-  }
-  if (deleted) {
-    return { tone: "remove", parts: [actor, " revoked token ", thing(deleted.tokenId, nameOf(deleted.tokenId))] };
-  }
-  return undefined;
 };

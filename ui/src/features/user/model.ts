@@ -1,7 +1,6 @@
-/** Users: how events change the list, how they read, and what the page offers to each role. */
+/** Users: how events change the list and what the page offers to each role. */
 import { USER, type User } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
-import { type Describe, thing, who } from "../sentence";
 
 /** Scope: [tenant id]; "" stands for the users of the whole cluster. */
 export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) => {
@@ -17,30 +16,6 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
     return itemChange(items, userId, (item) => ({ ...item, role, ...stamp(event) }));
   }
   return deleted ? itemRemove(items, deleted.userId) : items;
-};
-
-export const userDescribe: Describe = (event, nameOf) => {
-  const { created, passwordChanged, roleChanged, deleted, sessionEnded } = event.user ?? {};
-  const actor = who(event, nameOf);
-  const whose = (userId: string, what: string) =>
-    userId === actor.id ? [`their own ${what}`] : [`the ${what} of `, thing(userId, nameOf(userId))];
-  if (created) {
-    // "created member bob" would read like a member of the cluster.
-    const user = thing(created.userId, created.name);
-    return { tone: "add", parts: [actor, " created user ", user, ` with the role ${created.role}`] };
-  }
-  if (passwordChanged) {
-    return { tone: "change", parts: [actor, " changed ", ...whose(passwordChanged.userId, "password")] };
-  }
-  if (roleChanged) {
-    const { userId, role } = roleChanged;
-    return { tone: "change", parts: [actor, " changed ", ...whose(userId, "role"), ` to ${role}`] };
-  }
-  if (deleted) {
-    return { tone: "remove", parts: [actor, " deleted user ", thing(deleted.userId, nameOf(deleted.userId))] };
-  }
-  if (sessionEnded) return { tone: "quiet", parts: [actor, " logged out"] };
-  return undefined;
 };
 
 /** The cluster keeps a superadmin: the last one can neither be deleted nor get another role. */

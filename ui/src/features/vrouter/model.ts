@@ -1,10 +1,9 @@
-/** Vrouters, which play the gateways of CVLANs: how events change their list, and how they read. Pure. */
+/** Vrouters, which play the gateways of CVLANs: how events change their list. Pure. */
 import type { Gateway, VRouter } from "../../gen/cvlan/v1/vrouter";
 import type { Tone } from "../../kit/state";
 import { shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove } from "../../live/fold";
 import { hostOf } from "../member/model";
-import { type Describe, thing, who } from "../sentence";
 
 export const VROUTER: VRouter = {
   ...{ id: "", name: "", state: "", endpoint: "", version: "", revision: "0", gateways: 0 },
@@ -44,26 +43,6 @@ export const vrouterFold: Fold<VRouter> = (items, event) => {
 /** The gateways that a vrouter plays. Scope: [vrouter id]. */
 export const vrouterGatewayFold: Fold<Gateway> = (items, event) =>
   event.gateway || event.vrouter || (items.length > 0 && event.cvlan) ? undefined : items;
-
-export const vrouterDescribe: Describe = (event, nameOf) => {
-  const { admitted, joined, updated, removed, drained } = event.vrouter ?? {};
-  const actor = who(event, nameOf);
-  if (admitted) return { tone: "add", parts: [actor, " admitted vrouter ", thing(admitted.vrouterId, admitted.name)] };
-  const at = joined ?? updated;
-  if (at) {
-    const vrouter = thing(at.vrouterId, nameOf(at.vrouterId));
-    const tone = joined ? "add" : "change";
-    return { tone, parts: ["Vrouter ", vrouter, joined ? " joined at " : " is at ", at.endpoint ?? ""] };
-  }
-  if (drained) {
-    const verb = drained.draining ? " drained vrouter " : " let gateways return to vrouter ";
-    return { tone: "change", parts: [actor, verb, thing(drained.vrouterId, nameOf(drained.vrouterId))] };
-  }
-  if (removed) {
-    return { tone: "remove", parts: [actor, " removed vrouter ", thing(removed.vrouterId, nameOf(removed.vrouterId))] };
-  }
-  return undefined;
-};
 
 export type VRouterState = "joined" | "draining" | "expected" | "expired";
 

@@ -5,6 +5,7 @@
 //!  id: SEQ
 //!  event: event        data: JSON                      from the log, in order, none left out that the caller may see
 //!  event: presence     data: {"nodeId","online","faults"}   from the log too, one a node; faults where they have changed
+//!  event: state        data: NodeStateUpdate           with `display`: after the events that may have changed it
 //!  id: SEQ             up to where the reader has seen everything, where the last event was not for it
 //!  :                   every 15 s, so that silence means a dead connection
 //! ```
@@ -24,7 +25,8 @@ use crate::http::negotiation::preferred;
 use crate::http::streamed::{self, Pieces};
 use crate::security::auth::Session;
 use crate::service::event::{ALL, EventQuery, audits, page, scanned};
-use crate::service::{App, Output};
+use crate::service::sentence::{Describer, ShownEvent};
+use crate::service::{App, Output, node_state};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -37,6 +39,7 @@ use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{self, Event};
 use cvlan_raft::HistoryError;
 use http::{HeaderName, HeaderValue, StatusCode, header};
+use serde::Serialize;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,16 +62,32 @@ const LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
+/// `v1::EventList`, whose events may have a sentence.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ShownList {
+    items: Vec<ShownEvent>,
+    next_seq: String,
+}
+
+async fn shown(app: &App, describer: Option<&mut Describer>, event: Event) -> ShownEvent {
+    let sentence = match describer {
+        Some(describer) => Some(describer.describe(app, &event).await),
+        None => None,
+    };
+    ShownEvent { event, sentence }
+}
+
 /// GET /log/events.
 pub async fn answer(c: Call) -> Result<Response, Problem> {
     let mut query = EventQuery::read(&c.query)?;
     let form = preferred(&c.headers, &[STREAM, JSON, LINES]);
     let follow = match c.query.get("follow") {
         None => form == Some(STREAM),
-        Some("" | "true" | "1") => true,
-        Some("false" | "0") => false,
-        Some(_) => return Err(Problem::invalid("query_invalid", "follow is true or false")),
+        Some(_) => c.query.flag("follow")?,
     };
+    let reader = c.caller()?.session.home();
+    let mut describer = c.query.flag("display")?.then(|| Describer::new(reader));
     let since = c.query.get("since").map(time_read).transpose()?;
     if let Some(since_ms) = since {
         let before = c.app.log.seq_at_time(since_ms).await;
@@ -84,18 +103,22 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
             // Where history begins later, the reader goes on with what there is.
             query.from = Seq((last.0 + 1).max(c.app.log.status().history_from));
         }
-        return live(&c, query, named || since.is_some() || last.is_some());
+        return live(&c, query, named || since.is_some() || last.is_some(), describer);
     }
     // Whoever asks for no event by its number gets what there is.
     let begins = if named { 1 } else { c.app.log.status().history_from };
     query.from = query.from.max(Seq(begins));
-    let found = page(&c.app, c.caller()?, &query).await?;
+    let mut found = page(&c.app, c.caller()?, &query).await?;
     let (next, complete_from) = (found.body.next, found.body.complete_from.max(begins));
+    let mut items = Vec::with_capacity(found.body.items.len());
+    for event in std::mem::take(&mut found.body.items) {
+        items.push(shown(&c.app, describer.as_mut(), event).await);
+    }
     let mut response = if form == Some(JSON) {
-        reply::ok(found.map(|p| p.to_proto()))?
+        reply::ok(found.map(|_| ShownList { items, next_seq: next.to_string() }))?
     } else {
-        let mut lines = Vec::with_capacity(found.body.items.len() * 512);
-        for event in &found.body.items {
+        let mut lines = Vec::with_capacity(items.len() * 512);
+        for event in &items {
             serde_json::to_writer(&mut lines, event).map_err(Problem::internal)?;
             lines.push(b'\n');
         }
@@ -142,7 +165,12 @@ fn time_read(text: &str) -> Result<u64, Problem> {
 }
 
 /// `begun`: from where on is said; else from now on.
-fn live(c: &Call, query: EventQuery, begun: bool) -> Result<Response, Problem> {
+fn live(
+    c: &Call,
+    query: EventQuery,
+    begun: bool,
+    describer: Option<Describer>,
+) -> Result<Response, Problem> {
     let caller = c.caller()?;
     let from = if begun { query.from } else { Seq(c.head.seq.0 + 1) };
     if query.id.is_some() || !query.noun.is_empty() {
@@ -164,6 +192,7 @@ fn live(c: &Call, query: EventQuery, begun: bool) -> Result<Response, Problem> {
         told: Seq(from.0.saturating_sub(1)),
         to: query.to,
         pieces,
+        describer,
     };
     tokio::spawn(async move {
         // A reader that did not take the last events asks for them again.
@@ -186,6 +215,8 @@ struct Follower {
     told: Seq,
     to: Seq,
     pieces: Pieces,
+    /// Present if the reader asked for sentences and node states.
+    describer: Option<Describer>,
 }
 
 impl Follower {
@@ -242,20 +273,33 @@ impl Follower {
     async fn events(&mut self) -> Result<String, Problem> {
         let (from, to) = (self.next, self.to);
         let query = EventQuery { from, to, limit: BATCH, noun: ALL.to_owned(), id: None };
-        let head = self.app.log.head().seq;
+        let state = self.app.log.head();
+        let head = state.seq;
         let page = scanned(&self.app, self.session.home(), &query, head).await?;
         let next = if page.next > 0 { page.next } else { to.min(head).0 + 1 };
         self.next = Seq(next.max(from.0));
         let mut piece = String::with_capacity(page.items.len() * 512);
+        let states = match self.describer {
+            Some(_) => node_state::updates(&self.app, &state, &page.items),
+            None => Vec::new(),
+        };
         for mut event in page.items {
             if presence(&self.app.log.head().machine, &event, &mut piece)? {
                 continue;
             }
             self.told = Seq(event.seq);
             show(&mut event);
+            let event = shown(&self.app, self.describer.as_mut(), event).await;
             let data = serde_json::to_string(&event).map_err(Problem::internal)?;
             // Writing into a String cannot fail.
-            let _ = write!(piece, "id: {}\nevent: event\ndata: {data}\n\n", event.seq);
+            let _ = write!(piece, "id: {}\nevent: event\ndata: {data}\n\n", self.told);
+        }
+        for update in states {
+            let data = serde_json::to_string(&update).map_err(Problem::internal)?;
+            let _ = write!(piece, "event: state\ndata: {data}\n\n");
+        }
+        if let Some(describer) = &mut self.describer {
+            describer.next_page((self.next > head).then_some(state));
         }
         // Without data it is no event to the reader, which keeps the number all the same: it need not
         // see again what it has seen, nor have long stretches searched again that are not for it.

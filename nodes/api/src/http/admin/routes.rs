@@ -123,7 +123,7 @@ const LIST_CVLAN: &[&str] = &["limit", "cursor", "q", "sort", "cvlan"];
 const LIST_STATUS: &[&str] = &["limit", "cursor", "q", "sort", "cvlan", "status"];
 const LIST_EXPIRING: &[&str] = &["limit", "cursor", "q", "sort", "status"];
 const EXPORT: &[&str] = &["tenant", "from", "to", "since", "form"];
-const EVENTS: &[&str] = &["from", "since", "to", "limit", "noun", "id", "follow"];
+const EVENTS: &[&str] = &["from", "since", "to", "limit", "noun", "id", "follow", "display"];
 
 /// `METHOD path access (query) request -> answer, audit; |call| what it does`
 macro_rules! routes {
@@ -192,6 +192,7 @@ pub static ROUTES: &[Route] = routes! {
     PATCH "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "NodeUpdateRequest" => "Node" "node.updated" c reply::ok(service::node::update(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
     PUT "/tenants/{t}/nodes/{node}/tags" May(P::NetworkWrite, Tenant), &[], "NodeTagsRequest" => "Node" "node.tags_changed" c reply::ok(service::node::tags(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
     PUT "/tenants/{t}/nodes/{node}/endpoints" May(P::NetworkWrite, Tenant), &[], "NodeEndpointsRequest" => "Node" "node.endpoints_changed" c reply::ok(service::node::endpoints(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
+    GET "/tenants/{t}/nodes/{node}/config" May(P::NetworkRead, Tenant), &["noDns", "ipv4Only"], "" => "DeviceFile" "" c reply::ok(service::device_config::render(&c.head, c.home()?, c.param("node"), &c.query)?);
     PUT "/tenants/{t}/nodes/{node}/config" May(P::NetworkWrite, Tenant), &[], "NodeConfigRequest" => "Node" "node.config_issued" c reply::ok(service::device_config::issue(&c.app, c.caller()?, c.home()?, c.param("node"), c.json()?).await?);
     GET "/tenants/{t}/cvlans/{cvlan}/configs" May(P::NetworkRead, Tenant), &[], "" => "DeviceConfigSummary" "" c reply::ok(service::device_config::summary(&c.head, c.home()?, c.param("cvlan"))?);
     DELETE "/tenants/{t}/nodes/{node}" May(P::NetworkWrite, Tenant), &[], "" => "" "node.deleted" c reply::none(service::node::delete(&c.app, c.caller()?, c.home()?, c.param("node")).await?);

@@ -74,6 +74,37 @@ export interface Node {
    * interface.
    */
   configChanges: string[];
+  /** online, faulty (connected, but no packet passes), offline, disabled, or device (no gateway reports its presence). */
+  state: string;
+  /**
+   * Why the node needs attention; empty if it does not. faulty, outage (it is offline, and a subnet or devices depend on
+   * it), degraded (a warning, or a fault that blocks only some packets), config_outdated.
+   */
+  attention: string;
+}
+
+/** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
+export interface NodeStateUpdate {
+  nodeId: string;
+  /** As in Node. */
+  state: string;
+  attention: string;
+  /** The last event that the values reflect. A list with a later checkpoint supersedes them. */
+  seq: string;
+}
+
+/**
+ * DeviceFile is the response to GET tenants/{t}/nodes/{n}/config. The WireGuard file is before_key, the device's private
+ * key in base64, and after_key.
+ */
+export interface DeviceFile {
+  beforeKey: string;
+  afterKey: string;
+  /** Stands in for the private key if the client does not have it. */
+  keyPlaceholder: string;
+  /** A name that wg-quick and the WireGuard apps accept. */
+  fileName: string;
+  peerCount: number;
 }
 
 /**
@@ -270,6 +301,8 @@ export interface NodeColumns {
   presenceKnown: string;
   /** Node.config_state, followed by Node.config_changes, separated by spaces. */
   configs?: SharedTexts | undefined;
+  states?: SharedTexts | undefined;
+  attentions?: SharedTexts | undefined;
 }
 
 /** SharedTexts is a column of texts that many nodes have in common. */

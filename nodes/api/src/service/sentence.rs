@@ -1,0 +1,96 @@
+//! Adds sentences to events, and looks up the names in them.
+
+use crate::base::problem::Problem;
+use crate::service::App;
+use cvlan_core::State;
+use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::sentence::Names;
+use cvlan_proto::v1::{Event, Sentence};
+use cvlan_raft::Head;
+use serde::Serialize;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Maximum number of reads from the audit view and the log for one page. Further resources get their current name or id.
+const READS_MAX: usize = 1_024;
+
+/// An event as the API shows it. The sentence is no field of `Event`, whose bytes are hashed.
+#[derive(Serialize)]
+pub struct ShownEvent {
+    #[serde(flatten)]
+    pub event: Event,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sentence: Option<Sentence>,
+}
+
+/// Describes the events of one reader, in log order.
+pub struct Describer {
+    /// The reader's tenant, whose quota the lookups use.
+    reader: TenantId,
+    names: Names,
+    /// A state from before the next events. It spares a stream the lookups of a bulk deletion.
+    earlier: Option<Arc<Head<State>>>,
+    reads_left: usize,
+}
+
+impl Describer {
+    pub fn new(reader: TenantId) -> Self {
+        Self { reader, names: Names::default(), earlier: None, reads_left: READS_MAX }
+    }
+
+    /// Begins another page of a stream. `caught_up` is the head, if the reader has received all events up to it.
+    pub fn next_page(&mut self, caught_up: Option<Arc<Head<State>>>) {
+        self.reads_left = READS_MAX;
+        if caught_up.is_some() {
+            (self.earlier, self.names) = (caught_up, Names::default());
+        }
+    }
+
+    pub async fn describe(&mut self, app: &App, event: &Event) -> Sentence {
+        let head = app.log.head();
+        while let Some(id) = self.names.missing(event) {
+            let mut learn =
+                |head: &Head<State>| self.names.learn_unchanged(&head.machine, event, id);
+            if self.earlier.as_deref().is_some_and(&mut learn) || learn(&head) {
+                continue;
+            }
+            let found = self.look_up(app, id, Seq(event.seq)).await;
+            // The events matter more than the names in them.
+            if let Err(problem) = &found {
+                tracing::debug!(code = problem.code, "cannot look up a name for an event");
+                self.reads_left = 0;
+            }
+            let fallback = (!matches!(found, Ok(true))).then_some(&head.machine);
+            self.names.give_up(fallback, event, id);
+        }
+        self.names.describe(event)
+    }
+
+    /// Learns the last name of a resource before an event. Returns false if the log lacks it.
+    async fn look_up(&mut self, app: &App, id: Uuid, before: Seq) -> Result<bool, Problem> {
+        if !self.spend_read() {
+            return Ok(false);
+        }
+        let seqs = app.read_view(self.reader, move |views| views.namings(id, before)).await?;
+        let (mut events, mut is_found) = (Vec::new(), false);
+        for seq in seqs {
+            if is_found || !self.spend_read() {
+                break;
+            }
+            let Some(event) = app.kept_event(seq).await? else { break };
+            is_found = Names::default().learn(&event) == Some(id);
+            events.push(event);
+        }
+        // Oldest first, so that a route has its last router.
+        for event in events.iter().rev() {
+            self.names.learn(event);
+        }
+        Ok(is_found)
+    }
+
+    fn spend_read(&mut self) -> bool {
+        let has_budget = self.reads_left > 0;
+        self.reads_left = self.reads_left.saturating_sub(1);
+        has_budget
+    }
+}

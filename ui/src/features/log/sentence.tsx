@@ -1,0 +1,49 @@
+/** Displays the sentence that the controller sends with an event. */
+import type { LogEvent } from "../../api/types";
+import type { SentencePart } from "../../gen/cvlan/v1/sentence";
+import { thingHref } from "./place";
+
+/** Machines and the cluster act by themselves, so only users and API keys are shown as actors. */
+function actorOf({ sentence }: LogEvent): SentencePart | undefined {
+  const actor = sentence?.actor;
+  return actor?.kind === "user" || actor?.kind === "api_key" ? actor : undefined;
+}
+
+const BY = " · by ";
+
+export function sentenceText(event: LogEvent): string {
+  const actor = actorOf(event);
+  const text = (event.sentence?.parts ?? []).map(({ text }) => text).join("");
+  return actor ? `${text}${BY}${actor.text}` : text;
+}
+
+export function EventSentence({ event }: { event: LogEvent }) {
+  const actor = actorOf(event);
+  return (
+    <>
+      {event.sentence?.parts.map((part, at) => (
+        // biome-ignore lint/suspicious/noArrayIndexKey: the parts of a sentence keep their order
+        <Part key={at} {...{ part, event }} />
+      ))}
+      {actor && (
+        <span className="text-muted">
+          {BY}
+          <Part part={actor} event={event} />
+        </span>
+      )}
+    </>
+  );
+}
+
+/** A resource links to its page, if it has one. */
+function Part({ part, event }: { part: SentencePart; event: LogEvent }) {
+  if (!part.kind) return part.text;
+  if (part.kind === "quote") return <bdi>{part.text}</bdi>;
+  const href = thingHref(part, event);
+  if (!href) return <bdi className="font-semibold">{part.text}</bdi>;
+  return (
+    <a href={href} className="relative z-1 font-semibold hover:text-accent hover:underline">
+      <bdi>{part.text}</bdi>
+    </a>
+  );
+}
