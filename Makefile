@@ -1,4 +1,4 @@
-# One verb each; `make` lists them. Everything is built with one profile (dev), so that nothing is compiled twice.
+# `make` lists the targets. Everything is built with one profile (dev), so that nothing is compiled twice.
 SHELL := /bin/bash
 CARGO ?= cargo
 NPM ?= npm
@@ -7,8 +7,8 @@ TIME ?= 1200
 TIMES ?= 10
 TORTURE = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab torture --seed $(SEED)
 CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab cut --seed $(SEED)
-# True where ui/dist, which git keeps, was built from the sources that are here.
-PAGE_IS_NEW = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
+# Succeeds if the committed ui/dist was built from the current sources.
+UI_IS_CURRENT = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
 # With --workspace every build has the same features: see nodes/features/Cargo.toml.
 BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
 DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
@@ -17,20 +17,20 @@ BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 .DEFAULT_GOAL := help
 .PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen sqlx released ui audit clean
 
-# Each verb works alone in a fresh clone: its prerequisites name all that it needs, also what another verb installs or builds.
+# Each target works in a fresh clone: its prerequisites list everything that it needs.
 
-help: ## list the verbs
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 12
 
 build: ui cc ## build every program into target/debug
 	@$(BUILD_DEMO) --bin cvlan-machine --bin vrouterd --bin vrouterctl
 
-release: ui ## one archive for this computer's system: dist/cvlan-VERSION-linux-ARCH.tar.gz, to be unpacked in /usr/local
+release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's architecture; it unpacks into /usr/local
 	@deploy/tools.sh cc help2man
 	@$(CARGO) build --release --no-default-features $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## packages for Debian, Fedora and their relatives, archives, lists of components and checksums in dist/; VERSION=0.2.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.2.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
@@ -40,10 +40,10 @@ demo: demo-ready ui ## a controller and three machines that ping through the tun
 	@$(BUILD_DEMO)
 	@CLUSTER=$(CLUSTER) deploy/demo.sh
 
-cluster: build ## three controllers on loopback to play with; ONCE=1 exits at the end
+cluster: build ## three controllers on loopback, for experiments; ONCE=1 exits at the end
 	@deploy/cluster.sh
 
-# Before the build: nobody should wait for what cannot be.
+# Checks the demo's requirements before the build, so that it fails early.
 demo-ready: cc
 	@deploy/demo.sh ready
 
@@ -56,21 +56,21 @@ soak: ui cc ## the long campaigns: simulation, updates under systemd, Kubernetes
 t: cc ## the Rust tests of one crate: make t P=core T=part_of_a_name
 	@deploy/test/crate.sh "$(P)" $(T)
 
-stress: ui cc ## repeat tests beside busy loops and pauses: those of changed crates, or P=api T=name, P=ui, P=all; TIMES=10
+stress: ui cc ## repeat tests under CPU load and pauses: those of changed crates, or P=api T=name, P=ui, P=all; TIMES=10
 	@deploy/test/changed.sh "$(TIMES)" "$(P)" $(T)
 
 cc:
 	@command -v $(CARGO) >/dev/null || { echo 'cargo is not on PATH. Install Rust with rustup. Under sudo, run: sudo env PATH="$$PATH" HOME="$$HOME" make $(MAKECMDGOALS)' >&2; exit 1; }
 	@deploy/tools.sh cc
 
-torture: ui ## 100 power cuts of each log store; three real controllers under faults for 20 minutes, and a proof; TIME=seconds, SEED=42, FAILOVER=20
+torture: ui ## 100 power cuts of each log store; three real controllers under faults for 20 minutes, then a consistency check; TIME=seconds, SEED=42, FAILOVER=20
 	@deploy/tools.sh cc ip nft mkfs.ext4
 	@$(CARGO) build --workspace --bins
 	@$(if $(FAILOVER),,$(CUT))
 	@$(TORTURE) --seconds $(TIME) $(if $(FAILOVER),--failover $(FAILOVER))
 	@$(if $(FAILOVER)$(filter-out 1200,$(TIME)),,$(MAKE) --no-print-directory same)
 
-same: ## three seeds of the simulation have the same digests in a debug and in a release build
+same: ## check that three simulation seeds give the same digests in a debug and in a release build
 	@$(CARGO) build --workspace --bin cvlan-sim
 	@$(CARGO) build --release -p cvlan-sim --bin cvlan-sim
 	@$${CARGO_TARGET_DIR:-target}/debug/cvlan-sim same --other $${CARGO_TARGET_DIR:-target}/release/cvlan-sim
@@ -91,27 +91,27 @@ torture-short:
 
 check: ui/node_modules/.stamp ## read-only: formatting, lints, licences, generated files, protocol compatibility
 	@$(CARGO) fmt --all --check
-	@$(PAGE_IS_NEW) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
+	@$(UI_IS_CURRENT) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
 	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
 	@$(CARGO) test -q -p cvlan-proto --test tidy
 	@deploy/test/features.sh
 	@deploy/tools.sh shellcheck
-	@shellcheck -x .ci/run .cargo/*.sh deploy/sqlx.sh deploy/test/*.sh
+	@deploy/test/shellcheck.sh
 	@$(DENY) --log-level error check bans licenses sources
 	@cd ui && $(NPM) run --silent lint && $(NPM) run --silent gen:check
 	@ui/node_modules/.bin/buf lint
 	@ui/node_modules/.bin/buf breaking --against proto/released.binpb
 
-audit: ## known vulnerabilities of what we use (fetches the advisory database)
+audit: ## check the dependencies for known vulnerabilities (fetches the advisory database)
 	@$(DENY) check advisories
 
-fix: ui/node_modules/.stamp ## format and apply what the linters can mend
+fix: ui/node_modules/.stamp ## format and apply the linters' fixes
 	@$(CARGO) fmt --all
 	@$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	@cd ui && $(NPM) run --silent fix
 
-# PostgreSQL's figures are measured by the tests of its view, which have a server, and those of the page in a browser.
-bench: ui/node_modules/.stamp ## figures, one CVLAN_BENCH line each; ONLY=name for one, postgres_view for those of PostgreSQL, page for those of the page
+# The tests of the PostgreSQL view measure its figures, because they start a server. A browser measures those of the web UI.
+bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ONLY=name selects one, postgres_view those of PostgreSQL, page those of the web UI
 	@$(if $(filter-out postgres_view,$(ONLY)),,deploy/tools.sh cc postgres)
 	@$(if $(filter-out postgres_view,$(ONLY)),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --release -p cvlan-projections --lib \
 		figures -- --nocapture --test-threads=1 | grep -E 'CVLAN_BENCH|SKIPPED')
@@ -122,22 +122,22 @@ bench: ui/node_modules/.stamp ## figures, one CVLAN_BENCH line each; ONLY=name f
 sim: ## one simulated history: make sim SEED=42
 	@$(CARGO) run -q -p cvlan-sim -- run --seed $(SEED)
 
-gen: ui/node_modules/.stamp ## generated TypeScript and the released descriptor set
+gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files
 	@cd ui && $(NPM) run --silent gen
 
 sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
 	@CARGO=$(CARGO) deploy/sqlx.sh
 
-released: ui/node_modules/.stamp ## what `buf breaking` compares with; only together with a line in CHANGELOG.md
+released: ui/node_modules/.stamp ## update the baseline of `buf breaking`; needs an entry in CHANGELOG.md
 	@ui/node_modules/.bin/buf build -o proto/released.binpb
 
-ui: ## build the web page into ui/dist, where its sources have changed; git keeps it, so that cargo needs no npm
-	@$(PAGE_IS_NEW) || { $(MAKE) --no-print-directory ui/node_modules/.stamp && cd ui && $(NPM) run --silent build && scripts/sources.sh > dist.sources; }
+ui: ## build the web UI into ui/dist if its sources have changed; it is committed, so that Cargo needs no npm
+	@$(UI_IS_CURRENT) || { $(MAKE) --no-print-directory ui/node_modules/.stamp && cd ui && $(NPM) run --silent build && scripts/sources.sh > dist.sources; }
 
 ui/node_modules/.stamp: ui/package.json ui/package-lock.json
 	@cd ui && $(NPM) ci --no-audit --no-fund --loglevel=error
 	@touch $@
 
-clean: ## remove what was built
+clean: ## remove the build output
 	@$(CARGO) clean
 	@rm -rf ui/node_modules

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Makes a .deb and an .rpm for one or two roles from a release archive: deploy/package/build.sh machine|servers ARCHIVE VERSION OUT [STATIC]
-# Systems without dpkg and rpm get an archive with the programs for machines, static ones if STATIC names their file.
-# Controllers give new machines their packages. So those of every architecture come first, and collect in OUT/install.
-# The same archive and version give the same bytes. RELEASE_KEY=FILE signs the machines' packages.
-# NEXT_KEY=FILE is the key from which machines take later ones. COMPRESSION=1 trades size for time, for tests.
+# Builds .deb and .rpm packages from a release archive: deploy/package/build.sh machine|servers ARCHIVE VERSION OUT [STATIC]
+# `machine` also builds an archive for systems without dpkg and rpm. STATIC is a statically linked program for that archive.
+# The controller's package contains the machine packages, so build those first for every architecture. They collect in OUT/install.
+# The build is reproducible. RELEASE_KEY=FILE signs the machine packages.
+# NEXT_KEY=FILE rotates the key that machines trust for later packages. COMPRESSION=1 trades size for time, for tests.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 roles=$1 archive=$2 version=$3 out=$(mkdir -p "$4/install" && cd "$4" && pwd) static=${5-}
@@ -14,25 +14,25 @@ trap 'rm -rf "$work"' EXIT
 mkdir "$work/archive"
 tar -C "$work/archive" --strip-components=1 -xzf "$archive"
 programs=$work/archive/bin
-# Every date in the packages is that of the archive's files: that of the commit.
+# All timestamps in the packages are the commit's, which the archive's files carry.
 SOURCE_DATE_EPOCH=$(stat -c %Y "$programs/cvlan-api")
 export SOURCE_DATE_EPOCH
 case $(basename "$archive") in
   *x86_64*) deb_arch=amd64 rpm_arch=x86_64 ;;
   *aarch64*) deb_arch=arm64 rpm_arch=aarch64 ;;
-  *) echo "$archive: the name tells no architecture that packages are made for (x86_64, aarch64)" >&2; exit 1 ;;
+  *) echo "$archive: the file name contains no supported architecture (x86_64, aarch64)" >&2; exit 1 ;;
 esac
 objdump=objdump
 [ "$rpm_arch" = "$(uname -m)" ] || objdump=$rpm_arch-linux-gnu-objdump
 libc=$(for program in "$programs"/*; do "$objdump" -T "$program"; done | grep -o 'GLIBC_2\.[0-9]*' | sort -Vu | tail -1 | cut -d_ -f2)
 
 install=$out/install
-# Copies what one role needs of the archive into a tree as it is installed, without completions: their folder differs.
-tree_make() { # NAME UNITS PROGRAMS
+# Copies one package's files from the archive into its tree. Completions follow later, because their directory depends on the format.
+build_tree() { # NAME UNITS PROGRAMS
   local tree=$work/$1 page program unit
   mkdir -p "$tree"/{etc/cvlan,usr/bin,usr/lib/systemd/system,usr/share/man/man1,usr/share/doc/"$1"}
   for program in $3; do
-    # The programs of a machine are one file.
+    # The machine's programs are hard links to one file.
     ln "$programs/$program" "$tree/usr/bin"
     for page in "$work/archive/share/man/man1/$program"{,-*}.1.gz; do
       [ ! -e "$page" ] || install -m 644 "$page" "$tree/usr/share/man/man1"
@@ -52,11 +52,11 @@ tree_make() { # NAME UNITS PROGRAMS
   fi
 }
 
-# `cvlancli update`, and the upgrades that a controller asks for. The links start the units with the machine.
-update_add() { # NAME
+# Adds the updater's launcher and units. The links start the units at boot.
+add_update() { # NAME
   local units=$work/$1/usr/lib/systemd/system
-  install -D -m 755 "$here/update.sh" "$work/$1/usr/lib/cvlan/update"
-  # From now on, `cvlancli update` takes signed packages alone from a controller.
+  install -D -m 755 "$here/launcher.sh" "$work/$1/usr/lib/cvlan/update"
+  # With this key installed, `cvlancli update` accepts only signed packages from a controller.
   if [ -n "${RELEASE_KEY-}" ]; then
     mkdir -p "$work/$1/usr/share/cvlan"
     openssl pkey -in "${NEXT_KEY:-$RELEASE_KEY}" -pubout -out "$work/$1/usr/share/cvlan/release.pub"
@@ -66,7 +66,7 @@ update_add() { # NAME
   ln -s ../cvlan-update.service ../cvlan-upgrade.path "$units/multi-user.target.wants"
 }
 
-completions_add() { # NAME PROGRAMS ZSH-FOLDER
+add_completions() { # NAME PROGRAMS ZSH-DIRECTORY
   local tree=$work/$1 program share=$work/archive/share
   for program in $2; do
     [ ! -e "$share/bash-completion/completions/$program" ] ||
@@ -78,7 +78,7 @@ completions_add() { # NAME PROGRAMS ZSH-FOLDER
   done
 }
 
-deb_make() { # NAME SUMMARY RECOMMENDS
+build_deb() { # NAME SUMMARY RECOMMENDS
   local tree=$work/$1-deb
   cp -a "$work/$1" "$tree"
   mkdir "$tree/DEBIAN"
@@ -101,7 +101,7 @@ END
   dpkg-deb --root-owner-group -Zzstd "-z${COMPRESSION:-6}" -b "$tree" "$out/$1_${version}_$deb_arch.deb" >/dev/null
 }
 
-rpm_make() { # NAME SUMMARY RECOMMENDS
+build_rpm() { # NAME SUMMARY RECOMMENDS
   local tree=$work/$1 spec=$work/$1.spec
   {
     cat <<END
@@ -124,7 +124,7 @@ END
     printf '%%preun\n'; tail -n +2 "$work/$1-scripts/prerm"
     printf '%%postun\n'; tail -n +2 "$work/$1-scripts/postrm"
   } >"$spec"
-  # The programs are stripped already, and compressed man pages have their names.
+  # rpm's post-processing is off: the programs are already stripped, and the man pages compressed.
   rpmbuild --quiet -bb --target "$rpm_arch" "$spec" --define "_topdir $work/rpm" --define "_rpmdir $out" \
     --define '_rpmfilename %{NAME}-%{VERSION}.%{ARCH}.rpm' --define '_buildhost localhost' --define "_binary_payload w${COMPRESSION:-6}.zstdio" \
     --define 'use_source_date_epoch_as_buildtime 1' --define 'clamp_mtime_to_source_date_epoch 1' \
@@ -132,20 +132,20 @@ END
 }
 
 package() { # NAME SUMMARY UNITS PROGRAMS START PURGE RECOMMENDS
-  tree_make "$1" "$3" "$4"
-  [ "$1" != cvlan ] || update_add "$1"
+  build_tree "$1" "$3" "$4"
+  [ "$1" != cvlan ] || add_update "$1"
   "$here/scripts.sh" "$work/$1-scripts" "$3" "$4" "$5" "$6"
   cp -a "$work/$1" "$work/$1-plain"
-  completions_add "$1" "$4" vendor-completions
-  deb_make "$1" "$2" "$7"
+  add_completions "$1" "$4" vendor-completions
+  build_deb "$1" "$2" "$7"
   rm -r "${work:?}/$1"
   mv "$work/$1-plain" "$work/$1"
-  completions_add "$1" "$4" site-functions
-  rpm_make "$1" "$2" "$7"
+  add_completions "$1" "$4" site-functions
+  build_rpm "$1" "$2" "$7"
 }
 
-machine_make() {
-  package cvlan "CVLAN machine: joins a network and follows its controller" \
+build_machine() {
+  package cvlan "CVLAN agent: connects this machine to a WireGuard mesh VPN" \
     "cvland.service cvlan-ctrl.service" "cvland cvlan-ctrl cvlancli" \
     true 'rm -rf /var/lib/cvlan /var/lib/cvland /var/lib/cvlan-update /run/cvlan /etc/cvlan/token /etc/cvlan/machine.env' nftables
   local machine=cvlan-machine-$version-linux-$rpm_arch program
@@ -166,23 +166,23 @@ machine_make() {
   [ -z "${RELEASE_KEY-}" ] || for package in "$install/cvlan.$rpm_arch."{deb,rpm}; do "$here/sign.sh" "$package"; done
 }
 
-servers_make() {
+build_servers() {
   local sums
   sums=$(cd "$install" && sha256sum -- cvlan.*.{deb,rpm,tar.gz})
   basename "$archive" | sed 's/^cvlan-//; s/-linux-.*//' >"$install/version"
   SUMS=$sums perl -pe 's/\@SUMS\@/$ENV{SUMS}/' "$here/machine.sh" >"$install/machine.sh"
-  package cvlan-controller "CVLAN controller, and cvlanctl to manage it" \
+  package cvlan-controller "CVLAN controller for a self-hosted WireGuard mesh VPN, with cvlanctl" \
     "cvlan-api.service" "cvlan-api cvlanctl" \
-    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: set the controller up with: cvlan-api setup NAME, the name by which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
-    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: /var/lib/cvlan-api stays, because it has the keys of the cluster; delete it, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d by hand" >&2' ""
+    'if [ ! -e /etc/cvlan/api.env ]; then echo "cvlan: to set up the controller, run: cvlan-api setup NAME. NAME is the DNS name or address at which machines reach it. If you have a backup, run cvlan-api restore first" >&2; false; elif [ ! -e /var/lib/cvlan-api ]; then echo "cvlan: the settings in /etc/cvlan/api.env are ready; restore a backup first, or start a new controller with: systemctl enable --now cvlan-api" >&2; false; fi' \
+    '[ ! -e /var/lib/cvlan-api ] || echo "cvlan-controller: kept /var/lib/cvlan-api, because it contains the cluster keys; to remove everything, delete it, /etc/cvlan/api.env and /etc/systemd/system/cvlan-api.service.d" >&2' ""
   package cvlan-gateway "CVLAN gateway for phones and other devices without an agent" \
     "vrouterd.service" "vrouterd vrouterctl" \
-    '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway starts with settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \
+    '[ -e /etc/cvlan/vrouter.env ] || echo "cvlan: the gateway needs settings in /etc/cvlan/vrouter.env; cvlanctl vrouter add NAME prints them" >&2' \
     'rm -rf /var/lib/cvlan-vrouter /var/lib/private/cvlan-vrouter /etc/cvlan/vrouter.env' ""
 }
 
 case $roles in
-  machine) machine_make ;;
-  servers) servers_make ;;
-  *) echo "machine or servers, not $roles" >&2; exit 2 ;;
+  machine) build_machine ;;
+  servers) build_servers ;;
+  *) echo "unknown role $roles: use machine or servers" >&2; exit 2 ;;
 esac

@@ -1,14 +1,14 @@
 #!/bin/sh
-# Installs CVLAN on this machine and joins a network. `cvlanctl token create --install` prints the line that calls it, with
-# the controller's URL and this script's text as arguments, and the token on standard input.
+# Installs CVLAN on this machine and joins a network. `cvlanctl token create --install` prints the install command that runs
+# it. The arguments are the controller's URL and this script's text. The token is on standard input.
 set -eu
 url=$1
 fail() { echo "cvlan: $*" >&2; exit 1; }
 # Seconds to wait for another package manager, such as unattended-upgrades at the first boot.
 lock_wait=900
-read -r token || fail "no token came through the pipe; copy the whole line"
+read -r token || fail "there is no token on standard input; copy the whole install command"
 if [ "$(id -u)" != 0 ]; then
-  { [ $# -ge 2 ] && command -v sudo >/dev/null; } || fail "run this line as root"
+  { [ $# -ge 2 ] && command -v sudo >/dev/null; } || fail "run the install command as root"
   # sudo clears the environment and logs its arguments, so the token and the proxy go through the pipe.
   printf '%s\n' "$token" "${https_proxy:-${HTTPS_PROXY-}}" "${no_proxy:-${NO_PROXY-}}" | sudo sh -c "$2" cvlan "$url"
   exit
@@ -16,16 +16,16 @@ fi
 if read -r proxy && read -r exceptions && [ -n "$proxy" ]; then export https_proxy="$proxy" no_proxy="$exceptions"; fi
 
 # Without the package, no agent would ever remove the token.
-give_up() { rm -f /etc/cvlan/token; fail "$@"; }
+abort() { rm -f /etc/cvlan/token; fail "$@"; }
 # Runs dpkg or rpm, and repeats that while another process holds the package database's lock.
 install_package() {
   waited=0
   until output=$(LC_ALL=C DEBIAN_FRONTEND=noninteractive "$@" 2>&1 >/dev/null); do
     case $output in
       *'locked by another process'* | *'transaction lock'*'temporarily unavailable'*) ;;
-      *) echo "$output" >&2; give_up "$1 could not install the package" ;;
+      *) echo "$output" >&2; abort "$1 could not install the package" ;;
     esac
-    [ $waited -lt $lock_wait ] || give_up "another package manager has run for $lock_wait seconds; run this line again when it has finished"
+    [ $waited -lt $lock_wait ] || abort "another package manager has run for $lock_wait seconds; run the install command again when it has finished"
     [ $waited -gt 0 ] || echo "cvlan: waiting for another package manager, for up to $lock_wait seconds" >&2
     sleep 2
     waited=$((waited + 2))
@@ -36,30 +36,31 @@ install_package() {
 if command -v dpkg >/dev/null; then kind=deb; elif command -v rpm >/dev/null; then kind=rpm; else kind=tar.gz; fi
 name=cvlan.$(uname -m).$kind
 sum=$(printf %s "@SUMS@" | sed -n "s/  $name\$//p")
-[ -n "$sum" ] || fail "the controller has no package for this machine ($name); see README.md for other ways to install"
+[ -n "$sum" ] || fail "the controller has no package for this machine ($name); see README.md for other installation methods"
 
 # A machine that has left its CVLAN has no node.
 node() { cvlan-ctrl status -o json 2>/dev/null | sed -n 's/^  "node_id": "\(.*\)",$/\1/p'; }
 before=$(node)
-# The node of a machine that has left stays on the controller, with the machine's WireGuard key.
+# The node of a machine that has left remains on the controller, and still holds the machine's WireGuard key.
+# The installed version may be a released one, which reports this only as text.
 if [ -z "$before" ] && cvlan-ctrl status 2>/dev/null | grep -qE 'has left its CVLAN|wg_key_in_use'; then rm -f /var/lib/cvland/wg.key; fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-# The controller's certificate is not known here yet. The hash is: this script came with it.
+# This machine does not trust the controller's certificate yet. The hash in this script authenticates the download.
 curl -fsSk "$url/install/$name" -o "$work/$name"
-echo "$sum  $work/$name" | sha256sum -c >/dev/null 2>&1 || fail "$name is not the one that the controller has; try again"
+echo "$sum  $work/$name" | sha256sum -c >/dev/null 2>&1 || fail "$name has the wrong checksum; try again"
 
 mkdir -p /etc/cvlan
-# The mode of an older file would stay.
+# An existing file would keep its permissions.
 rm -f /etc/cvlan/token
 (umask 077 && printf '%s\n' "$token" >/etc/cvlan/token)
-# The services do not have the variables of this shell, and need the proxy that curl has used.
+# The services do not inherit this shell's environment, and need the proxy that curl has used.
 proxy=${https_proxy:-${HTTPS_PROXY-}} settings=/etc/cvlan/machine.env
 case $proxy in '' | *://*) ;; *) proxy=http://$proxy ;; esac
 if [ -n "$proxy" ] && ! grep -sqi '^[a-z]*_proxy=' $settings; then
   (umask 077 && printf '\nHTTPS_PROXY=%s\nNO_PROXY=%s\n' "$proxy" "${no_proxy:-${NO_PROXY-}}" >>$settings)
   chmod go= $settings
-  echo "cvlan: the proxy of this shell is now in $settings" >&2
+  echo "cvlan: saved this shell's proxy in $settings" >&2
 fi
 case $kind in
   deb) install_package dpkg --force-confold -i "$work/$name" ;;
@@ -67,15 +68,15 @@ case $kind in
   rpm) install_package rpm -U --nosignature --replacepkgs "$work/$name" ;;
   tar.gz)
     tar -C /usr/local --strip-components=1 -xzf "$work/$name"
-    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd does not run here: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
+    [ -d /run/systemd/system ] || fail "the programs are in /usr/local/bin; systemd is not running: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
     systemctl daemon-reload && systemctl enable -q cvland cvlan-ctrl ;;
 esac
-# `cvlancli update` needs it for the way back.
+# `cvlancli update` needs this package for a rollback.
 [ $kind = tar.gz ] || install -D -m 600 "$work/$name" /var/lib/cvlan-update/installed
-[ -d /run/systemd/system ] || fail "the package is installed; systemd does not run here: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
+[ -d /run/systemd/system ] || fail "the package is installed; systemd is not running: start cvland, then cvlan-ctrl --token-file /etc/cvlan/token"
 # The package has started nothing if policy-rc.d forbids that.
 [ $kind = tar.gz ] || systemctl start cvlan-upgrade.path || true
-# The service is ready when the machine is registered. If it is refused, its status has the reason.
+# The service becomes ready once the machine is registered. If registration fails, the status shows the reason.
 systemctl restart cvland cvlan-ctrl 2>/dev/null || { cvlancli status >&2; fail "this machine did not join"; }
 for _ in 1 2 3 4 5 6 7 8 9 10; do
   if cvlan-ctrl status --check >/dev/null 2>&1; then break; fi
@@ -83,9 +84,9 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
 done
 cvlancli status
 if [ -n "$before" ] && [ "$(node)" = "$before" ]; then
-  echo "cvlan: this machine is the same node as before. A token does not move it to another CVLAN; for that, run cvlancli leave --yes, then a new line" >&2
+  echo "cvlan: this machine keeps its node, because a token does not move it to another CVLAN. To move it, run cvlancli leave --yes, then a new install command" >&2
 fi
 cvlan-ctrl status -o json | grep -q '"connected": true' || fail "this machine is not connected"
-# A machine that was registered before would keep a new token for some more seconds.
+# An already registered machine would keep the new token for a few more seconds.
 rm -f /etc/cvlan/token
-cvlan-ctrl status -o json | grep -q '"data_plane": "[^"]' || fail "this machine has joined, but its tunnel does not run; settings are in /etc/cvlan/machine.env"
+cvlan-ctrl status -o json | grep -q '"data_plane": "[^"]' || fail "this machine has joined, but its tunnel is down; settings are in /etc/cvlan/machine.env"

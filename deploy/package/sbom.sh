@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lists what the programs of each package are made of, in CycloneDX's format: deploy/package/sbom.sh VERSION OUT [STATIC]
-# The same commit and version give the same bytes. If STATIC is not empty, the machine's programs contain the C library.
+# Writes a CycloneDX software bill of materials for each package: deploy/package/sbom.sh VERSION OUT [STATIC]
+# The output is reproducible. If STATIC is not empty, the machine's programs include the C library.
 set -euo pipefail
 version=$1 out=$(mkdir -p "$2" && cd "$2" && pwd) static=${3-}
 umask 022
@@ -9,13 +9,13 @@ trap 'rm -rf "$work"' EXIT
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 
-# cargo-cyclonedx writes a file beside each Cargo.toml, so it gets a copy. It names local crates by their folders.
+# cargo-cyclonedx writes a file beside each Cargo.toml, so it runs on a copy. It identifies local crates by their paths.
 mkdir "$work/tree"
 git archive HEAD | tar -C "$work/tree" -x
 (cd "$work/tree" && cargo cyclonedx -q --format json --spec-version 1.5 --no-default-features --no-build-deps)
 crate() { sed "s|path+file://$work/tree|path+file:///cvlan|g" "$work/tree/$1.cdx.json"; }
 
-# The web page is part of cvlan-api: the packages that its sources import, and all that these need.
+# cvlan-api embeds the web UI: the npm packages that it imports, and their dependencies.
 imports=$(cd "$work/tree/ui/src" && grep -rhoE --include=*.{ts,tsx,css} --exclude=*.test.ts '(from|@import) "[@a-z][^"]*";$' . | cut -d'"' -f2 | sort -u)
 page() {
   jq --arg imports "$imports" '.packages as $all
@@ -26,14 +26,14 @@ page() {
       | .purl = .["bom-ref"])}' "$work/tree/ui/package-lock.json"
 }
 
-# A static program contains the C library of the computer that built it.
+# A static program contains the build host's C library.
 libc() {
   [ -n "$static" ] || { echo '{}'; return; }
   jq -n --arg version "$(getconf GNU_LIBC_VERSION | cut -d' ' -f2)" '{components: [{type: "library", "bom-ref": "pkg:generic/glibc@\($version)",
     name: "glibc", $version, scope: "optional", description: "Part of the static programs alone", licenses: [{expression: "LGPL-2.1-or-later"}], purl: "pkg:generic/glibc@\($version)"}]}'
 }
 
-# Joins the lists of all parts of a package into one.
+# Merges the lists of a package's components.
 package() { # NAME, parts on standard input
   jq -s --arg name "$1" --arg version "$version" '.[0] as $first | {
     bomFormat: "CycloneDX", specVersion: "1.5", version: 1,

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Writes the scripts that dpkg and rpm run around a package's files: deploy/package/scripts.sh OUT UNITS PROGRAMS START PURGE
-# START is a shell condition: the units start after the first installation only if it holds. PURGE is a shell command.
-# dpkg calls a script with a word ("configure", "remove", "purge"), rpm with the number of versions that stay.
+# Writes the maintainer scripts for dpkg and rpm: deploy/package/scripts.sh OUT UNITS PROGRAMS START PURGE
+# START is a shell condition for starting the units after the first installation. PURGE is a shell command.
+# dpkg passes an action ("configure", "remove", "purge"). rpm passes the number of versions that remain installed.
 set -euo pipefail
 out=$1 units=$2 programs=$3 start=$4 purge=$5
 mkdir -p "$out"
@@ -11,7 +11,7 @@ policy_function() {
   cat <<'END'
 is_allowed() { # UNIT ACTION
   [ -x /usr/sbin/policy-rc.d ] || return 0
-  # An administrator has asked for this update, and its health check needs the installed version to run.
+  # An administrator has requested this update, and its health check needs the installed version to run.
   [ ! -e /var/lib/cvlan-update/trial ] || case $1 in cvland.* | cvlan-ctrl.*) return 0 ;; esac
   verdict=0
   /usr/sbin/policy-rc.d "$1" "$2" || verdict=$?
@@ -27,11 +27,23 @@ cat >"$out/preinst" <<END
 units="$units"
 END
 cat >>"$out/preinst" <<'END'
-# An upgrade leaves services off that are off now. rpm counts the versions that will be there.
+# An upgrade does not start services that are stopped.
 case "$1" in upgrade | [2-9]) ;; *) exit 0 ;; esac
+END
+case $units in *cvlan-ctrl*)
+  cat >>"$out/preinst" <<'END'
+# The shell updater of version 0.2 saves no copy of itself. It has to finish its update after a reboot, because the
+# programs of this package may be broken.
+saved=/usr/lib/cvlan/updater
+if [ -e /var/lib/cvlan-update/trial ] && [ ! -e $saved/cvlancli ] && [ ! -e $saved/update ]; then
+  mkdir -p $saved && cp /usr/lib/cvlan/update $saved/update.new && sync $saved/update.new && mv $saved/update.new $saved/update
+fi
+END
+esac
+cat >>"$out/preinst" <<'END'
 [ -d /run/systemd/system ] || exit 0
 for unit in $units; do
-  # A service that has failed may start with the new version.
+  # A failed service may work with the new version.
   if [ "$(systemctl is-active "$unit")" = inactive ]; then touch "/run/$unit.off"; else rm -f "/run/$unit.off"; fi
 done
 exit 0
@@ -44,9 +56,9 @@ units="$units" programs="$programs"
 $(policy_function)
 END
 cat >>"$out/postinst" <<'END'
-# dpkg names the version from which it upgrades, also after a removal.
+# dpkg passes the previous version, also after a removal.
 case "$1:$2" in configure: | 1:) first=yes ;; configure:* | [2-9]:*) first= ;; *) exit 0 ;; esac
-# systemd and the shell prefer what the release archive has put into /usr/local, and would run the old programs.
+# Files from the release archive in /usr/local take precedence, so systemd and the shell would run the old programs.
 set --
 for unit in $units; do set -- "$@" "lib/systemd/system/$unit"; done
 for program in $programs; do set -- "$@" "bin/$program"; done
@@ -54,12 +66,12 @@ for file in "$@"; do
   file=/usr/local/$file
   [ -f "$file" ] || continue
   mv "$file" "$file.old"
-  echo "cvlan: $file was installed from an archive; it is now $file.old" >&2
+  echo "cvlan: $file was installed from an archive; renamed it to $file.old" >&2
 done
 END
 case $units in *cvlan-api*)
   cat >>"$out/postinst" <<'END'
-# The command prints the reason if the service has to stay with root.
+# The command prints the reason if the service has to keep running as root.
 [ -e /etc/systemd/system/cvlan-api.service.d/10-user.conf ] || /usr/bin/cvlan-api service-user || true
 END
 esac
@@ -77,8 +89,8 @@ for unit in $units; do
   if systemctl is-active -q "$unit"; then action=restart; elif systemctl is-enabled -q "$unit"; then action=start; else continue; fi
   if is_allowed "$unit" $action; then set -- "$@" "$unit"; fi
 done
-# The old programs have run until now, so traffic stops only for the restart. Waiting for a service that does not get
-# ready would hold the package manager.
+# The old programs are still running, so traffic stops only during the restart. With --no-block, a service that never
+# becomes ready cannot block the package manager.
 [ $# = 0 ] || systemctl --no-block restart "$@" || true
 END
 
@@ -99,7 +111,10 @@ END
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
 stop_units cvlan-upgrade.path
-# The names would lead to machines that are unreachable.
+# After a reboot, an interrupted update would install the package again.
+rm -rf /usr/lib/cvlan/updater /usr/local/lib/systemd/system/cvlan-update.service \
+  /usr/local/lib/systemd/system/multi-user.target.wants/cvlan-update.service || true
+# Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true
 END
 esac

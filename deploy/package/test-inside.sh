@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Runs in a copy of a computer that has the release archive in /usr/local, and the packages in /tmp: see test.sh.
+# Runs in an overlay that has the release archive in /usr/local, and the packages in /tmp. See test.sh.
 set -euo pipefail
 trap 'echo "line $LINENO: $BASH_COMMAND" >&2' ERR
 cd /tmp
 has() { [ -e "$1" ]; }
 lacks() { [ ! -e "$1" ]; }
-names_add() { printf '# BEGIN cvlan0 - names of a CVLAN, kept by cvlan-ctrl\n10.20.0.3 db.office.internal\n# END cvlan0\n' >>/etc/hosts; }
+add_hosts_block() { printf '# BEGIN cvlan0 - names of a CVLAN, kept by cvlan-ctrl\n10.20.0.3 db.office.internal\n# END cvlan0\n' >>/etc/hosts; }
 mkdir -p /var/lib/cvlan /var/lib/cvlan-api
-names_add
+add_hosts_block
 
 # dpkg: first installation, upgrade, removal, purge.
-for package in cvlan cvlan-controller cvlan-gateway; do dpkg -i ${package}_1.0_*.deb >/dev/null 2>>said; done
-grep -q 'cvlan-api setup NAME' said
+for package in cvlan cvlan-controller cvlan-gateway; do dpkg -i ${package}_1.0_*.deb >/dev/null 2>>stderr.log; done
+grep -q 'cvlan-api setup NAME' stderr.log
 getent passwd cvlan-api >/dev/null
 grep -qx User=cvlan-api /etc/systemd/system/cvlan-api.service.d/10-user.conf
 for program in cvland cvlanctl vrouterd; do
@@ -26,7 +26,7 @@ has /etc/systemd/system/multi-user.target.wants/cvland.service
 lacks /etc/systemd/system/multi-user.target.wants/cvlan-api.service
 rm /etc/systemd/system/multi-user.target.wants/cvland.service
 dpkg -i cvlan_1.1_*.deb >/dev/null
-lacks /etc/systemd/system/multi-user.target.wants/cvland.service # an upgrade does not start what was switched off
+lacks /etc/systemd/system/multi-user.target.wants/cvland.service # an upgrade does not enable a disabled unit
 grep -q db.office.internal /etc/hosts
 dpkg -r cvlan >/dev/null
 lacks /usr/bin/cvland
@@ -37,15 +37,15 @@ lacks /var/lib/cvlan
 has /var/lib/cvlan-api
 
 # rpm: the same scripts, called with numbers. The block has lost its last line, and an administrator's entry follows.
-names_add
+add_hosts_block
 sed -i 's/^# END cvlan0$/192.0.2.7 ldap.example/' /etc/hosts
-# RPM 6 has this default. The commands are those of the install command and of the update.
+# This is the default of RPM 6. The rpm commands come from the install script and from the updater.
 mkdir -p /etc/rpm && echo '%_pkgverify_level all' >/etc/rpm/macros.verify
 if rpm -i --nodeps cvlan-1.0.*.rpm 2>/dev/null; then echo "rpm accepts an unsigned package" >&2; exit 1; fi
 rpm_of() { grep -o 'rpm -U [^"]*' "$1"; }
 $(rpm_of /tmp/machine.sh) --nodeps cvlan-1.0.*.rpm
 has /etc/systemd/system/multi-user.target.wants/cvland.service
-$(rpm_of /usr/lib/cvlan/update) --nodeps cvlan-1.1.*.rpm
+$(rpm_of /tmp/linux.rs) --nodeps cvlan-1.1.*.rpm
 cvland --version | grep -q '^cvland '
 has /etc/systemd/system/multi-user.target.wants/cvland.service
 grep -q db.office.internal /etc/hosts

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 
 crates=$(cargo tree --workspace --depth 0 --prefix none | cut -d' ' -f1 | grep -vx 'cvlan-features\|')
 crate=$(grep -xF -e "$1" -e "cvlan-$1" <<<"$crates") ||
-  { echo "P=$1 names no crate. Choose from: $(xargs <<<"${crates//cvlan-/}")" >&2; exit 2; }
+  { echo "P=$1 is not a crate. Choose from: $(xargs <<<"${crates//cvlan-/}")" >&2; exit 2; }
 deploy/test/install.sh cargo-nextest
 profile=default
 case $crate in

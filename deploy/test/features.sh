@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 features() { cargo tree --prefix none --format '{p} [{f}]' "$@" | sed 's/ (\*)$//; /^$/d' | LC_ALL=C sort -u; }
 all=$(features --workspace --edges normal,build,dev)
 failed=0
-compare() { # a command, the arguments of `cargo tree` for it
+compare() { # COMMAND CARGO-TREE-ARGUMENT…
   local differing
   differing=$(features "${@:2}" | LC_ALL=C comm -23 - <(echo "$all"))
   [ -n "$differing" ] || return 0

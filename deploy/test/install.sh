@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the test tools that Debian does not package into the user's cache: deploy/test/install.sh cargo-nextest step-ca …
-# With micromamba it takes conda-forge's builds. Without it, it compiles them, which adds some minutes once.
+# With micromamba it uses conda-forge's builds. Without it, it compiles them, which adds some minutes once.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . deploy/test/lib.sh
@@ -30,7 +30,7 @@ go_with_toolchains() {
 from_go() { # [FLAG…] PACKAGE
   local go
   go=$(go_with_toolchains)
-  # Without optimisation and debug information it compiles sooner.
+  # Without optimisation and debug information it compiles faster.
   (cd "$TOOLS" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=$TOOLS/bin "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
 }
 
@@ -69,6 +69,6 @@ for program in "$@"; do
     kubernetes-validate) install_python ;;
     debian) install_debian ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
-    *) echo "$0 does not know $program" >&2; exit 2 ;;
+    *) echo "$0: unknown tool $program" >&2; exit 2 ;;
   esac
 done

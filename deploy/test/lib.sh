@@ -1,8 +1,8 @@
-# shellcheck shell=bash disable=SC2034
+# shellcheck shell=bash disable=SC2034 # the scripts that source this file use its variables
 # Shared by the test scripts.
 
-# The limit of every wait, in seconds. Only a broken product reaches it, also on a busy machine.
-PATIENCE=300
+# The timeout of every wait, in seconds. Only a broken product reaches it, even on a busy host.
+WAIT_TIMEOUT=300
 # Downloaded tools outlive the checkout.
 TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/cvlan/tools
 export PATH=$TOOLS/bin:$PATH:/usr/sbin:/sbin

@@ -9,7 +9,7 @@ programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/soak-logs
 export CVLAN_SOAK=1
 
-everything='Cargo.toml Cargo.lock rust-toolchain.toml proto/build.rs proto/cvlan proto/src core'
+common='Cargo.toml Cargo.lock rust-toolchain.toml proto/build.rs proto/cvlan proto/src core'
 controller='raft projections nodes/api/src'
 machine='nodes/client/src nodes/link nodes/notify nodes/system nodes/tunnel'
 declare -A sources=(
@@ -31,7 +31,7 @@ stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 5; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 75; }
 
 # shellcheck disable=SC2086 # lists of paths
-digest() { git ls-tree -r HEAD -- $everything ${sources[$1]} | sha256sum; }
+digest() { git ls-tree -r HEAD -- $common ${sources[$1]} | sha256sum; }
 
 stages_select simulation rust browser fleet kubernetes cuts torture
 if [ -n "${RECORD-}" ]; then

@@ -85,7 +85,7 @@ stage_tools() {
 
 stage_compile() { cargo build --workspace --bins --tests --examples; }
 
-# Installs and compiles side by side. Ends the run if either fails.
+# Installs and compiles in parallel. Exits if either fails.
 stages_prepare() {
   stage tools &
   stage compile &
@@ -95,7 +95,7 @@ stages_prepare() {
   [ -z "$(stages_failed tools compile)" ] || { selected="tools compile"; stages_report; exit 1; }
 }
 
-# Runs the script's stages in lanes. The stages of one lane run in turn, and the lanes side by side.
+# Runs the script's stages in lanes. The stages of one lane run sequentially, and the lanes in parallel.
 lane() { # STAGE…
   local name
   for name in "$@"; do [[ " ${selected:?} " != *" $name "* ]] || stage "$name"; done &

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a command several times on a machine that is busy and that pauses: deploy/test/stress.sh TIMES COMMAND…
+# Runs a command several times under CPU load and random pauses: deploy/test/stress.sh TIMES COMMAND…
 # Two busy loops run beside it. Every 4 to 12 s all its processes are frozen for a second, unless PAUSES=0.
 set -euo pipefail
 times=$1; shift

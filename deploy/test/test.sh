@@ -8,7 +8,7 @@ programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 stage_rust() { nextest default --workspace -E 'not package(cvlan-sim)'; }
-# It only computes, so it takes the processor time that the others leave.
+# The simulation is CPU-bound, so it uses the time that the other stages leave idle.
 stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim; }
 stage_doctests() { cargo test -q --workspace --doc; }
 stage_vitest() { cd ui && npm run --silent test; }

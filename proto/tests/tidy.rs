@@ -346,7 +346,7 @@ const FLOORS: [Floors; 9] = [
     },
     Floors {
         sources: "nodes/client/src",
-        floors: &[&["userspace"], &["cvland"], &["ctrl"], &["tool"]],
+        floors: &[&["update", "userspace"], &["cvland"], &["ctrl"], &["tool"]],
         upward_max: 0,
         circle_max: 1,
     },

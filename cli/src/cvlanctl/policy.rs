@@ -95,7 +95,7 @@ Example of a file:
     /// Keep a change that was made with --confirm-within, before its timer rolls it back
     Confirm {
         /// Roll the change back at once instead
-        #[arg(long, visible_alias = "rollback")]
+        #[arg(long = "rollback", visible_alias = "take-back")]
         take_back: bool,
         /// Accepted for scripts; this command has no prompt
         #[arg(short = 'y', long = "yes")]

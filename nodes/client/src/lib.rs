@@ -27,6 +27,7 @@
 pub mod ctrl;
 pub mod cvland;
 pub mod tool;
+pub mod update;
 pub mod userspace;
 
 // `vrouterd` takes these from here.

@@ -123,21 +123,24 @@ end: come through the CVLAN instead.")]
     },
     /// Show the settings that cvlan-ctrl and cvland run with
     Config,
-    /// Install the version that the controller has, and go back by itself if the machine does not connect
+    /// Install the version that the controller has, and roll back if the health check fails
     #[command(after_help = "\
 Examples:
   sudo cvlancli update                        the package that the controller has
   sudo cvlancli update cvlan_0.2.1_amd64.deb  this one
 
-The new version stays if the machine is connected for 10 seconds, and a peer that answered before
-answers again. Otherwise the old version comes back with its state, also if the machine restarts
-meanwhile. Connections through the tunnel go on.")]
+The health check passes if the machine is connected for 10 seconds, and a peer that replied before
+the update replies again. Otherwise the old version and its state are restored, also after a reboot.
+Connections through the tunnel stay open.")]
     Update {
         /// A package of this machine's kind: .deb or .rpm
         package: Option<PathBuf>,
         /// Install what a controller asks for; systemd calls this
         #[arg(long, hide = true, conflicts_with = "package")]
         asked: bool,
+        /// Run the updater in this process; the launcher of every later version relies on this flag
+        #[arg(long, hide = true, conflicts_with = "asked")]
+        run: bool,
     },
     /// Take this machine out of its CVLAN: tunnel, names and certificate go
     #[command(after_help = "\
@@ -168,6 +171,9 @@ pub(crate) fn main() -> ExitCode {
     // Ends the process if the shell asks for completions.
     CompleteEnv::with_factory(Cli::command).complete();
     let cli: Cli = cvlan_link::settings::parse();
+    if let Command::Update { run: true, package, .. } = &cli.command {
+        return update::run_updater(package.as_deref());
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&error.into()),
@@ -198,7 +204,7 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Netcheck => netcheck::run(&daemon, output).await?,
         Command::Exit { name } => exit::run(&daemon, name.as_deref(), output).await?,
         Command::Config => settings::show(&daemon, output).await?,
-        Command::Update { asked: true, .. } => update::run_asked(&daemon).await?,
+        Command::Update { asked: true, .. } => update::run_requested(&daemon).await?,
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,
         Command::Leave { yes } => return leave(&daemon, yes).await,
         Command::Debug => debug::show(&daemon).await?,

@@ -77,7 +77,7 @@ pub(crate) async fn watch(
                 };
             }
             now.ipv6_off = is_ipv6_off.then_some(true);
-            found.extend(shared.upgrade.fault());
+            found.extend(shared.upgrade.faults());
             now.faults = faults.update(found, Instant::now());
         } else {
             unanswered += 1;

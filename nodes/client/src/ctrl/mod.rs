@@ -36,7 +36,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
-use upgrade::UpgradeWish;
+use upgrade::UpgradeRequest;
 use uuid::Uuid;
 
 pub use exit::exit_choose;
@@ -84,7 +84,7 @@ pub(crate) struct Shared {
     /// Why no controller knows which networks this machine offers.
     offers_trouble: RefCell<Option<Warning>>,
     /// The version that an administrator wants this machine to have.
-    upgrade: UpgradeWish,
+    upgrade: UpgradeRequest,
     /// The machine is to leave its network.
     leaving: Notify,
 }

@@ -6,7 +6,7 @@ use super::status::{self, Status};
 use super::{
     Question, Shared, controllers, exit, health, offers, online, public_status, token_file,
 };
-use crate::ctrl::upgrade::UpgradeWish;
+use crate::ctrl::upgrade::UpgradeRequest;
 use anyhow::{Context, Result, bail};
 use cvlan_core::name::{TEXT_MAX, secret_pasted, text_shown};
 use cvlan_link::controller::ControllerClient;
@@ -347,7 +347,7 @@ async fn follow_until_gone(
         is_ipv6_off: Cell::new(ipv6_off.is_some()),
         names_trouble: RefCell::default(),
         offers_trouble: RefCell::default(),
-        upgrade: UpgradeWish::new(&settings.state_dir),
+        upgrade: UpgradeRequest::new(&settings.state_dir),
         leaving: Notify::new(),
     };
     let mut cvland = CvlandClient {

@@ -1,153 +1,160 @@
-//! `cvlancli update`: the package that the controller has for this machine, and back to the old one if the
-//! machine does not connect with it.
+//! `cvlancli update`: downloads the controller's package for this machine, and starts the updater (`update/`).
 //!
 //! ```text
-//!  controller's /install/ ─► /var/lib/cvlan-update/download ─► a service of systemd runs /usr/lib/cvlan/update
+//!  controller's /install/ ─► /var/lib/cvlan-update/download ─► a transient systemd service runs /usr/lib/cvlan/update
 //! ```
-//! `--asked` does the same for a controller: see `ctrl/upgrade.rs`.
+//! `--asked` does the same at a controller's request: see `ctrl/upgrade.rs`.
 
 use crate::ctrl::status::DaemonLocation;
-use crate::ctrl::upgrade::{ASKED, FAILED, FOLDER, SCRIPT, WISH};
+use crate::ctrl::upgrade::REQUEST;
+use crate::tool::print;
 use crate::tool::release_key::ReleaseKey;
+use crate::update::{
+    self, ASKED, DIRECTORY, DOWNLOAD, FAILED, Failure, FailureCode, LAUNCHER, Outcome,
+    PackageFormat, RECORD,
+};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cvlan_link::https::{HttpsClient, HttpsOptions, body_read};
 use cvlan_link::proxy::{self, Proxy};
 use cvlan_link::store::Store;
 use cvlan_link::tls;
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-/// How the script's reason for going back begins.
-const REASON: &str = "going back to the old version: ";
-/// The longest package.
-const PACKAGE_MAX: usize = 256 << 20;
-/// The longest text of a version.
-const VERSION_MAX: usize = 100;
-/// The longest file with a signature.
-const SIGNATURE_MAX: usize = 100;
-/// The head of the controller's answer comes within this.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const PACKAGE_BYTES_MAX: usize = 256 << 20;
+const VERSION_BYTES_MAX: usize = 100;
+const SIGNATURE_BYTES_MAX: usize = 100;
+/// Time until the controller's response headers arrive.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Installs `package`, or what the controller has. False = the machine runs the old version.
+/// Installs `package`, or the controller's package. Returns false if the machine still runs the old version.
 pub async fn run(daemon: &DaemonLocation, package: Option<&Path>) -> Result<bool> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "only root can update this machine: sudo cvlancli update"
     );
-    if !Path::new(SCRIPT).exists() {
+    if !Path::new(LAUNCHER).exists() {
         bail!(
             "CVLAN was not installed from a package here; unpack the new archive, and restart cvland and cvlan-ctrl"
         );
     }
     ensure!(
         Path::new("/run/dbus/system_bus_socket").exists(),
-        "an update runs as a service of its own, which needs D-Bus: install the package dbus, or have the controller ask \
-         (`cvlanctl node upgrade`)"
+        "an update runs as a transient systemd service, which needs D-Bus: install the package dbus, or use \
+         `cvlanctl node upgrade`"
     );
     let package = match package {
         Some(package) => {
             let package =
                 fs::canonicalize(package).with_context(|| package.display().to_string())?;
-            package_kind().check(&package)?;
+            check_format(&package, PackageFormat::installed())?;
             package
         }
         None => download(daemon, None).await?,
     };
-    eprintln!("The update takes up to two minutes. It goes on if this command is interrupted.");
+    eprintln!("The update takes up to two minutes. It continues if this command is interrupted.");
     let mut update = Command::new("systemd-run");
     update
-        .args(["--quiet", "--unit=cvlan-update-trial", "--collect", "--wait", "--pipe", SCRIPT])
+        .args(["--quiet", "--unit=cvlan-update-trial", "--collect", "--wait", "--pipe", LAUNCHER])
         .arg(package);
     let status = update.stdin(Stdio::null()).status().context("systemd-run")?;
     Ok(status.success())
 }
 
-/// Installs the version that a controller asks for, each request once. It is to hear of a failure.
-pub async fn run_asked(daemon: &DaemonLocation) -> Result<()> {
-    let (wish, folder) = (daemon.state_dir.join(WISH), Path::new(FOLDER));
-    let wish = fs::read_to_string(&wish).with_context(|| wish.display().to_string())?;
-    let (asked, failed) = (folder.join(ASKED), folder.join(FAILED));
-    // systemd also starts this where the old version puts its state back.
-    if fs::read_to_string(&asked).is_ok_and(|last| last == wish) {
+/// `--run`: the updater itself.
+pub fn run_updater(package: Option<&Path>) -> ExitCode {
+    // `cvlancli update --asked` of version 0.2 sets this variable for the launcher.
+    let force = std::env::var_os("AGAIN").is_some_and(|value| !value.is_empty());
+    let outcome = update::run(package, force);
+    match &outcome {
+        Outcome::Idle => {}
+        Outcome::AlreadyInstalled => print("this version is already installed\n"),
+        Outcome::Updated => {
+            let version = Command::new("cvlan-ctrl").arg("--version").output();
+            let version = version.map(|output| output.stdout).unwrap_or_default();
+            print(&format!("updated: {}\n", String::from_utf8_lossy(&version).trim_end()));
+        }
+        Outcome::Failed(failure) => print(&format!("{failure}\n")),
+    }
+    ExitCode::from(outcome.exit_status())
+}
+
+/// `--asked`: installs the version that a controller has requested, once per request, and records a failure.
+pub async fn run_requested(daemon: &DaemonLocation) -> Result<()> {
+    let (request, directory) = (daemon.state_dir.join(REQUEST), Path::new(DIRECTORY));
+    let request = fs::read_to_string(&request).with_context(|| request.display().to_string())?;
+    let (asked, failed) = (directory.join(ASKED), directory.join(FAILED));
+    // A rollback restores the request's file, which also triggers the path unit.
+    if fs::read_to_string(&asked).is_ok_and(|last| last == request) {
         return Ok(());
     }
-    fs::create_dir_all(folder).context(FOLDER)?;
-    fs::write(&asked, &wish).with_context(|| asked.display().to_string())?;
+    fs::create_dir_all(directory).context(DIRECTORY)?;
+    fs::write(&asked, &request).with_context(|| asked.display().to_string())?;
     let _ = fs::remove_file(&failed);
-    let (_, version) = wish.split_once(' ').context("the file has no version")?;
-    let result = match download(daemon, Some(version)).await {
-        Ok(package) => try_package(&package),
-        Err(error) => Err(error),
-    };
-    if let Err(error) = &result
-        && !failed.exists()
+    let (_, version) = request.split_once(' ').context("the request has no version")?;
+    let Err(failure) = install_version(daemon, version).await else { return Ok(()) };
+    // A rollback has already recorded its failure.
+    if !failed.exists() {
+        fs::write(&failed, failure.encode(&request))?;
+    }
+    bail!("{failure}")
+}
+
+async fn install_version(daemon: &DaemonLocation, version: &str) -> Result<(), Failure> {
+    // The launcher hands an interrupted update to the version that started it.
+    if Path::new(DIRECTORY).join(RECORD).exists()
+        && !Command::new(LAUNCHER)
+            .stdin(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
     {
-        fs::write(&failed, format!("{wish}\n{error:#}\n"))?;
+        return Err(Failure::new(
+            FailureCode::Busy,
+            "an earlier update has not finished; retry later",
+        ));
     }
-    result
-}
-
-/// A kind of packages: how their files end, and how their content begins.
-struct PackageKind {
-    ending: &'static str,
-    start: [u8; 4],
-}
-
-const DEB: PackageKind = PackageKind { ending: "deb", start: *b"!<ar" };
-const RPM: PackageKind = PackageKind { ending: "rpm", start: [0xed, 0xab, 0xee, 0xdb] };
-
-/// The kind from which CVLAN was installed here.
-fn package_kind() -> PackageKind {
-    if Path::new("/var/lib/dpkg/info/cvlan.list").exists() { DEB } else { RPM }
-}
-
-impl PackageKind {
-    /// Fails unless the file is such a package.
-    fn check(&self, file: &Path) -> Result<()> {
-        let (named, mut start) = (file.display(), Vec::new());
-        File::open(file)
-            .and_then(|opened| opened.take(4).read_to_end(&mut start))
-            .with_context(|| named.to_string())?;
-        ensure!(
-            start == self.start,
-            "{named} is no .{} package, which this machine needs",
-            self.ending
-        );
-        Ok(())
+    let package = download(daemon, Some(version))
+        .await
+        .map_err(|error| Failure::new(FailureCode::DownloadFailed, format!("{error:#}")))?;
+    match update::run(Some(&package), true) {
+        Outcome::Failed(failure) => Err(failure),
+        _ => Ok(()),
     }
 }
 
-/// Runs the script in this process's own service.
-fn try_package(package: &Path) -> Result<()> {
-    let mut script = Command::new(SCRIPT);
-    let output = script.arg(package).env("AGAIN", "1").stdin(Stdio::null()).output();
-    let output = output.context(SCRIPT)?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    print!("{text}");
-    let reason = text.lines().find_map(|line| line.strip_prefix(REASON));
-    ensure!(output.status.success(), "{}", reason.or(text.lines().last()).unwrap_or("no reason"));
+fn check_format(file: &Path, format: PackageFormat) -> Result<()> {
+    let name = file.display();
+    let found = PackageFormat::of_file(file).with_context(|| name.to_string())?;
+    ensure!(
+        found == Some(format),
+        "{name} is not a .{} package, which this machine needs",
+        format.extension()
+    );
     Ok(())
 }
 
-/// Fetches the package from the first controller that answers, and has this version of it.
+/// Downloads the package from the first controller that responds and has this version.
 async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<PathBuf> {
     let store = Store::open_to_read(&daemon.state_dir)?.context("this machine is not enrolled")?;
     ensure!(store.identity()?.is_some(), "this machine is not enrolled");
-    let name = format!("cvlan.{}.{}", std::env::consts::ARCH, package_kind().ending);
-    let options =
-        HttpsOptions { connect_max: ANSWER_MAX, idle_connections_max: 0, user_agent: "cvlancli" };
+    let name =
+        format!("cvlan.{}.{}", std::env::consts::ARCH, PackageFormat::installed().extension());
+    let options = HttpsOptions {
+        connect_max: RESPONSE_TIMEOUT,
+        idle_connections_max: 0,
+        user_agent: "cvlancli",
+    };
     let trust = tls::client_config_of(store.authorities()?, None)?;
     let https = HttpsClient::new(&trust, options, daemon_proxy())?;
     let key = ReleaseKey::installed()?;
-    let mut fault = "this machine knows no controller".to_owned();
+    let mut problem = "this machine knows no controller".to_owned();
     for url in store.urls()? {
-        match package(&https, &url, &name, version, key.as_ref()).await {
+        match fetch_package(&https, &url, &name, version, key.as_ref()).await {
             Ok(body) => {
-                let file = Path::new(FOLDER).join("download");
-                fs::create_dir_all(FOLDER).context(FOLDER)?;
+                let file = Path::new(DIRECTORY).join(DOWNLOAD);
+                fs::create_dir_all(DIRECTORY).context(DIRECTORY)?;
                 return match fs::write(&file, body) {
                     Ok(()) => Ok(file),
                     Err(error) => {
@@ -156,25 +163,25 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Path
                     }
                 };
             }
-            Err(error) => fault = format!("{error:#}"),
+            Err(error) => problem = format!("{error:#}"),
         }
     }
-    bail!("{fault}; name a package: cvlancli update FILE")
+    bail!("{problem}; to install a local package: cvlancli update FILE")
 }
 
 /// The proxy through which `cvlan-ctrl` reaches its controller. That service has settings which this process lacks.
 fn daemon_proxy() -> Option<Proxy> {
     let of_service = || {
-        let ask = ["show", "--property=MainPID", "--value", "cvlan-ctrl"];
-        let said = Command::new("systemctl").args(ask).output().ok()?.stdout;
-        let id: u32 = String::from_utf8(said).ok()?.trim().parse().ok()?;
+        let query = ["show", "--property=MainPID", "--value", "cvlan-ctrl"];
+        let output = Command::new("systemctl").args(query).output().ok()?.stdout;
+        let id: u32 = String::from_utf8(output).ok()?.trim().parse().ok()?;
         Proxy::of_process(&fs::read(format!("/proc/{id}/environ")).ok()?).ok()
     };
     of_service().unwrap_or_else(|| proxy::own().cloned())
 }
 
-/// A controller's package, if it has this version, and `key` has signed it.
-async fn package(
+/// Fails unless the controller's package has this version and a valid signature of `key`.
+async fn fetch_package(
     https: &HttpsClient,
     url: &str,
     name: &str,
@@ -182,35 +189,40 @@ async fn package(
     key: Option<&ReleaseKey>,
 ) -> Result<Vec<u8>> {
     if let Some(version) = version {
-        let has = file(https, url, "version", VERSION_MAX).await?;
-        let has = String::from_utf8_lossy(has.trim_ascii());
-        ensure!(has == version, "{url} has the package of {has}, not of {version}");
+        let offered = fetch_file(https, url, "version", VERSION_BYTES_MAX).await?;
+        let offered = String::from_utf8_lossy(offered.trim_ascii());
+        ensure!(offered == version, "{url} has the package of {offered}, not of {version}");
     }
-    let package = file(https, url, name, PACKAGE_MAX).await?;
+    let package = fetch_file(https, url, name, PACKAGE_BYTES_MAX).await?;
     if let Some(key) = key {
-        let signature = file(https, url, &format!("{name}.sig"), SIGNATURE_MAX).await?;
+        let signature = fetch_file(https, url, &format!("{name}.sig"), SIGNATURE_BYTES_MAX).await?;
         key.check(&package, &signature).with_context(|| format!("{url}: {name}"))?;
     }
     Ok(package)
 }
 
-/// A file that a controller has for its machines.
-async fn file(https: &HttpsClient, url: &str, name: &str, longest: usize) -> Result<Vec<u8>> {
+async fn fetch_file(
+    https: &HttpsClient,
+    url: &str,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Vec<u8>> {
     let request = https.request(reqwest::Method::GET, format!("{url}/install/{name}"));
     let response =
-        https.send(request, ANSWER_MAX).await.map_err(|error| anyhow!("{url}: {error}"))?;
+        https.send(request, RESPONSE_TIMEOUT).await.map_err(|error| anyhow!("{url}: {error}"))?;
     ensure!(response.status().is_success(), "{url} has no file {name} ({})", response.status());
-    Ok(body_read(response, longest).await?)
+    Ok(body_read(response, bytes_max).await?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use PackageFormat::{Deb, Rpm};
 
     #[test]
-    fn only_a_package_of_this_machines_kind_is_tried() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("x");
+    fn only_a_package_of_the_installed_format_is_accepted() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("x");
         for (content, deb, rpm) in [
             (&b"!<arch>\ndebian-binary"[..], true, false),
             (&b"\xed\xab\xee\xdb\x03"[..], false, true),
@@ -219,9 +231,9 @@ mod tests {
             (b"", false, false),
         ] {
             fs::write(&file, content).unwrap();
-            assert_eq!((DEB.check(&file).is_ok(), RPM.check(&file).is_ok()), (deb, rpm));
+            assert_eq!([Deb, Rpm].map(|format| check_format(&file, format).is_ok()), [deb, rpm]);
         }
-        assert!(DEB.check(folder.path()).is_err(), "a folder");
-        assert!(DEB.check(&folder.path().join("none")).is_err());
+        assert!(check_format(directory.path(), Deb).is_err(), "a directory");
+        assert!(check_format(&directory.path().join("none"), Deb).is_err());
     }
 }

@@ -28,7 +28,7 @@ is_debian() { [ "$(head -c 4 "$1")" = '!<ar' ]; }
 hash_of() { sha256sum <"$1" | cut -d' ' -f1; }
 # The name and the version of a package file; the same of the installed package, if its installation is complete.
 label_of() {
-  if is_debian "$1"; then dpkg-deb -W --showformat '${Package} ${Version}' "$1"; else rpm -qp --nosignature --qf '%{NAME} %{VERSION}' "$1"; fi
+  if is_debian "$1"; then dpkg-deb -W --showformat '${Package} ${Version}' "$1"; else rpm -qp --qf '%{NAME} %{VERSION}' "$1"; fi
 } 2>/dev/null
 label_installed() { # A FILE OF THE SAME KIND
   if is_debian "$1"; then
@@ -42,8 +42,7 @@ install_once() {
   if is_debian "$1"; then
     DEBIAN_FRONTEND=noninteractive timeout 60 dpkg --force-downgrade --force-confold -i "$1" >/dev/null
   else
-    # RPM 6 requires an OpenPGP signature by default. cvlancli has authenticated a download, or root has named the file.
-    timeout 60 rpm -U --nosignature --oldpackage --replacepkgs "$1"
+    timeout 60 rpm -U --oldpackage --replacepkgs "$1"
   fi
 }
 # After a failure `error` has the reason. It is not kept in a file, because the disk may be full.
