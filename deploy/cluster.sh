@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Three controllers on this machine to play with. `make cluster` builds first; ONCE=1 exits at the end. Cleans up
-# whatever happens.
+# `make cluster`: a cluster of three controllers on loopback, for experiments. ONCE=1 exits at the end.
+# The script always cleans up.
 set -uo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -33,11 +33,11 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
-printf '%s▸ Three controllers, each with a data folder of its own%s\n' "$bold" "$plain"
+printf '%s▸ Three controllers, each with its own data directory%s\n' "$bold" "$plain"
 founder_start
 ok "founder is ready on $url"
 others_join
-ok "m2 and m3 have joined, caught up, and vote"
+ok "m2 and m3 have joined as voters"
 echo
 ctl cluster status | sed 's/^/  /'
 cat <<TXT
@@ -51,7 +51,7 @@ cat <<TXT
     export CVLAN_CONTEXT_DIR=$CVLAN_CONTEXT_DIR PATH=$bin:\$PATH
     cvlanctl cluster status
     cvlanctl tenant create acme
-    kill -9 ${member_pid[1]} && cvlanctl tenant create other     # another one leads, cvlanctl asks it
+    kill -9 ${member_pid[1]} && cvlanctl tenant create other     # cvlanctl fails over to the new leader
     cvlanctl cluster transfer m3
 TXT
 [ -n "${ONCE:-}" ] && exit 0

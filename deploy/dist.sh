@@ -1,46 +1,46 @@
 #!/usr/bin/env bash
-# Builds what is published, for each architecture that this computer can build, and packs it: deploy/dist.sh OUT
-# That is archives, packages, lists of what the programs are made of, and checksums. The same commit gives the same bytes.
-# VERSION=0.2.1 names a release; without it, packages have the date and the commit in their version, and count as older
-# than the release. ARCH=x86_64 builds for this computer's architecture alone. RELEASE_KEY=FILE signs: see docs/install.md.
+# Builds the release files for each architecture that this host supports: deploy/dist.sh OUT
+# These are archives, packages, software bills of materials and checksums. The build is reproducible.
+# VERSION=0.2.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
+# ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files: see docs/install.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-out=$1 own=$(uname -m)
+out=$1 native=$(uname -m)
 built=${CARGO_TARGET_DIR:-$PWD/target}
-# What is published does not tell in which folders it was built. Rust names its library's sources if they are installed.
+# Release files must not contain build paths. Rust embeds the path of its standard library's sources if they are installed.
 library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
 flags='' c_flags=''
-for folder in "$PWD=/cvlan" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$built=/target" "$library"; do
-  flags+=" --remap-path-prefix=$folder" c_flags+=" -ffile-prefix-map=$folder"
+for mapping in "$PWD=/cvlan" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$built=/target" "$library"; do
+  flags+=" --remap-path-prefix=$mapping" c_flags+=" -ffile-prefix-map=$mapping"
 done
 
 for key in ${RELEASE_KEY:+"$RELEASE_KEY"} ${NEXT_KEY:+"$NEXT_KEY"}; do
   openssl pkey -in "$key" -noout -text | grep ^ED25519 >/dev/null ||
-    { echo "$key is no private Ed25519 key in PEM format; this makes one: openssl genpkey -algorithm ed25519 -out release.pem" >&2; exit 2; }
+    { echo "$key is not a private Ed25519 key in PEM format; generate one with: openssl genpkey -algorithm ed25519 -out release.pem" >&2; exit 2; }
 done
 
-[[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: write numbers with dots, as 0.2.1" >&2; exit 2; }
+[[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.2.1" >&2; exit 2; }
 export CVLAN_VERSION=${VERSION-}
 
-# Gets what a foreign architecture needs: Rust's library, a C compiler, and an emulator in which the programs are tried.
+# Installs the cross toolchain: Rust's standard library, a C compiler, and an emulator to test the programs.
 prepare() { # ARCH
-  [ "$1" != "$own" ] || return 0
+  [ "$1" != "$native" ] || return 0
   [ -d "$(rustc --print target-libdir --target "$1-unknown-linux-gnu")" ] || rustup target add "$1-unknown-linux-gnu" >&2 || return 1
   deploy/tools.sh "$1-linux-gnu-gcc" "qemu-$1-static"
 }
 build() { # ARCH FLAGS ARGUMENTS…
   local target=$1-unknown-linux-gnu linker=CARGO_TARGET_${1^^}_UNKNOWN_LINUX_GNU_LINKER also=$2; shift 2
-  [[ $target = "$own"* ]] || export "$linker=${target/-unknown/}-gcc"
+  [[ $target = "$native"* ]] || export "$linker=${target/-unknown/}-gcc"
   # mimalloc contains the time of its compilation. The time is not the commit's, because cargo keeps mimalloc between commits.
   # Cargo hashes the path of a compiler wrapper into the symbols, and that path differs between clones.
-  RUSTC_WORKSPACE_WRAPPER= SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
+  RUSTC_WORKSPACE_WRAPPER='' SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
 }
 
 archs=() missing=()
-for arch in ${ARCH:-$own $([ "$own" = x86_64 ] && echo aarch64 || echo x86_64)}; do
+for arch in ${ARCH:-$native $([ "$native" = x86_64 ] && echo aarch64 || echo x86_64)}; do
   if prepare "$arch"; then archs+=("$arch"); else missing+=("$arch"); fi
 done
-[[ " ${archs[*]} " = " $own "* ]] || { echo "ARCH has to begin with $own: man pages and completions come from programs that run here" >&2; exit 2; }
+[[ " ${archs[*]} " = " $native "* ]] || { echo "ARCH has to begin with $native: man pages and completions come from native programs" >&2; exit 2; }
 for arch in "${archs[@]}"; do
   build "$arch" "" -p cvlan-api -p cvlan-cli -p cvlan-client -p cvlan-vrouter \
     --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
@@ -51,7 +51,7 @@ mkdir -p "$out"
 rm -rf "$out"/{cvlan*,SHA256SUMS*,release.pub,install}
 archive='' archives=()
 for arch in "${archs[@]}"; do
-  # Man pages and completions come from programs that run here.
+  # Man pages and completions come from the native programs.
   archives+=("$(deploy/release.sh "$built/$arch-unknown-linux-gnu/release" "$out" "$archive")")
   archive=${archives[0]}
 done
@@ -68,5 +68,5 @@ if [ -n "${RELEASE_KEY-}" ]; then
   openssl pkey -in "$RELEASE_KEY" -pubout -out "$out/release.pub"
 fi
 
-echo "These files are for ${archs[*]}. Systems with musl, such as Alpine, take the archives that end with -static."
-[ ${#missing[@]} = 0 ] || echo "This computer cannot build for ${missing[*]}: see above. Run \`make dist\` there for its files." >&2
+echo "These files are for ${archs[*]}. Systems with musl, such as Alpine, need the archives that end with -static."
+[ ${#missing[@]} = 0 ] || echo "This host cannot build for ${missing[*]}: see above. Run \`make dist\` on that architecture." >&2

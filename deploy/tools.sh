@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the programs that are missing by their Debian package names: deploy/tools.sh ip ping chromium cc
-# Elsewhere than on Debian, or without root, it says what is missing and exits with 77.
+# Installs missing programs from Debian packages: deploy/tools.sh ip ping chromium cc
+# Without apt or root, it lists the missing packages and exits with 77.
 set -euo pipefail
 
 # Debian keeps PostgreSQL's server out of PATH, and /usr/sbin out of an ordinary user's.
@@ -34,11 +34,11 @@ done
 sudo=()
 [ "$(id -u)" = 0 ] || sudo=(sudo -n)
 if ! command -v apt-get >/dev/null || ! "${sudo[@]}" true 2>/dev/null; then
-  echo "Missing here: ${packages[*]} (Debian's names). Install them and start again:" >&2
+  echo "These Debian packages are missing: ${packages[*]}. Install them and start again:" >&2
   echo "    sudo apt-get install ${packages[*]}" >&2
   exit 77
 fi
-echo "Installing what is missing: ${packages[*]}" >&2
+echo "Installing missing packages: ${packages[*]}" >&2
 if [[ " ${packages[*]} " = *" postgresql "* ]]; then
   # Without this line the package also creates a database cluster and starts its server. The tests start their own.
   quiet=/etc/postgresql-common/createcluster.d/cvlan-tests.conf

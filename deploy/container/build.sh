@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Makes the images cvlan-controller, cvlan-machine and cvlan-gateway: deploy/container/build.sh PROGRAMS [TAG]
-# PROGRAMS is the folder of `make release`, target/release. TOOL=docker, podman or buildah [default: the first that is
-# here].
-# The same programs on the same system give the same images.
+# Builds the images cvlan-controller, cvlan-machine and cvlan-gateway: deploy/container/build.sh PROGRAMS [TAG]
+# PROGRAMS is the output directory of `make release`, target/release.
+# TOOL is docker, podman or buildah; the default is the first one installed. The images are reproducible on the same system.
 set -euo pipefail
 programs=$1 tag=${2:-latest}
 here=$(dirname "$0")
@@ -12,7 +11,7 @@ umask 022
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 
-add() { # role, programs… with the libraries that they need
+add() { # ROLE PROGRAM…: copies the programs and their shared libraries
   local role=$1 program library; shift
   mkdir -p "$context/$role/usr/bin"
   for program in "$@"; do
@@ -34,7 +33,7 @@ cp -L /etc/ssl/certs/ca-certificates.crt "$context/base/etc/ssl/certs/"
 echo 'hosts: files dns' >"$context/base/etc/nsswitch.conf"
 echo 'cvlan:x:65532:65532::/:/' >"$context/base/etc/passwd"
 add controller "$programs/cvlan-api" "$programs/cvlanctl"
-# cvland makes its packet filter with nft, if the machine is a router.
+# cvland needs nft on a subnet router or an exit node.
 add machine "$programs/cvlan-machine" "$(PATH=$PATH:/usr/sbin command -v nft)"
 mv "$context"/machine/usr/bin/{cvlan-machine,cvland}
 for program in cvlan-ctrl cvlancli; do ln -s cvland "$context/machine/usr/bin/$program"; done

@@ -1,10 +1,10 @@
-# Three controllers behind HAProxy on one computer, to try a cluster or to run one without Kubernetes.
-# docs/containers.md says how to start it. For real safety give each controller a computer of its own.
+# Three controllers behind HAProxy on one host, for evaluation or for a cluster without Kubernetes. See docs/containers.md.
+# For high availability, run each controller on its own host.
 name: cvlan
 
 x-controller: &controller
   image: ${CVLAN_IMAGE:-cvlan-controller}
-  # Also after a restart of the computer.
+  # Also after a reboot.
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -15,11 +15,11 @@ x-controller: &controller
     test: [CMD, cvlan-api, ready]
     interval: 10s
     timeout: 5s
-    # A long log takes a while to read.
+    # Replaying a long log takes time.
     start_period: 10m
 
 x-settings: &settings
-  # The name or address under which people and machines reach this computer.
+  # The name or address at which administrators and machines reach this host.
   CVLAN_ADVERTISE_API: https://${CVLAN_HOST:?set CVLAN_HOST to the name of this computer}:8443
   CVLAN_ADVERTISE_NODE: https://${CVLAN_HOST}:8444
   CVLAN_TRUSTED_PROXIES: 172.30.44.0/24
@@ -30,15 +30,15 @@ services:
     environment:
       <<: *settings
       CVLAN_ADVERTISE_CLUSTER: m1:8445
-      # It begins the cluster. If it loses its volume, it has to join the others.
+      # m1 founds the cluster. If it loses its volume, it has to join the other controllers.
       CVLAN_FOUND_UNLESS: m2:8445,m3:8445
       CVLAN_JOIN: ${CVLAN_M2_TOKEN:+m2:8445,m3:8445}
       CVLAN_JOIN_TOKEN: ${CVLAN_M1_TOKEN:-}
-    # Machines behind NAT ask here for their public address.
+    # STUN: machines behind NAT learn their public address here.
     ports: ["8444:8444/udp"]
     volumes: ["m1:/var/lib/cvlan-api"]
 
-  # Without its token a new controller ends, and is started again until it has one. It needs the token only once.
+  # A new controller exits and restarts until it has a join token. It needs the token only once.
   m2:
     <<: *controller
     environment:
@@ -60,7 +60,7 @@ services:
   proxy:
     image: docker.io/library/haproxy:3.2-alpine
     restart: unless-stopped
-    # The signal of the image would let it wait for the end of all connections, and machines stay connected.
+    # The image's default signal waits for all connections to close, but machines stay connected.
     stop_signal: SIGTERM
     ports: ["8443:8443", "8444:8444"]
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]

@@ -18,15 +18,15 @@ if [ -z "${INSIDE-}" ]; then
     kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd coredns >&2; } ||
     { rm -rf "$tools"; skipped "micromamba cannot fetch it"; }
   dir=$(mktemp -d)
-  # Containers leave folders in the groups of the kernel's resource limits.
+  # Containers leave cgroup directories behind.
   trap 'rm -rf "$dir"; find /sys/fs/cgroup -depth -type d -path "*/k8s.io*" -exec rmdir {} + 2>/dev/null || true' EXIT
   INSIDE=$dir unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$programs"
   exit
 fi
 
-# Images, sockets and names of networks stay in here.
+# Keeps images, sockets and network state inside this mount namespace.
 dir=$INSIDE
-for folder in /run /var/log /var/lib/containers /var/lib/cni; do [ ! -d $folder ] || mount -t tmpfs tmpfs $folder; done
+for directory in /run /var/log /var/lib/containers /var/lib/cni; do [ ! -d $directory ] || mount -t tmpfs tmpfs $directory; done
 export PATH=$tools/bin:$PATH KUBECONFIG=$dir/config CVLAN_CONTEXT_DIR=$dir/context
 start() { local name=$1; shift; "$@" >"$dir/$name.log" 2>&1 & }
 failed() {
@@ -41,9 +41,9 @@ failed() {
   exit 1
 }
 wait_for() { # WHAT COMMAND…
-  local what=$1 end=$((SECONDS + PATIENCE)); shift
+  local what=$1 end=$((SECONDS + WAIT_TIMEOUT)); shift
   until "$@" >"$dir/last" 2>&1; do
-    [ $SECONDS -lt $end ] || failed "not within $PATIENCE s: $what"
+    [ $SECONDS -lt $end ] || failed "not within $WAIT_TIMEOUT s: $what"
     sleep 0.5
   done
 }
@@ -76,7 +76,7 @@ conf_dir = "$dir/cni"
 END
 start containerd containerd -c "$dir/containerd.toml"
 
-# A pod's first process, which does nothing. The sidecar's web server is one, too.
+# The pause image. It also stands in for the sidecar's web server.
 for file in "$(command -v busybox)" $(ldd "$(command -v busybox)" 2>/dev/null | grep -o '/[^ ]*' || true); do
   install -D "$file" "$dir/pause/$file"
 done
@@ -167,9 +167,9 @@ wait_for "a pod starts" is_ready pod/try
 kubectl delete pod try --now >/dev/null
 echo "Kubernetes runs"
 
-# Three controllers, as docs/containers.md and the chart's notes say.
+# Three controllers, as described in docs/containers.md and the chart's notes.
 chart=(deploy/container/helm --set "people.url=https://vpn.example:8443,spread=preferred,machines.urls={https://node.example:30444}"
-  --set image.repository=localhost/cvlan-controller,image.tag=test)
+  --set "image.repository=localhost/cvlan-controller,image.tag=test")
 helm install cvlan "${chart[@]}" >/dev/null
 wait_for "the first controller is ready" is_ready pod/cvlan-0
 kubectl logs cvlan-0 >"$dir/first"
@@ -177,13 +177,14 @@ cp /etc/hosts "$dir/hosts"
 echo "$(kubectl get service cvlan-people -o jsonpath='{.spec.clusterIP}') vpn.example" >>"$dir/hosts"
 mount --bind "$dir/hosts" /etc/hosts
 cvlanctl() { "$programs/cvlanctl" "$@"; }
-# shellcheck disable=SC2046 # the line has several words
+# shellcheck disable=SC2046 # the login command has several words
 login() { sed -n 's/^ *superadmin *admin *//p' "$dir/first" | cvlanctl $(sed -n 's/^ *log in with *cvlanctl //p' "$dir/first") --password-stdin; }
 wait_for "the printed login command works" login
-# As the notes of the chart say.
+# Runs the commands from the chart's notes.
 helm get notes cvlan | sed -n '/^  cvlanctl cluster add/,/kubectl apply/p' >"$dir/join"
+# shellcheck source=/dev/null
 (cd "$dir" && . ./join) >/dev/null
-vote() { [ "$(cvlanctl cluster status --no-headers --columns role | grep -c 'leader\|voter')" = 3 ]; }
+all_are_voters() { [ "$(cvlanctl cluster status --no-headers --columns role | grep -c 'leader\|voter')" = 3 ]; }
 check_no_warning() {
   for pod in cvlan-0 cvlan-1 cvlan-2; do
     wait_for "$pod is ready" is_ready pod/$pod
@@ -191,11 +192,11 @@ check_no_warning() {
     ! grep 'WARN\|ERROR' "$dir/output" >"$dir/last" || failed "$pod logged a warning $1"
   done
 }
-wait_for "three controllers vote" vote
+wait_for "three controllers are voters" all_are_voters
 check_no_warning "while the cluster formed"
-echo "three controllers vote"
+echo "three controllers are voters"
 
-# A machine in a pod comes back as the same node, and has the names of others although the kubelet writes the hosts file.
+# A machine in a pod keeps its node after a restart. It resolves its peers, although the kubelet manages the hosts file.
 cvlanctl tenant create acme >/dev/null
 cvlanctl cvlan create office >/dev/null
 cvlanctl token create --cvlan office --expires 1h --max-uses 2 -o name >"$dir/token"
@@ -208,10 +209,10 @@ reach() { kubectl exec "$1" -c web -- busybox ping -c 1 -W 1 "$2.office.internal
 wait_for "a machine in a pod reaches another" reach web-1 web-0
 kubectl delete pod web-0 >/dev/null
 wait_for "a machine in a new pod reaches another" reach web-0 web-1
-[ "$(cvlanctl node list -o name | sort | xargs)" = "web-0 web-1" ] || failed "other nodes than web-0 and web-1"
+[ "$(cvlanctl node list -o name | sort | xargs)" = "web-0 web-1" ] || failed "there are nodes other than web-0 and web-1"
 echo "machines in pods reach each other"
 
-# The first controller loses its volume, and starts no second cluster beside the others.
+# The first controller loses its volume, and must not found a second cluster.
 node=$(kubectl get pvc data-cvlan-0 -o jsonpath='{.spec.volumeName}')
 wait_for "cvlan-api ready succeeds in cvlan-1" kubectl exec cvlan-1 -- cvlan-api ready
 rm -rf "$dir/volumes/${node#volume-}"/*
@@ -222,19 +223,19 @@ cvlanctl cluster remove cvlan-0 --yes >/dev/null
 cvlanctl cluster add cvlan-0 -o name >"$dir/cvlan-0"
 kubectl create secret generic cvlan-join --from-file="$dir/cvlan-0" --dry-run=client -o yaml | kubectl apply -f - >/dev/null
 kubectl delete pod cvlan-0 >/dev/null
-wait_for "three controllers vote after the loss" vote
+wait_for "three controllers are voters after the loss" all_are_voters
 echo "a controller that lost its volume joined again"
 
 # An upgrade restarts one controller at a time. Every change succeeds meanwhile, and is kept.
 helm upgrade cvlan "${chart[@]}" --set founded=true >/dev/null
 updated() { kubectl rollout status statefulset/cvlan --watch=false | grep 'complete'; }
-changes=0 end=$((SECONDS + PATIENCE))
+changes=0 end=$((SECONDS + WAIT_TIMEOUT))
 until updated >/dev/null; do
-  [ $SECONDS -lt $end ] || failed "not within $PATIENCE s: the upgrade of three controllers ends"
+  [ $SECONDS -lt $end ] || failed "not within $WAIT_TIMEOUT s: the upgrade of three controllers ends"
   changes=$((changes + 1))
   cvlanctl cvlan create "c$changes" >"$dir/last" 2>&1 || failed "change $changes during the upgrade"
 done
 kept=$(cvlanctl cvlan list -o name | grep -c '^c' || true)
-[ "$changes" -gt 0 ] && [ "$kept" = "$changes" ] || failed "$kept of $changes changes were kept"
+[[ $changes -gt 0 && $kept = "$changes" ]] || failed "$kept of $changes changes were kept"
 check_no_warning "after the upgrade"
 echo "all $changes changes succeeded during an upgrade of the controllers"

@@ -1,7 +1,7 @@
-# A web server whose pod is a machine of a CVLAN: other machines reach it at web-0.office.internal. The programs of the
-# machine are sidecars (Kubernetes 1.29); docs/containers.md says what they need. First, with a token for one machine:
+# A web server whose pod is a machine in a CVLAN, reachable at web-0.office.internal. The agent runs in sidecar containers
+# (Kubernetes 1.29); docs/containers.md lists their requirements. First create a token for one machine:
 #   cvlanctl token create --cvlan office --expires 1h -o name >token && kubectl create secret generic web-cvlan --from-file=token
-# A pod of a Deployment has no volume of its own, and each new one would be another machine.
+# This is a StatefulSet, because each new pod of a Deployment would register as a new machine.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -57,7 +57,7 @@ spec:
           emptyDir: {}
         - name: token
           secret: {secretName: web-cvlan}
-  # The machine stays the same node after a restart.
+  # The volume preserves the node's identity across restarts.
   volumeClaimTemplates:
     - metadata: {name: machine}
       spec:

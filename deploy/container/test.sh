@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Finds misspelt fields in the compose file, the chart and the sidecar, without a container engine and without a
-# Kubernetes cluster.
+# Validates the Compose file, the Helm chart and the sidecar against their schemas. It needs no container engine or cluster.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ../test/lib.sh
@@ -19,7 +18,7 @@ for more in replicas=1 replicas=3 replicas=5,founded=true,spread=preferred; do
   helm template cvlan helm "${values[@]}" --set "$more" | kubernetes -
 done
 
-# Port 80 of the Service leads to the port on which the controller answers ACME challenges.
+# Port 80 of the Service must target the controller's listener for ACME challenges.
 check_acme() { # VALUES PORT
   local chart part
   chart=$(helm template cvlan helm "${values[@]}" --set "settings.CVLAN_ACME_DOMAIN=vpn.example,$1")

@@ -1,5 +1,5 @@
-# Two hours of a cluster: `promtool test rules alerts.test.yml`. In the first case all is well. In the second one
-# everything is broken at once, so every alert fires but the one for a cluster that does not answer.
+# Two hours of a cluster: `promtool test rules alerts.test.yml`. The first case is healthy. In the second, everything
+# fails at once, so every alert fires except CvlanNoController.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
@@ -10,7 +10,7 @@ tests:
       - {series: 'cvlan_writable{job="c", instance="m1"}', values: '1x120'}
       - {series: 'cvlan_writable{job="c", instance="m2"}', values: '0x120'}
       - {series: 'cvlan_voters_silent{job="c", instance="m1"}', values: '0x120'}
-      # This one alone is cut off for a while: the others miss nobody for long enough.
+      # This controller is partitioned briefly, which is too short for an alert.
       - {series: 'cvlan_voters_silent{job="c", instance="m2"}', values: '0x60 2x10 0x50'}
       - {series: 'cvlan_diverged{job="c", instance="m1"}', values: '0x120'}
       - {series: 'cvlan_clock_offset_ms{job="c", instance="m1"}', values: '0x120'}
@@ -84,7 +84,7 @@ tests:
       - {series: 'cvlan_backup_failing{job="c", instance="m1"}', values: '1x120'}
       - {series: 'cvlan_history_export_failing{job="c", instance="m1"}', values: '1x120'}
       - {series: 'cvlan_applied_seq{job="c", instance="m1"}', values: '20000+100x120'}
-      # The first one takes nothing, the second one is slow.
+      # The first sink is failing, and the second is slow.
       - {series: 'cvlan_sink_seq{job="c", instance="m1", number="1", sink="file:/x"}', values: '31900x120'}
       - {series: 'cvlan_sink_failing{job="c", instance="m1", number="1", sink="file:/x"}', values: '1x120'}
       - {series: 'cvlan_sink_seq{job="c", instance="m1", number="2", sink="file:/y"}', values: '5x120'}
@@ -121,12 +121,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: c, tenant: acme, cvlan: office}
             exp_annotations:
-              summary: 'Phones and other plain devices do not reach office of acme: no vrouter plays its gateway'
+              summary: 'Devices without an agent cannot reach office of acme: its gateway has no active vrouter'
               remedy: >-
-                `cvlanctl gateway list` says why. Start vrouterd on the gateway's vrouter, or give the gateway another one with
+                `cvlanctl gateway list` shows the cause. Start vrouterd on the gateway's vrouter, or assign another vrouter with
                 `cvlanctl gateway set`.
 
-  - name: no controller answers
+  - name: no controller responds
     interval: 1m
     input_series: []
     promql_expr_test:

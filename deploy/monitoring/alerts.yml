@@ -1,5 +1,5 @@
-# Alerts for Prometheus: name this file under `rule_files`. Each cluster is one scrape job with all of its
-# controllers; docs/monitoring.md explains the metrics.
+# Prometheus alerting rules: list this file under `rule_files`. Scrape all controllers of a cluster in one job.
+# docs/monitoring.md describes the metrics.
 groups:
   - name: cvlan-cluster
     rules:
@@ -8,27 +8,27 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus reaches no controller
+          summary: Prometheus cannot scrape any controller
           remedy: >-
             Start the controllers (systemctl status cvlan-api). If they run, check that --metrics-listen is an address
-            that Prometheus reaches.
+            that Prometheus can reach.
       - alert: CvlanNoLeader
         expr: sum by (job) (cvlan_writable) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No leader has a majority, so all changes fail; machines keep their connections
+          summary: The cluster has no quorum, so all writes fail; existing tunnels keep working
           remedy: >-
             Start the missing controllers, or repair the network between them (port 8445). /readyz of each controller
-            says what it lacks. If a majority is lost for good, see "lost majority" in docs/backup.md.
+            reports the cause. If the quorum is permanently lost, see "lost majority" in docs/backup.md.
       - alert: CvlanVoterMissing
         expr: min by (job) (cvlan_voters_silent) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} of the voting controllers do not answer the others'
+          summary: '{{ $value }} voting controllers are unreachable from the others'
           remedy: >-
-            `cvlanctl cluster status` shows which. Start that controller, or replace it with `cluster remove` and
+            `cvlanctl cluster status` lists them. Start each one, or replace it with `cluster remove` and
             `cluster add`, before another one fails.
       - alert: CvlanDiverged
         expr: cvlan_diverged == 1
@@ -41,15 +41,15 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'The clock of controller {{ $labels.instance }} is minutes away from those of the others'
-          remedy: Set the clock (timedatectl). Until then this controller does not lead.
+          summary: 'The clock of controller {{ $labels.instance }} differs from the other controllers by minutes'
+          remedy: Set the clock (timedatectl). Until then this controller cannot become the leader.
       - alert: CvlanLogAhead
         expr: cvlan_log_ahead_seconds > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: 'The log''s time is {{ humanizeDuration $value }} ahead of the clock of {{ $labels.instance }}'
-          remedy: Make sure that the clock is right (timedatectl), then run `cvlanctl log repair-time`.
+          remedy: Check the clock (timedatectl), then run `cvlanctl log repair-time`.
       - alert: CvlanCertificateEndsSoon
         # Renewal begins when a third of the lifetime is left. The last term is for controllers that report no lifetime.
         expr: >-
@@ -59,9 +59,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate for {{ $labels.for }} of {{ $labels.instance }} ends in {{ humanizeDuration $value }}'
+          summary: 'The certificate for {{ $labels.for }} of {{ $labels.instance }} expires in {{ humanizeDuration $value }}'
           remedy: >-
-            If it comes from --tls-cert, renew that file. All others renew themselves, and this controller's log names
+            If it comes from --tls-cert, renew that file. Other certificates are renewed automatically, and this controller's log names
             the cause of the failure.
 
   - name: cvlan-disk
@@ -71,22 +71,22 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The disk of controller {{ $labels.instance }} has {{ humanizePercentage $value }} left'
+          summary: 'The disk of controller {{ $labels.instance }} has {{ humanizePercentage $value }} free space'
           remedy: >-
-            Make room, enlarge the volume, or keep less history (--history-days). Once the disk is full, this controller
-            takes no changes.
+            Free disk space, enlarge the volume, or keep less history (--history-days). Once the disk is full, this controller
+            rejects writes.
       - alert: CvlanDiskFull
         expr: cvlan_disk_full == 1
         labels: {severity: critical}
         annotations:
-          summary: 'The disk of controller {{ $labels.instance }} is full, so it takes no changes'
-          remedy: Make room in the data folder. The controller goes on by itself.
+          summary: 'The disk of controller {{ $labels.instance }} is full, so it rejects writes'
+          remedy: Free disk space in the data directory. The controller then resumes automatically.
       - alert: CvlanDiskStalled
         expr: cvlan_disk_stalled == 1
         labels: {severity: critical}
         annotations:
-          summary: 'The disk of controller {{ $labels.instance }} has not answered a write for 5 seconds'
-          remedy: Check the volume and its connection. The controller goes on once the disk answers.
+          summary: 'The disk of controller {{ $labels.instance }} has not completed a write for 5 seconds'
+          remedy: Check the volume and its connection. The controller resumes once the disk responds.
 
   - name: cvlan-network
     rules:
@@ -95,24 +95,24 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} machines or gateways are connected, but no packet passes'
-          remedy: '`cvlanctl node list` names them, and `cvlanctl node get NAME` says what to do.'
+          summary: '{{ $value }} machines or gateways are connected, but forward no packets'
+          remedy: '`cvlanctl node list` lists them, and `cvlanctl node get NAME` shows the remedy.'
       - alert: CvlanGatewayDown
         expr: max by (job, tenant, cvlan) (cvlan_gateway_up) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'Phones and other plain devices do not reach {{ $labels.cvlan }} of {{ $labels.tenant }}: no vrouter plays its gateway'
+          summary: 'Devices without an agent cannot reach {{ $labels.cvlan }} of {{ $labels.tenant }}: its gateway has no active vrouter'
           remedy: >-
-            `cvlanctl gateway list` says why. Start vrouterd on the gateway's vrouter, or give the gateway another one with
+            `cvlanctl gateway list` shows the cause. Start vrouterd on the gateway's vrouter, or assign another vrouter with
             `cvlanctl gateway set`.
       - alert: CvlanNetworkUnreached
         expr: max by (job, tenant) (cvlan_networks_unreachable) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} networks of {{ $labels.tenant }} have no route that works'
-          remedy: '`cvlanctl route list -o wide` says why.'
+          summary: '{{ $value }} networks of {{ $labels.tenant }} have no working route'
+          remedy: '`cvlanctl route list -o wide` shows the cause.'
       - alert: CvlanPolicyTestFails
         expr: max by (job, tenant) (cvlan_policy_tests_failing) > 0
         for: 5m
@@ -135,8 +135,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Controller {{ $labels.instance }} cannot make backups'
-          remedy: Its log says why. Usually --backup-dir has no room, or cannot be written.
+          summary: 'Controller {{ $labels.instance }} cannot create backups'
+          remedy: Its log shows the cause. Usually --backup-dir is full or not writable.
       - alert: CvlanBackupOld
         # With --backup-dir, two intervals. Otherwise a week since the last `cvlanctl cluster backup`.
         expr: >-
@@ -155,8 +155,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'Controller {{ $labels.instance }} cannot write old history into --history-export, and keeps it'
-          remedy: Its log says why. Usually that folder has no room, or cannot be written.
+          summary: 'Controller {{ $labels.instance }} cannot export old history to --history-export, so it does not trim its log'
+          remedy: Its log shows the cause. Usually that directory is full or not writable.
       - alert: CvlanSinkLate
         expr: >-
           cvlan_sink_failing == 1
@@ -164,15 +164,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'The event sink {{ $labels.sink }} of {{ $labels.instance }} is late'
-          remedy: '`cvlanctl log stats` says why. Repair the receiver before the events are older than --history-days.'
+          summary: 'The event sink {{ $labels.sink }} of {{ $labels.instance }} is lagging'
+          remedy: '`cvlanctl log stats` shows the cause. Repair the receiver before the events are older than --history-days.'
       - alert: CvlanSinkLostEvents
         expr: increase(cvlan_sink_skipped_events_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: 'The event sink {{ $labels.sink }} of {{ $labels.instance }} has lost events for good'
+          summary: 'The event sink {{ $labels.sink }} of {{ $labels.instance }} has permanently lost events'
           remedy: >-
-            They were removed from the log before the sink had them. If you keep exports (--history-export) or backups, take
+            They were removed from the log before the sink received them. If you keep exports (--history-export) or backups, recover
             the events from there.
       - alert: CvlanPostgresLate
         expr: max by (job) (cvlan_postgres_writer) == 0
@@ -180,4 +180,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: No controller updates the views in PostgreSQL
-          remedy: '`cvlanctl status` says why. Check the server, and the URL in --views.'
+          remedy: '`cvlanctl status` shows the cause. Check the server, and the URL in --views.'

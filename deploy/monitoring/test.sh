@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the alerts on made-up figures, and parses every query of the dashboard.
+# Tests the alerts on synthetic series, and parses every query of the dashboard.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ../test/lib.sh
@@ -10,7 +10,8 @@ queries=$(mktemp)
 trap 'rm -f "$queries"' EXIT
 {
   printf 'groups:\n- name: dashboard\n  rules:\n'
-  # A JSON text is a YAML text.
+  # A JSON string is also a YAML string.
+  # shellcheck disable=SC2016 # a Grafana variable
   sed -n 's/^ *"expr": \(".*"\),$/\1/p' grafana.json | sed 's/\$__rate_interval/5m/g' |
     awk '{ print "  - record: panel" NR "\n    expr: " $0 }'
 } >"$queries"

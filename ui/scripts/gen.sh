@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes src/gen from proto/. With --check: into a temporary folder, and fails where the committed files differ.
+# Generates src/gen from proto/. With --check it uses a temporary directory, and fails if the committed files differ.
 set -eu
 cd "$(dirname "$0")/../.."
 buf=ui/node_modules/.bin/buf
@@ -10,6 +10,6 @@ fresh=$(mktemp -d)
 trap 'rm -rf "$fresh"' EXIT
 "$buf" generate --output "$fresh"
 if ! diff -r ui/src/gen "$fresh/ui/src/gen"; then
-  echo 'ui/src/gen does not match proto/: run `npm run gen` in ui/' >&2
+  echo 'ui/src/gen does not match proto/; run: make gen' >&2
   exit 1
 fi

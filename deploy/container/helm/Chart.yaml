@@ -1,9 +1,9 @@
 apiVersion: v2
 name: cvlan
-description: Controllers of a CVLAN cluster
+description: Highly available controllers for CVLAN, a self-hosted WireGuard mesh VPN
 type: application
-# preStop.sleep
+# # The chart uses preStop.sleep.
 kubeVersion: ">=1.30.0-0"
 version: 0.1.0
-# The image's tag, unless values name another one.
+# The default image tag.
 appVersion: latest

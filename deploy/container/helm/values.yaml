@@ -1,11 +1,11 @@
-# docs/containers.md says how to install the chart and how the controllers after the first one join.
+# docs/containers.md describes the installation, and how further controllers join.
 
-# 1, 3 or 5; three may lose one, five may lose two. Before you choose less, take those with the highest numbers out of
-# the cluster: `cvlanctl cluster remove cvlan-2`. Otherwise the rest has no majority, and does not answer.
+# 1, 3 or 5. Three controllers tolerate one failure, and five tolerate two. Before you scale down, remove the controllers
+# with the highest numbers: `cvlanctl cluster remove cvlan-2`. Otherwise the cluster loses its quorum.
 replicas: 3
 
-# Set this to true once all controllers have joined. The first controller then never begins a second cluster if it loses
-# its volume, but waits for a join token, like the others.
+# Set this to true once all controllers have joined. If the first controller then loses its volume, it waits for a join
+# token instead of founding a second cluster.
 founded: false
 
 image:
@@ -13,19 +13,20 @@ image:
   # Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Secrets with the registry's password: [{name: registry}]
+  # Secrets with registry credentials: [{name: registry}]
   pullSecrets: []
 
+# The Service for administrators.
 people:
-  # Where people and scripts reach the API and the web page, such as https://vpn.example.net:8443. Needed.
+  # Required. The URL of the API and the web UI, such as https://vpn.example.net:8443.
   url: ""
   # ClusterIP, NodePort or LoadBalancer.
   serviceType: LoadBalancer
   annotations: {}
 
 machines:
-  # Where machines reach port nodePort, by TCP and UDP: one address for each Kubernetes node, or that of a load balancer
-  # in front of them, such as [https://k1.example.net:30444, https://k2.example.net:30444]. Needed.
+  # Required. The URLs at which machines reach nodePort over TCP and UDP: one for each Kubernetes node, or a load balancer's.
+  # Example: [https://k1.example.net:30444, https://k2.example.net:30444]
   urls: []
   nodePort: 30444
   annotations: {}
@@ -35,14 +36,14 @@ ipFamilyPolicy: ""
 
 storage:
   size: 10Gi
-  # Empty: the cluster's default class. Take one with fast and local disks; each change waits for two of them.
+  # Empty: the cluster's default class. Choose fast local disks, because each write waits for a quorum of them.
   className: ""
 
 # Further settings of the controller (`cvlan-api --help`): {CVLAN_HISTORY_DAYS: "30"}
 # With CVLAN_ACME_DOMAIN, the Service of people.url also gets port 80, for the ACME server.
 settings: {}
 
-# Networks of the proxies that may name a client's address, if a load balancer sends the PROXY protocol.
+# The networks of load balancers that are trusted to send a client's address with the PROXY protocol.
 trustedProxies: []
 
 # required: two controllers never share a Kubernetes node. preferred: they may, if there are too few nodes.

@@ -1,5 +1,5 @@
 {{- if gt (int .Values.replicas) 1 }}
-# Drained Kubernetes nodes take one controller at a time.
+# A node drain evicts one controller at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# One file of settings for each controller. The first one begins the cluster. A controller with `join` and an empty volume
+# One settings file per controller. The first controller founds the cluster. A controller with `join` and an empty volume
 # waits for a join token.
 apiVersion: v1
 kind: ConfigMap
@@ -10,7 +10,7 @@ data:
   {{ include "cvlan.name" $ }}-{{ $own }}.yaml: |
     advertise-cluster: {{ include "cvlan.member" (dict "root" $ "number" $own) }}
     {{- if not $own }}
-    # It has lost its volume if another controller answers.
+    # If another controller responds, this one has lost its volume and must not found a cluster.
     found-unless:
       {{- range $other := until 5 }}
       {{- if $other }}

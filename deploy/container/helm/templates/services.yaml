@@ -1,4 +1,4 @@
-# The controllers' own names, such as {{ include "cvlan.name" . }}-0.{{ include "cvlan.name" . }}-members.
+# A DNS name for each controller, such as {{ include "cvlan.name" . }}-0.{{ include "cvlan.name" . }}-members.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,7 +6,7 @@ metadata:
   labels: {{- include "cvlan.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # They find each other before they are ready.
+  # Controllers must resolve each other before they are ready.
   publishNotReadyAddresses: true
   selector: {{- include "cvlan.selector" . | nindent 4 }}
   ports:
@@ -45,7 +45,7 @@ spec:
   {{- with .Values.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}
-  # Keeps the machines' addresses, which they ask for by UDP. Only Kubernetes nodes with a controller answer.
+  # Preserves the source addresses, which STUN reports to machines. Only Kubernetes nodes with a controller respond.
   externalTrafficPolicy: Local
   # Without a leader no controller is ready, but all still relay packets.
   publishNotReadyAddresses: true

@@ -6,9 +6,9 @@ metadata:
 spec:
   serviceName: {{ include "cvlan.name" . }}-members
   replicas: {{ .Values.replicas }}
-  # One after the other would wait for ever: after a power failure none is ready before two of them run.
+  # An ordered start would deadlock after a power failure, because no controller is ready without a quorum.
   podManagementPolicy: Parallel
-  # An upgrade goes on once the controller that it has restarted is ready.
+  # A rolling update continues once the restarted controller is ready.
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "cvlan.selector" . | nindent 6 }}
@@ -23,7 +23,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
-      # Otherwise each Service of this chart makes variables that look like settings.
+      # Service links would add environment variables that look like settings.
       enableServiceLinks: false
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -42,7 +42,7 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
-        # Not at each start: keys stay readable for the controller alone.
+        # Changing ownership at every start would make the keys readable by the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
@@ -96,9 +96,9 @@ spec:
             {{- with include "cvlan.acmeListen" . }}
             - {name: acme, containerPort: {{ splitList ":" . | last }}}
             {{- end }}
-          # Until Kubernetes has told all nodes to send no new connections here.
+          # Gives every Kubernetes node time to stop sending new connections to this pod.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
-          # Reading a long log takes a while: up to an hour.
+          # Allows up to an hour for replaying a long log.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
@@ -125,7 +125,7 @@ spec:
       volumes:
         - name: members
           configMap: {name: {{ include "cvlan.name" . }}-members}
-        # Join tokens, one for each controller but the first. They are of no use once the controllers have joined.
+        # One join token for each controller except the first. Each token works only once.
         - name: join
           secret: {secretName: {{ include "cvlan.name" . }}-join, optional: true}
         - name: tmp
