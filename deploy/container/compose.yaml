@@ -20,7 +20,7 @@ x-controller: &controller
 
 x-settings: &settings
   # The name or address at which administrators and machines reach this host.
-  CVLAN_ADVERTISE_API: https://${CVLAN_HOST:?set CVLAN_HOST to the name of this computer}:8443
+  CVLAN_ADVERTISE_API: https://${CVLAN_HOST:?set CVLAN_HOST to the name of this host}:8443
   CVLAN_ADVERTISE_NODE: https://${CVLAN_HOST}:8444
   CVLAN_TRUSTED_PROXIES: 172.30.44.0/24
 

@@ -72,9 +72,9 @@ spec:
             - name: CVLAN_JOIN_TOKEN_FILE
               value: /run/join/$(POD_NAME)
             - name: CVLAN_ADVERTISE_API
-              value: {{ required "people.url is needed: where people reach the API" .Values.people.url | quote }}
+              value: {{ required "people.url is required: the URL of the API and the web UI" .Values.people.url | quote }}
             - name: CVLAN_ADVERTISE_NODE
-              value: {{ required "machines.urls is needed: where machines reach machines.nodePort" .Values.machines.urls | join "," | quote }}
+              value: {{ required "machines.urls is required: the URLs at which machines reach machines.nodePort" .Values.machines.urls | join "," | quote }}
             {{- with .Values.trustedProxies }}
             - name: CVLAN_TRUSTED_PROXIES
               value: {{ join "," . | quote }}
