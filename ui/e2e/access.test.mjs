@@ -1,23 +1,23 @@
-/** Access rules: who may reach what, and what a change of that does before it is saved. As page.test.mjs. */
+/** Access rules: editing, previews and confirmation. */
 import assert from "node:assert/strict";
 import { after } from "node:test";
 import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   menu,
   page,
   run,
-  said,
   shot,
   step,
   title,
-  watchChanges,
+  watchEvents,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -27,18 +27,18 @@ const rule = (text) => page.getByRole("listitem").filter({ hasText: text }).firs
 const form = (name) => page.getByRole("form", { name });
 const effect = (of) => of.getByRole("region", { name: "Preview" });
 const tab = (name) => page.getByRole("navigation", { name: "Policy sections" }).getByRole("link", { name });
-const policy = () => elsewhere("GET", `/tenants/${slug}/policy`);
+const policy = () => api("GET", `/tenants/${slug}/policy`);
 const ruleNamed = async (name) => (await policy()).rules.find((each) => each.name === name);
-const keepChange = async () => {
-  const trial = page.getByRole("region", { name: "Change awaiting confirmation" });
-  await trial.getByRole("button", { name: "Confirm" }).click();
-  await trial.waitFor({ state: "detached" });
+const confirmChange = async () => {
+  const banner = page.getByRole("region", { name: "Change awaiting confirmation" });
+  await banner.getByRole("button", { name: "Confirm" }).click();
+  await banner.waitFor({ state: "detached" });
 };
 
 let router;
 after(() => router?.stop());
 
-/** Asks the field at the top. */
+/** Asks a question in the search dialog. */
 async function ask(question, answer) {
   await page.keyboard.press("Control+k");
   const goTo = page.getByRole("dialog", { name: "Go to" });
@@ -47,15 +47,15 @@ async function ask(question, answer) {
   return goTo;
 }
 
-watchChanges();
+watchEvents();
 
-step("every tenant begins with a rule, which is a sentence", async () => {
+step("a new tenant has a default rule", async () => {
   await page.goto(`${controller.url}#/${slug}/~access`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.83.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.83.0.0/24" });
   const tags = { db: "db", web: "app", ci: "ci" };
   const items = Object.entries(tags).map(([name, tag]) => ({ cvlan: "prod", name, tags: [tag], wgPublicKey: wgKey() }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   await logIn(page, controller.user, controller.password);
   await title("Access rules").waitFor();
   await rule("all machines 3 machines may reach machines of the same network").waitFor();
@@ -64,7 +64,7 @@ step("every tenant begins with a rule, which is a sentence", async () => {
   await page.keyboard.press("Escape");
 });
 
-step("a new rule is typed, and a fault stands beside its field", async () => {
+step("a validation error appears beside its field", async () => {
   await page.keyboard.press("n");
   const add = form("Add rule");
   await add.getByText("Deny", { exact: true }).click();
@@ -76,9 +76,9 @@ step("a new rule is typed, and a fault stands beside its field", async () => {
   await shot("access-fault");
 });
 
-step("the controller says who loses before the rule is saved, and the answer changes", async () => {
+step("a rule is previewed, saved and confirmed", async () => {
   const add = form("Add rule");
-  // By keyboard alone.
+  // Keyboard only.
   await add.getByLabel("Source", { exact: true }).fill("");
   await page.keyboard.type("tag:ci");
   await page.keyboard.press("Enter");
@@ -96,30 +96,30 @@ step("the controller says who loses before the rule is saved, and the answer cha
   await page.keyboard.press("Control+Enter");
   await live(rule("tag ci 1 machine may not reach tag db 1 machine"));
   await add.waitFor({ state: "detached" });
-  await live(said(/awaiting confirmation: .*db-closed/));
-  const trial = page.getByRole("region", { name: "Change awaiting confirmation" });
-  await trial.getByText("unless it is confirmed").waitFor();
+  await live(loggedEvent(/awaiting confirmation: .*db-closed/));
+  const banner = page.getByRole("region", { name: "Change awaiting confirmation" });
+  await banner.getByText("unless it is confirmed").waitFor();
   await axeCheck(page, "access-trial", shot);
   await page.evaluate((hash) => Object.assign(location, { hash }) && 0, `#/${slug}/~users`);
   await page.getByRole("heading", { name: "Users", level: 1 }).waitFor();
-  assert.match(await trial.getByRole("timer").textContent(), /^[0-5]:\d\d$/, "on every page");
-  await trial.getByRole("link", { name: `access rules of ${slug}` }).click();
-  await trial.getByRole("button", { name: "Confirm" }).click();
-  await trial.waitFor({ state: "detached" });
-  await live(said("access rules confirmed"));
+  assert.match(await banner.getByRole("timer").textContent(), /^[0-5]:\d\d$/, "on every page");
+  await banner.getByRole("link", { name: `access rules of ${slug}` }).click();
+  await banner.getByRole("button", { name: "Confirm" }).click();
+  await banner.waitFor({ state: "detached" });
+  await live(loggedEvent("access rules confirmed"));
   const goTo = await ask("can ci reach db", "No. Rule db-closed denies it.");
   await page.keyboard.press("Enter");
   await goTo.waitFor({ state: "detached" });
   await page.waitForURL(/rule=db-closed$/);
-  // The browser itself reports the refused draft.
+  // The browser logs the rejected draft.
   assert(
-    complaints.every((complaint) => complaint.includes("400")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("400")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
-step("a machine's page says who may reach it, and by which rule", async () => {
+step("a machine's page lists inbound access with the matching rule", async () => {
   await page.goto(`${controller.url}#/${slug}/prod/db`);
   const reached = page.getByRole("region", { name: "Inbound access" });
   await reached
@@ -154,10 +154,10 @@ step("a test keeps a rule from being deleted", async () => {
   await page.keyboard.press("Escape");
   await remove.waitFor({ state: "detached" });
   assert(
-    complaints.every((complaint) => complaint.includes("409")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("409")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
 step("a stale edit or deletion does not overwrite a newer rule", async () => {
@@ -166,17 +166,17 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
   await edit.getByLabel("Ports", { exact: true }).waitFor();
   const end = new Date(Date.now() + 7.5 * 3_600_000).toISOString();
   const theirs = { name: "db-closed", deny: ["tcp/22"], from: ["tag:ci"], to: ["tag:db"], until: end };
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
+  await api("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
   await live(edit.getByText("Another user changed this while you were editing"));
   await edit.getByText("Their version: tag ci may not reach tag db on tcp/22, until").waitFor();
-  // The preview is there, so only the conflict holds the button.
+  // The preview has loaded, so only the conflict disables the button.
   await effect(edit).waitFor();
   const save = edit.getByRole("button", { name: "Save" });
   assert(await save.isDisabled());
   await shot("access-stale");
   await edit.getByLabel("Discard their change").check();
   await until(async () => assert(await save.isEnabled()));
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [{ ...theirs, deny: ["tcp/23"] }] });
+  await api("PATCH", `/tenants/${slug}/policy`, { setRules: [{ ...theirs, deny: ["tcp/23"] }] });
   await live(edit.getByText("on tcp/23, until"));
   await effect(edit).waitFor();
   assert(await save.isDisabled(), "the consent was for the version before");
@@ -184,7 +184,7 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
   await page.getByRole("button", { name: "Delete db-closed" }).click();
   const remove = form("Delete db-closed");
   await remove.waitFor();
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
+  await api("PATCH", `/tenants/${slug}/policy`, { setRules: [theirs] });
   await live(remove.getByText("on tcp/22, until"));
   await effect(remove).waitFor();
   assert(await remove.getByRole("button", { name: "Delete db-closed" }).isDisabled());
@@ -194,7 +194,7 @@ step("a stale edit or deletion does not overwrite a newer rule", async () => {
     .waitFor();
 });
 
-step("a service gives ports a name", async () => {
+step("a service is created", async () => {
   await tab("Services").click();
   await page.getByText("A service is a named set of ports").waitFor();
   await page.keyboard.press("n");
@@ -205,11 +205,11 @@ step("a service gives ports a name", async () => {
   await add.getByLabel("Ports").fill("5432");
   await add.getByRole("button", { name: "Add service" }).click();
   await live(rule("postgres is tcp/5432"));
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
-step("a machine that joins breaks a test, and the overview says so", async () => {
-  await keepChange();
+step("a machine that joins breaks a test, and a banner appears", async () => {
+  await confirmChange();
   await tab("Tests").click();
   await page.getByRole("button", { name: "Test", exact: true }).click();
   const add = form("Add test");
@@ -221,7 +221,7 @@ step("a machine that joins breaks a test, and the overview says so", async () =>
   await add.waitFor({ state: "detached" });
   await menu("Machines").click();
   const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, tags: ["router"] };
-  router = await agentStart("nas", (await elsewhere("POST", `/tenants/${slug}/tokens`, token)).secret);
+  router = await agentStart("nas", (await api("POST", `/tenants/${slug}/tokens`, token)).secret);
   const failing = page.getByRole("region", { name: "Failing tests" });
   await live(failing);
   await menu("Access").getByRole("img", { name: "1 access test fails" }).waitFor();
@@ -233,8 +233,8 @@ step("a machine that joins breaks a test, and the overview says so", async () =>
   await live(failing, { state: "detached" });
 });
 
-step("a subnet gets a name, and a rule takes a bare name and port", async () => {
-  await elsewhere("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
+step("a subnet is created, and a rule accepts a bare name and port", async () => {
+  await api("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
   await tab("Subnets").click();
   await page.getByRole("button", { name: "Subnet", exact: true }).click();
   const add = form("Add subnet");
@@ -245,7 +245,7 @@ step("a subnet gets a name, and a rule takes a bare name and port", async () => 
   await add.getByLabel("Prefixes").fill("192.168.7.77");
   await add.getByRole("button", { name: "Add subnet" }).click();
   await live(rule("printer is 192.168.7.77"));
-  await live(said("subnets edited"));
+  await live(loggedEvent("subnets edited"));
   await tab("Rules").click();
   await page.getByRole("button", { name: "Rule", exact: true }).click();
   const deny = form("Add rule");
@@ -263,11 +263,11 @@ step("a subnet gets a name, and a rule takes a bare name and port", async () => 
   await shot("access-subnet-rule");
   await deny.getByRole("button", { name: "Add rule" }).click();
   await live(rule("tag app 1 machine may not reach subnet printer on tcp/631"));
-  await keepChange();
-  complaints.splice(0, Infinity, ...complaints.filter((text) => !text.includes("status of 400")));
+  await confirmChange();
+  browserErrors.splice(0, Infinity, ...browserErrors.filter((text) => !text.includes("status of 400")));
 });
 
-step("a route leads to who can reach it, and questions take subnets", async () => {
+step("a route links to its inbound access, and questions accept subnets", async () => {
   await menu("Networks").click();
   await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
   await page
@@ -303,7 +303,7 @@ step(
     const routers = page.getByRole("region", { name: "Routers" });
     await routers.getByText("routers: include-subnets").waitFor();
     const ssh = { name: "ssh-nas", allow: ["tcp/22"], from: ["tag:ci"], to: ["node:nas"] };
-    await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [ssh] });
+    await api("PATCH", `/tenants/${slug}/policy`, { setRules: [ssh] });
     await live(routers.getByText(/ssh-nas.* names? (a router|routers)/));
     await shot("access-routers");
     await routers.getByRole("button", { name: "Separate routers" }).click();
@@ -314,17 +314,17 @@ step(
     await axeCheck(page, "access-separate", shot);
     await dialog.getByRole("button", { name: "Separate routers" }).click();
     await live(routers.getByText("routers: separate"));
-    await keepChange();
+    await confirmChange();
     await page.getByRole("button", { name: "Delete ssh-nas", exact: true }).click();
     await form("Delete ssh-nas").getByRole("button", { name: "Delete ssh-nas" }).click();
-    await keepChange();
+    await confirmChange();
     assert.equal(await ruleNamed("ssh-nas"), undefined);
     const { routers: mode, subnets } = await policy();
     assert.deepEqual([mode, subnets.items.map(({ name }) => name)], ["separate", ["printer"]]);
   },
 );
 
-step("the page is for everybody, on desks and phones", async () => {
+step("all tabs are accessible on desktops and phones", async () => {
   for (const name of ["Rules", "Groups", "Services", "Subnets", "Tests"]) {
     await tab(name).click();
     await axeCheck(page, `access-${name.toLowerCase()}`, shot);
@@ -334,9 +334,9 @@ step("the page is for everybody, on desks and phones", async () => {
   }
 });
 
-step("who may only look finds no buttons", async () => {
+step("a read-only user has no edit buttons", async () => {
   const user = { name: "rita", role: "readonly", password: "correct horse battery" };
-  await elsewhere("POST", `/tenants/${slug}/users`, user);
+  await api("POST", `/tenants/${slug}/users`, user);
   await page.getByRole("button", { name: "Log out" }).click();
   await logIn(page, user.name, user.password, slug);
   await page.goto(`${controller.url}#/${slug}/~access`);
@@ -344,8 +344,8 @@ step("who may only look finds no buttons", async () => {
   for (const name of [/^Edit/, /^Delete/, "Rule"]) assert.equal(await page.getByRole("button", { name }).count(), 0);
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  // The browser itself reports that this role may not follow the log.
-  const others = complaints.filter((text) => !text.includes("status of 403"));
+step("the browser logged no errors or blocked requests", () => {
+  // The browser logs the 403 of the event stream.
+  const others = browserErrors.filter((text) => !text.includes("status of 403"));
   assert.deepEqual(others, []);
 });

@@ -1,7 +1,6 @@
-/** The page for API keys. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { contextNew, controller, elsewhere, live, logIn, menu, origin, page, run, shot, step } from "./stage.mjs";
+import { api, contextNew, controller, live, logIn, menu, origin, page, run, shot, step } from "./stage.mjs";
 
 const slug = `keys-${run}`;
 const password = "correct horse battery";
@@ -15,7 +14,7 @@ const withKey = (method, path, data) =>
   page.request.fetch(`${origin}/api/v1${path}`, { method, data, headers: { "X-API-Key": secret } });
 
 step("a key is created with its role and lifetime, and works", async () => {
-  await elsewhere("POST", "/tenants", { slug });
+  await api("POST", "/tenants", { slug });
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
   await menu("API keys").click();
@@ -38,9 +37,9 @@ step("a key is created with its role and lifetime, and works", async () => {
   await line("deploy").getByText("Last used").waitFor();
 });
 
-step("keys that are created elsewhere appear in their own list", async () => {
+step("keys created by another session appear in the right list", async () => {
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
-  await elsewhere("POST", "/api-keys", { name: `monitor-${run}`, role: "auditor", expiresInSeconds: 86_000 });
+  await api("POST", "/api-keys", { name: `monitor-${run}`, role: "auditor", expiresInSeconds: 86_000 });
   await live(keys("").getByText(`monitor-${run}`));
   assert.equal(await line("monitor").count(), 0);
   await axeCheck(page, "api-keys", shot);
@@ -48,7 +47,7 @@ step("keys that are created elsewhere appear in their own list", async () => {
 
 step("a tenant's auditor sees only that tenant's keys, without buttons; a member has no such page", async () => {
   for (const role of ["auditor", "member"]) {
-    await elsewhere("POST", `/tenants/${slug}/users`, { name: role, role, password });
+    await api("POST", `/tenants/${slug}/users`, { name: role, role, password });
     const tab = await (await contextNew()).newPage();
     await tab.goto(`${controller.url}#/${slug}/~api-keys`);
     await logIn(tab, role, password, slug);
@@ -60,7 +59,7 @@ step("a tenant's auditor sees only that tenant's keys, without buttons; a member
   }
 });
 
-step("the deletion lists the user that the key created, and ends both", async () => {
+step("deleting a key lists and deletes the user that it created", async () => {
   const users = `/tenants/${slug}/users`;
   assert.equal((await withKey("POST", users, { name: "heir", role: "tenantadmin", password })).status(), 201);
   await line("deploy").getByRole("button", { name: "Delete API key deploy" }).click();
@@ -69,6 +68,6 @@ step("the deletion lists the user that the key created, and ends both", async ()
   await dialog().getByRole("button", { name: "Delete key" }).click();
   await dialog().waitFor({ state: "detached" });
   await line("deploy").waitFor({ state: "detached" });
-  assert.deepEqual((await elsewhere("GET", users)).items.map(({ name }) => name).sort(), ["auditor", "member"]);
+  assert.deepEqual((await api("GET", users)).items.map(({ name }) => name).sort(), ["auditor", "member"]);
   assert.equal((await withKey("GET", "/me")).status(), 401);
 });

@@ -1,4 +1,4 @@
-/** Looks for what people with a screen reader, a keyboard or weak eyes would stumble over. */
+/** Accessibility checks with axe-core. */
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -46,7 +46,7 @@ export async function axeCheck(page, name, shot) {
   await page.setViewportSize(DESK);
 }
 
-/** A page has a title, and no heading is more than one level below the one before it. */
+/** Requires an h1, and no skipped heading level. */
 export async function headingsCheck(page, name) {
   const violations = await axeRun(page, { runOnly: ["heading-order", "page-has-heading-one", "empty-heading"] });
   assert.deepEqual(

@@ -1,10 +1,10 @@
-/** Why one machine does not reach another: the chain between the two, on a machine's page. As page.test.mjs. */
+/** The connectivity check on a machine's page. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   fitsWidth,
   live,
   logIn,
@@ -24,7 +24,7 @@ const other = () => question().getByRole("combobox", { name: "Other machine" });
 const chain = (from, to) => question().getByRole("list", { name: `From ${from} to ${to}` });
 const link = (of, name) => of.getByRole("listitem").filter({ hasText: new RegExp(`^${name}`) });
 
-/** Opens a machine's page anew, with its chain as the address has it. */
+/** Loads a machine's page from scratch. */
 async function open(machine, query = "") {
   await page.goto("about:blank");
   await page.goto(`${controller.url}#/${slug}/prod/${machine}${query}`);
@@ -42,14 +42,14 @@ async function tabTo(name) {
   assert.fail(`no stop of the Tab key is ${name}`);
 }
 
-step("one click and a name say why a machine does not reach another", async () => {
+step("the check shows the failing link after one click", async () => {
   await page.goto(`${controller.url}#/${slug}`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.84.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.84.0.0/24" });
   const items = ["ci", "db", "db-2"].map((name) => ({ cvlan: "prod", name, wgPublicKey: wgKey() }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   const closed = { name: "db-closed", deny: ["tcp/5432"], from: ["node:ci"], to: ["node:db"] };
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [closed] });
+  await api("PATCH", `/tenants/${slug}/policy`, { setRules: [closed] });
   await logIn(page, controller.user, controller.password);
   await title("Machines").waitFor();
   await open("db", "?port=tcp/5432");
@@ -70,7 +70,7 @@ step("one click and a name say why a machine does not reach another", async () =
   await axeCheck(page, "chain", shot);
 });
 
-step("the picture goes down on a phone, and to the right on a desk", async () => {
+step("the diagram is vertical on a phone and horizontal on a desktop", async () => {
   const places = async () => {
     const boxes = await Promise.all(
       (await chain("ci", "db").getByRole("listitem").all()).map((each) => each.boundingBox()),
@@ -92,7 +92,7 @@ step("the picture goes down on a phone, and to the right on a desk", async () =>
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
-step("one click turns the question round, and the address has it", async () => {
+step("swapping the direction updates the URL", async () => {
   await question().getByRole("button", { name: "Swap direction" }).click();
   await link(chain("db", "ci"), "Rules").getByText("open, by rule within-cvlan").waitFor();
   await page.waitForURL(/\/prod\/db\?to=ci&port=tcp%2F5432$/);
@@ -101,12 +101,12 @@ step("one click turns the question round, and the address has it", async () => {
   await until(async () => assert.equal(await other().inputValue(), "ci"));
 });
 
-step("the chain mends while it is looked at", async () => {
+step("the check updates live", async () => {
   await open("db", "?from=ci&port=tcp/5432");
   await link(chain("ci", "db"), "Rules").getByText("Failed").waitFor();
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { removeRules: ["db-closed"] });
+  await api("PATCH", `/tenants/${slug}/policy`, { removeRules: ["db-closed"] });
   await live(link(chain("ci", "db"), "Rules").getByText("OK"));
-  await elsewhere("PATCH", `/tenants/${slug}/nodes/db`, { status: "disabled" });
+  await api("PATCH", `/tenants/${slug}/nodes/db`, { status: "disabled" });
   const receiver = link(chain("ci", "db"), "db");
   await live(receiver.getByText("db is disabled"));
   await receiver.getByRole("button", { name: "Copy cvlanctl node enable db" }).waitFor();
@@ -117,7 +117,7 @@ step("everything works with the keyboard alone", async () => {
   await open("db-2");
   await tabTo("Other machine");
   await page.keyboard.press("ArrowDown");
-  // The first of them is chosen already.
+  // The first option is preselected.
   await question().getByRole("option", { name: "ci" }).and(page.locator("[aria-selected=true]")).waitFor();
   await page.keyboard.press("ArrowDown");
   await question().getByRole("option", { name: "db" }).and(page.locator("[aria-selected=true]")).waitFor();
@@ -133,15 +133,15 @@ step("everything works with the keyboard alone", async () => {
   await tabTo("Swap direction");
   await page.keyboard.press("Enter");
   await question().getByText("No. db-2 does not reach db on tcp/5432.").waitFor();
-  // The browser itself reports the refused port.
+  // The browser logs the rejected port.
   assert(
-    complaints.every((complaint) => complaint.includes("400")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("400")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
-step("a name that others contain is found first", async () => {
+step("an exact name match ranks first", async () => {
   await open("ci");
   await other().click();
   await page.keyboard.type("db");
@@ -149,7 +149,7 @@ step("a name that others contain is found first", async () => {
   await chain("db", "ci").waitFor();
 });
 
-step("the field at the top leads to the chain", async () => {
+step("the search dialog links to the check", async () => {
   await page.keyboard.press("Control+k");
   const goTo = page.getByRole("dialog", { name: "Go to" });
   await goTo.getByRole("combobox").fill("why can ci not reach db on tcp/22?");
@@ -160,6 +160,6 @@ step("the field at the top leads to the chain", async () => {
   await link(chain("ci", "db"), "db").getByText("Failed").waitFor();
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

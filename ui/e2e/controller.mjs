@@ -1,4 +1,4 @@
-/** The controller that the test runs against: the one of CVLAN_URL, or one of its own in a temporary folder. */
+/** The controller under test: the one at CVLAN_URL, or a new one in a temporary directory. */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { PATIENCE, until } from "./wait.mjs";
+import { until, WAIT_TIMEOUT_MS } from "./wait.mjs";
 
 /** Below the kernel's ephemeral range, so that no outgoing connection takes a port while its program restarts. */
 const [PORT_MIN, PORT_COUNT] = [20_000, 10_000];
@@ -32,8 +32,8 @@ export async function freePort() {
   throw new Error("no free port on 127.0.0.1");
 }
 
-/** Does the page answer, under a certificate of the controller's own CA? */
-function answers(url, caFile) {
+/** Resolves to true if the web UI responds with a certificate from the controller's CA. */
+function responds(url, caFile) {
   return new Promise((resolve) => {
     if (!existsSync(caFile)) return resolve(false);
     get(url, { ca: readFileSync(caFile) }, (response) => {
@@ -43,7 +43,7 @@ function answers(url, caFile) {
   });
 }
 
-/** A process of the controller; `stop` ends it orderly, `kill` as a power cut would. */
+/** `stop` sends SIGTERM, and `kill` sends SIGKILL. */
 async function controllerSpawn(program, args, ready, env = {}) {
   const child = spawn(program, args, { stdio: ["ignore", "pipe", "pipe"], env: { ...process.env, ...env } });
   let output = "";
@@ -56,7 +56,7 @@ async function controllerSpawn(program, args, ready, env = {}) {
   const ended = once(child, "exit");
   const end = async (signal) => {
     child.kill(signal);
-    const forced = setTimeout(() => child.kill("SIGKILL"), PATIENCE);
+    const forced = setTimeout(() => child.kill("SIGKILL"), WAIT_TIMEOUT_MS);
     if (running()) await ended;
     clearTimeout(forced);
   };
@@ -71,7 +71,7 @@ async function controllerSpawn(program, args, ready, env = {}) {
   return { stop: () => end("SIGTERM"), kill: () => end("SIGKILL") };
 }
 
-/** A program of this repository, as `make build` makes it; with PROFILE=release as `make bench` does. */
+/** The output of `make build`, or of `make bench` with PROFILE=release. */
 export function programPath(name) {
   const { PROFILE = "debug" } = process.env;
   const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL("../../target", import.meta.url));
@@ -82,7 +82,7 @@ export function programPath(name) {
 
 const PORTS = ["listen", "node-listen", "cluster-listen", "metrics-listen"];
 
-/** The settings of a controller of its own on free ports, in a temporary folder. */
+/** Settings for a controller on free ports, in a temporary directory. */
 async function settings(built) {
   // A controller serves install scripts from a directory beside its program. A hard link gives each one its own.
   const prefix = mkdtempSync(join(built, "../../e2e-"));
@@ -94,7 +94,7 @@ async function settings(built) {
   const url = `https://127.0.0.1:${ports[0]}/`;
   const flags = PORTS.map((name, at) => `--${name}=127.0.0.1:${ports[at]}`);
   const args = [`--data-dir=${data}`, ...flags];
-  const start = (env) => controllerSpawn(program, args, () => answers(url, join(data, "ca.pem")), env);
+  const start = (env) => controllerSpawn(program, args, () => responds(url, join(data, "ca.pem")), env);
   const remove = () => {
     for (const directory of [data, prefix]) rmSync(directory, { recursive: true, force: true });
   };
@@ -125,7 +125,6 @@ export async function controllerStart() {
     start: async () => {
       running = await start();
     },
-    /** Another member of the cluster, with its URL. */
     join: async (joinToken) => {
       const other = await settings(program);
       let member = await other.start({ CVLAN_JOIN_TOKEN: joinToken }).catch((error) => {

@@ -1,22 +1,22 @@
-/** Nodes as their keepers see them: edited, kept out and let in again; and devices that run WireGuard alone. */
+/** Editing, disabling and enabling nodes, and adding WireGuard devices. */
 import assert from "node:assert/strict";
 import { createPrivateKey, createPublicKey } from "node:crypto";
 import { readFileSync } from "node:fs";
 import {
-  complaints,
+  api,
+  browserErrors,
   contextNew,
   controller,
-  elsewhere,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   page,
   run,
-  said,
   shot,
   step,
   title,
-  watchChanges,
+  watchEvents,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -25,25 +25,24 @@ const slug = `dev-${run}`;
 const dialog = (name) => page.getByRole("dialog", { name });
 const details = (name, on = page) => on.getByRole("region", { name: `Machine ${name}`, exact: true });
 
-/** The refusal's code; the browser itself reports it on its console. */
+/** Returns the error code, and clears the browser's log entry for the request. */
 async function refused(where, status) {
   const code = await where.getByRole("alert").locator("code").textContent();
   assert(
-    complaints.every((complaint) => complaint.includes(status)),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes(status)),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
   return code;
 }
 
-/** Opens the machines of the tenant. */
 async function login(on, name, password, tenant = "") {
   await on.goto(`${controller.url}#/${slug}`);
   await logIn(on, name, password, tenant);
   await title("Machines", on).waitFor();
 }
 
-/** What wg pubkey says to a private key. */
+/** Equivalent to `wg pubkey`. */
 function publicHalf(privateKey) {
   const secret = Buffer.from(privateKey, "base64");
   const der = Buffer.concat([Buffer.from("302e020100300506032b656e04220420", "hex"), secret]);
@@ -51,14 +50,14 @@ function publicHalf(privateKey) {
   return Buffer.from(x, "base64url").toString("base64");
 }
 
-watchChanges();
+watchEvents();
 
 step("a CVLAN with a device in it", async () => {
   await page.goto(controller.url);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.78.0.0/24", ipv6Cidr: "auto" });
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey: wgKey() });
-  await elsewhere("POST", `/tenants/${slug}/nodes`, {
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.78.0.0/24", ipv6Cidr: "auto" });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey: wgKey() });
+  await api("POST", `/tenants/${slug}/nodes`, {
     cvlan: "prod",
     name: "server",
     wgPublicKey: wgKey(),
@@ -85,15 +84,15 @@ step("a node gets another name, other tags and a description in a single request
   await details("relay").getByText("Backups of Europe").waitFor();
   page.off("request", note);
   assert.deepEqual(sent, [["PATCH", { name: "relay", description: "Backups of Europe", tags: ["db", "eu"] }]]);
-  await live(said("renamed to relay, described as"));
-  await live(said("relay is tagged db, eu"));
+  await live(loggedEvent("renamed to relay, described as"));
+  await live(loggedEvent("relay is tagged db, eu"));
 });
 
-step("an edit does not overwrite that of somebody else: the form says what changed, and keeps the input", async () => {
+step("a concurrent edit shows the conflict and keeps the input", async () => {
   await details("relay").getByRole("button", { name: "Edit" }).click();
   const edit = dialog("Edit relay");
   await edit.getByLabel("Description").fill("Backups of the world");
-  await elsewhere("PATCH", `/tenants/${slug}/nodes/relay`, { tags: ["db", "eu", "nightly"] });
+  await api("PATCH", `/tenants/${slug}/nodes/relay`, { tags: ["db", "eu", "nightly"] });
   await page.keyboard.press("Enter");
   await edit.getByText("Tags changed to “⁨db eu nightly⁩”.").waitFor();
   await shot("node-clash");
@@ -106,7 +105,7 @@ step("an edit does not overwrite that of somebody else: the form says what chang
   await details("relay").getByText("nightly", { exact: true }).waitFor();
 });
 
-step("Ctrl-K finds a machine by its description, wherever the page is", async () => {
+step("Ctrl-K finds a machine by its description", async () => {
   await page.goto(`${controller.url}#/`);
   await page.reload();
   await title("Machines").waitFor();
@@ -118,14 +117,14 @@ step("Ctrl-K finds a machine by its description, wherever the page is", async ()
   await details("relay").getByText("Backups of the world").waitFor();
 });
 
-step("a device is called elsewhere", async () => {
+step("a device's endpoints are edited", async () => {
   await details("relay").getByRole("button", { name: "Edit" }).click();
   await dialog("Edit relay").getByLabel("Endpoints").fill("10.1.1.1:51820 192.0.2.1:51820");
   await page.keyboard.press("Enter");
   await details("relay").getByText("10.1.1.1:51820, 192.0.2.1:51820").waitFor();
 });
 
-step("a name that is taken is refused, and the dialog stays", async () => {
+step("a duplicate name is rejected, and the dialog stays open", async () => {
   await details("relay").getByRole("button", { name: "Edit" }).click();
   await dialog("Edit relay").getByLabel("Name").fill("printer");
   await page.keyboard.press("Enter");
@@ -139,15 +138,15 @@ step("a node is disabled and enabled again", async () => {
   await shot("node-disable");
   await page.keyboard.press("Enter");
   await details("relay").getByRole("status").getByText("Disabled", { exact: true }).waitFor();
-  await live(said("relay disabled").getByText("“lost”"));
+  await live(loggedEvent("relay disabled").getByText("“lost”"));
   await shot("node-disabled");
   await details("relay").getByRole("button", { name: "Enable" }).click();
   await dialog("Enable relay?").getByRole("button", { name: "Enable machine" }).click();
   await details("relay").getByRole("status").getByText("Unknown: no agent").waitFor();
-  await live(said("relay enabled"));
+  await live(loggedEvent("relay enabled"));
 });
 
-step("a phone is added: its settings as a QR code, a text and a file, its private key nowhere else", async () => {
+step("a new device gets a QR code and a file, and its private key is never sent", async () => {
   const bodies = [];
   const note = (request) => bodies.push(request.postData() ?? "");
   page.on("request", note);
@@ -160,7 +159,7 @@ step("a phone is added: its settings as a QR code, a text and a file, its privat
   await settings.getByRole("img", { name: "QR code with the configuration of phone" }).waitFor();
   const text = await settings.locator("code").textContent();
   const [, privateKey = ""] = /^PrivateKey = (\S{43}=)$/m.exec(text) ?? [];
-  const { items } = await elsewhere("GET", `/tenants/${slug}/nodes`);
+  const { items } = await api("GET", `/tenants/${slug}/nodes`);
   const { ipv4, ipv6, wgPublicKey } = items.find(({ name }) => name === "phone");
   assert.equal(publicHalf(privateKey), wgPublicKey);
   const sections = text.trimEnd().split("\n\n");
@@ -185,10 +184,10 @@ Address = ${ipv4}/24, ${ipv6}/64`,
   page.off("request", note);
   assert(bodies.some((body) => body.includes(wgPublicKey)) && !bodies.some((body) => body.includes(privateKey)));
   await settings.getByRole("button", { name: "Done" }).click();
-  await live(said("phone was added to prod"));
+  await live(loggedEvent("phone was added to prod"));
 });
 
-step("a device's settings are there again later, without its key", async () => {
+step("a device's configuration can be shown again, without its private key", async () => {
   await page.goto(`${controller.url}#/${slug}`);
   await page.getByRole("row").getByRole("link", { name: "phone" }).click();
   await details("phone").getByRole("button", { name: "Show configuration" }).click();
@@ -200,9 +199,9 @@ step("a device's settings are there again later, without its key", async () => {
 });
 
 step("a new peer outdates the file of a phone, and a new key gives it a current one", async () => {
-  const read = () => elsewhere("GET", `/tenants/${slug}/nodes/phone`);
+  const read = () => api("GET", `/tenants/${slug}/nodes/phone`);
   await details("phone").getByText("Current", { exact: true }).waitFor();
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "scanner", wgPublicKey: wgKey() });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "scanner", wgPublicKey: wgKey() });
   await details("phone").getByRole("status").getByText("Config outdated").waitFor();
   await details("phone").getByRole("button", { name: "New key" }).click();
   await dialog("Issue a new key for phone?").getByRole("button", { name: "Replace the key" }).click();
@@ -214,7 +213,7 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
   await settings.getByRole("button", { name: "Done" }).click();
   await details("phone").getByText("Current", { exact: true }).waitFor();
 
-  await elsewhere("PATCH", `/tenants/${slug}/nodes/scanner`, { status: "disabled" });
+  await api("PATCH", `/tenants/${slug}/nodes/scanner`, { status: "disabled" });
   await details("phone").getByText("Outdated: peers", { exact: true }).waitFor();
   await details("phone").getByRole("button", { name: "Show configuration" }).click();
   await settings.getByRole("button", { name: "Mark as current" }).click();
@@ -223,18 +222,18 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
   await details("phone").getByText("Current", { exact: true }).waitFor();
 });
 
-/** A user with this role in the tenant, in another browser. */
-async function somebody(role) {
+/** Logs in a new user with this role, in a separate browser context. */
+async function loginAs(role) {
   const password = "correct horse battery";
-  await elsewhere("POST", `/tenants/${slug}/users`, { name: role, role, password });
+  await api("POST", `/tenants/${slug}/users`, { name: role, role, password });
   const context = await contextNew();
   const theirs = await context.newPage();
   await login(theirs, role, password, slug);
   return theirs;
 }
 
-step("a user who may not read events sees own changes at once", async () => {
-  const theirs = await somebody("member");
+step("a user without the event stream sees their own changes immediately", async () => {
+  const theirs = await loginAs("member");
   await theirs.getByRole("row").getByRole("link", { name: "printer" }).click();
   await details("printer", theirs).getByRole("button", { name: "Edit" }).click();
   await theirs.getByRole("dialog").getByLabel("Name").fill("plotter");
@@ -244,17 +243,17 @@ step("a user who may not read events sees own changes at once", async () => {
   await theirs.context().close();
 });
 
-step("a user who may only look is offered no change", async () => {
-  const theirs = await somebody("readonly");
+step("a read-only user has no edit buttons", async () => {
+  const theirs = await loginAs("readonly");
   await theirs.getByRole("row").getByRole("link", { name: "plotter" }).click();
   await details("plotter", theirs).waitFor();
   assert.equal(await theirs.getByRole("button", { name: /Edit|Disable|Enable|Delete|Add|New key/ }).count(), 0);
   await theirs.context().close();
 });
 
-step("a browser that makes no keys asks for one; with many peers there is a file and no QR code", async () => {
+step("a browser without X25519 asks for a public key; a large configuration has no QR code", async () => {
   const items = Array.from({ length: 30 }, (_, at) => ({ cvlan: "prod", name: `m-${at}`, wgPublicKey: wgKey() }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   await page.goto(`${controller.url}#/${slug}/prod`);
   await page.getByRole("button", { name: "Add device" }).click();
   await dialog("Add a device to prod").getByLabel("Name").fill("tablet");
@@ -285,8 +284,8 @@ step("a browser that makes no keys asks for one; with many peers there is a file
   await page.keyboard.press("Escape");
 });
 
-step("in light, and on a phone, where nothing scrolls sideways", async () => {
-  // The browser makes keys again.
+step("nothing scrolls horizontally, in light mode or on a phone", async () => {
+  // The reload restores key generation.
   await page.reload();
   for (const [scheme, width, height] of [
     ["light", 1440, 900],
@@ -310,6 +309,6 @@ step("in light, and on a phone, where nothing scrolls sideways", async () => {
   }
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -1,25 +1,24 @@
-/** The controller that served the page dies, and the page leads on to another one. As page.test.mjs. */
+/** Controller failure: alerts, and links to the remaining controllers. */
 import assert from "node:assert/strict";
-import { controller, elsewhere, fitsWidth, logIn, page, run, shot, step, title } from "./stage.mjs";
+import { api, controller, fitsWidth, logIn, page, run, shot, step, title } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
 const slug = `failover-${run}`;
 
-/** The other controller. */
 let other;
 
 step("a second controller joins while the page is open", async () => {
-  // Elsewhere the controllers are not the test's own.
+  // An external controller cannot be stopped.
   if (!controller.join) return;
   await page.goto(`${controller.url}#/${slug}/prod`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.80.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.80.0.0/24" });
   await logIn(page, controller.user, controller.password);
   await title("prod").waitFor();
-  const { joinToken } = await elsewhere("POST", "/cluster/members", { name: "m2", expiresInSeconds: "600" });
+  const { joinToken } = await api("POST", "/cluster/members", { name: "m2", expiresInSeconds: "600" });
   other = await controller.join(joinToken);
   await until(async () => {
-    const { members } = await elsewhere("GET", "/cluster");
+    const { members } = await api("GET", "/cluster");
     assert(
       members.some(({ name, apiUrls = [] }) => name === "m2" && apiUrls.length > 0),
       "m2 has no address yet",
@@ -27,7 +26,7 @@ step("a second controller joins while the page is open", async () => {
   });
 });
 
-step("the second controller dies: a phone says so on the first page, until it is back", async () => {
+step("a phone shows an alert while the second controller is down", async () => {
   if (!controller.join) return;
   await page.setViewportSize({ width: 390, height: 800 });
   await page.goto(`${controller.url}#/`);
@@ -43,7 +42,7 @@ step("the second controller dies: a phone says so on the first page, until it is
   await page.goto(`${controller.url}#/${slug}/prod`);
 });
 
-step("the first controller dies: the page links to the same place at the second", async () => {
+step("when the first controller fails, the web UI links to the same page on the second", async () => {
   if (!controller.join) return;
   await page.reload();
   await title("prod").waitFor();
@@ -52,7 +51,7 @@ step("the first controller dies: the page links to the same place at the second"
   await link.waitFor();
   await shot("failover");
   await link.click();
-  // Two controllers have no majority without the first one, so nobody can log in until it is back.
+  // Without the first controller there is no quorum, so logins fail.
   await page.getByLabel("Password").waitFor();
   assert.equal(page.url(), `${other.url}#/${slug}/prod`);
 });

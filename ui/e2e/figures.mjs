@@ -1,13 +1,13 @@
 /**
- * The figures of the page with many machines, as `make bench ONLY=page` prints them: medians of five rounds in headless
- * Chromium, which shares the processors with the controller. MACHINES says how many there are (100000).
+ * Web UI benchmarks for `make bench ONLY=page`: medians of five rounds in headless Chromium, which shares the CPUs with
+ * the controller. MACHINES sets the number of machines (100000).
  */
 import { browserStart } from "./browser.mjs";
 import { controllerStart } from "./controller.mjs";
 
 const { MACHINES = "100000" } = process.env;
 const ROUNDS = 5;
-/** Machines of one request. */
+/** Machines per request. */
 const AT_ONCE = 1_000;
 const TAGS = ["db", "web", "eu", "lab", "shop"];
 const FILTERS = ["m-1", "tag db", "not tag lab", "m-2z", "off"];
@@ -19,7 +19,7 @@ const page = await context.newPage();
 page.setDefaultTimeout(60_000);
 
 let token = "";
-async function ask(method, path, data) {
+async function api(method, path, data) {
   const url = `${new URL(controller.url).origin}/api/v1${path}`;
   const headers = { Authorization: `Bearer ${token}`, "Accept-Encoding": "gzip" };
   const response = await context.request.fetch(url, { method, data, headers, timeout: 60_000 });
@@ -29,18 +29,18 @@ async function ask(method, path, data) {
 
 /** A tenant with many machines, and one without any. */
 async function machinesMake() {
-  const answer = await ask("POST", "/auth/login", { name: controller.user, password: controller.password, tenant: "" });
-  token = (await answer.json()).accessToken;
+  const reply = await api("POST", "/auth/login", { name: controller.user, password: controller.password, tenant: "" });
+  token = (await reply.json()).accessToken;
   for (const slug of ["few", "many"]) {
-    await ask("POST", "/tenants", { slug });
-    await ask("POST", `/tenants/${slug}/cvlans`, { name: "net", ipv4Cidr: "10.64.0.0/14" });
+    await api("POST", "/tenants", { slug });
+    await api("POST", `/tenants/${slug}/cvlans`, { name: "net", ipv4Cidr: "10.64.0.0/14" });
   }
   for (let first = 0; first < Number(MACHINES); first += AT_ONCE) {
     const items = Array.from({ length: Math.min(AT_ONCE, Number(MACHINES) - first) }, (_, at) => ({
       ...{ cvlan: "net", name: `m-${(first + at).toString(36)}`, tags: [TAGS[at % TAGS.length]] },
       wgPublicKey: Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64"),
     }));
-    await ask("POST", "/tenants/many/nodes:bulk", { items });
+    await api("POST", "/tenants/many/nodes:bulk", { items });
   }
 }
 
@@ -54,7 +54,7 @@ const rowsAfter = (hash) =>
     return performance.now() - begin;
   }, hash);
 
-/** Milliseconds from the input until the list has other rows. */
+/** Milliseconds from the input until the rows change. */
 const filtered = (text) =>
   page.evaluate(async (words) => {
     const field = document.querySelector("input[type=search]");
@@ -66,7 +66,7 @@ const filtered = (text) =>
     return performance.now() - begin;
   }, text);
 
-/** Milliseconds from the click on the name of a column until the list has another order. */
+/** Milliseconds from the click on a column header until the order changes. */
 const sorted = (column) =>
   page.evaluate(async (name) => {
     const order = () =>
@@ -77,11 +77,11 @@ const sorted = (column) =>
     return performance.now() - begin;
   }, column);
 
-/** Milliseconds from somebody else's request until its tag is on the page. */
+/** Milliseconds from another session's request until its tag is visible. */
 async function changed(round) {
   const [tag, begin] = [`new-${round}`, performance.now()];
   const seen = page.getByText(tag, { exact: true }).waitFor();
-  await ask("PATCH", "/tenants/many/nodes/m-0", { tags: [tag] });
+  await api("PATCH", "/tenants/many/nodes/m-0", { tags: [tag] });
   await seen;
   return performance.now() - begin;
 }

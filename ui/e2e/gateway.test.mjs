@@ -1,20 +1,20 @@
-/** A vrouter joins, plays the gateway of a CVLAN for a phone, and goes. As page.test.mjs. */
+/** The life cycle of a vrouter and its gateway. */
 import assert from "node:assert/strict";
 import { after } from "node:test";
 import { freePort } from "./controller.mjs";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   page,
   run,
-  said,
   shot,
   step,
-  watchChanges,
+  watchEvents,
   wgKey,
 } from "./stage.mjs";
 import { vrouterStart } from "./vrouter.mjs";
@@ -30,7 +30,7 @@ let endpoint;
 
 after(() => vrouter?.stop());
 
-watchChanges();
+watchEvents();
 
 step("a vrouter is added, and the page shows its token with the commands for its host", async () => {
   await page.goto(`${controller.url}#/~vrouters`);
@@ -51,13 +51,13 @@ step("a vrouter is added, and the page shows its token with the commands for its
   await start.getByText(`${edge} has joined.`).waitFor();
   await start.getByRole("button", { name: "Done" }).click();
   await line().getByText(endpoint).waitFor();
-  await live(said(`vrouter ${edge} joined at ${endpoint}`));
+  await live(loggedEvent(`vrouter ${edge} joined at ${endpoint}`));
 });
 
-step("it plays the gateway of a CVLAN", async () => {
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.77.0.0/24" });
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "db", wgPublicKey: wgKey() });
+step("it hosts the gateway of a CVLAN", async () => {
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.77.0.0/24" });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "db", wgPublicKey: wgKey() });
   await page.goto(`${controller.url}#/${slug}/office`);
   await about().getByRole("button", { name: "Set gateway" }).click();
   await dialog("Gateway of office").getByLabel("Vrouter").selectOption(edge);
@@ -67,7 +67,7 @@ step("it plays the gateway of a CVLAN", async () => {
   await about().getByText("0 devices behind it").waitFor();
 });
 
-step("a phone has the gateway as its only peer, and counts at once", async () => {
+step("a phone has the gateway as its only peer, and is counted immediately", async () => {
   await page.getByRole("button", { name: "Add device" }).click();
   await dialog("Add a device to office").getByLabel("Name").fill("phone");
   await page.keyboard.press("Enter");
@@ -79,7 +79,7 @@ step("a phone has the gateway as its only peer, and counts at once", async () =>
   await live(about().getByRole("region", { name: "Gateway" }).getByText("serves 1 device"));
 });
 
-step("a site takes a gateway with VPP, which the dialog says", async () => {
+step("a site is rejected on a gateway without VPP", async () => {
   await page.goto(`${controller.url}#/${slug}/~networks`);
   await page.getByRole("region", { name: "Sites" }).getByRole("button", { name: "New site" }).click();
   const add = dialog(`New site in ${slug}`);
@@ -91,13 +91,13 @@ step("a site takes a gateway with VPP, which the dialog says", async () => {
   await shot("site-refused");
   await page.keyboard.press("Escape");
   assert(
-    complaints.every((complaint) => complaint.includes("409")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("409")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
-step("an older device changes to the gateway, and back", async () => {
+step("an existing device switches to the gateway and back", async () => {
   await page.goto(`${controller.url}#/${slug}`);
   await page.getByRole("row").getByRole("link", { name: "db" }).click();
   const details = page.getByRole("region", { name: "Machine db" });
@@ -113,7 +113,7 @@ step("an older device changes to the gateway, and back", async () => {
   await page.keyboard.press("Escape");
 });
 
-step("a vrouter is drained, and may play gateways again", async () => {
+step("draining of a vrouter starts and stops", async () => {
   await page.goto(`${controller.url}#/~vrouters`);
   await line().getByRole("button", { name: edge, expanded: false }).click();
   for (const [open, action, then] of [
@@ -150,18 +150,18 @@ step("nothing scrolls sideways in windows of any width", async () => {
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
-step("taking the gateway away names the devices that lose their way", async () => {
+step("removing the gateway lists the devices that lose connectivity", async () => {
   await about().getByRole("button", { name: "Remove gateway" }).click();
   const unset = dialog("Remove the gateway of office?");
   await unset.getByText("Devices that lose their only path into the network: phone.").waitFor();
   await shot("gateway-unset");
   await unset.getByRole("button", { name: "Remove gateway" }).click();
   await live(about().getByRole("button", { name: "Set gateway" }));
-  await live(said("the gateway of CVLAN office was removed"));
+  await live(loggedEvent("the gateway of CVLAN office was removed"));
 });
 
 step("removing a vrouter names the CVLANs that lose their gateway", async () => {
-  await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [edge] });
+  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [edge] });
   await page.goto(`${controller.url}#/~vrouters`);
   await live(line().getByText("1 gateway"));
   await line()
@@ -173,9 +173,9 @@ step("removing a vrouter names the CVLANs that lose their gateway", async () => 
   await shot("vrouter-remove");
   await page.keyboard.press("Enter");
   await live(line(), { state: "detached" });
-  await live(said(`vrouter ${edge} removed`));
+  await live(loggedEvent(`vrouter ${edge} removed`));
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

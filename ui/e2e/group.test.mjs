@@ -1,18 +1,18 @@
-/** Groups: made of what exists, changed by several people, and deleted. As page.test.mjs. */
+/** Creating, editing and deleting groups. */
 import assert from "node:assert/strict";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   page,
   run,
-  said,
   shot,
   step,
-  watchChanges,
+  watchEvents,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -22,20 +22,20 @@ const groups = () => page.getByRole("region", { name: "Groups" });
 const group = (name) => groups().getByRole("listitem").filter({ hasText: name }).first();
 const dialog = (name) => page.getByRole("dialog", { name });
 
-watchChanges();
+watchEvents();
 
 step("a tenant with machines and users", async () => {
   await page.goto(`${controller.url}#/${slug}/~access?show=groups`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.79.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.79.0.0/24" });
   const items = ["db", "web", "printer"].map((name) => ({ cvlan: "prod", name, wgPublicKey: wgKey() }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
-  await elsewhere("POST", `/tenants/${slug}/users`, { name: "bob", role: "member", password: "correct horse battery" });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/users`, { name: "bob", role: "member", password: "correct horse battery" });
   await logIn(page, controller.user, controller.password);
   await groups().getByText("A group is a named set of machines and users").waitFor();
 });
 
-step("a group is made of nodes and users that exist", async () => {
+step("a group is created from existing nodes and users", async () => {
   await page.getByRole("button", { name: "Group", exact: true }).click();
   const create = dialog(`New group in ${slug}`);
   await create.getByLabel("Name").fill("eu");
@@ -49,25 +49,25 @@ step("a group is made of nodes and users that exist", async () => {
   await shot("group-create");
   await create.getByRole("button", { name: "Create group" }).click();
   await live(group("eu").getByText("1 machine and 1 user"));
-  await live(said("group eu created with node web and user bob"));
+  await live(loggedEvent("group eu created with node web and user bob"));
 });
 
-step("members come and go, also by somebody else meanwhile", async () => {
+step("members are edited while another session adds one", async () => {
   await group("eu").getByRole("button", { name: "Edit group eu" }).click();
   const edit = dialog("Edit group eu");
   await edit.getByRole("checkbox", { name: "db" }).check();
   await edit.getByRole("checkbox", { name: "bob" }).uncheck();
-  await elsewhere("PATCH", `/tenants/${slug}/groups/eu`, { addNodes: ["printer"] });
+  await api("PATCH", `/tenants/${slug}/groups/eu`, { addNodes: ["printer"] });
   await edit.getByRole("button", { name: "Save" }).click();
   await edit.waitFor({ state: "detached" });
   await live(group("eu").getByText("3 machines"));
-  await live(said("group eu gained node db, lost user bob"));
-  // The browser itself reports the refused write, which the form repeated.
+  await live(loggedEvent("group eu gained node db, lost user bob"));
+  // The browser logs the 412, after which the form retried.
   assert(
-    complaints.every((complaint) => complaint.includes("412")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("412")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
 step("a member of a group is a link to its machine", async () => {
@@ -79,9 +79,9 @@ step("a member of a group is a link to its machine", async () => {
 });
 
 step("groups are found by name and description", async () => {
-  // A short list has no field for it.
+  // A short list has no search field.
   for (let number = 1; number <= 10; number += 1) {
-    await elsewhere("POST", `/tenants/${slug}/groups`, { name: `us-${number}`, description: "Virginia" });
+    await api("POST", `/tenants/${slug}/groups`, { name: `us-${number}`, description: "Virginia" });
   }
   await live(group("us-10"));
   await groups().getByRole("searchbox").fill("paris");
@@ -106,11 +106,11 @@ step("a group is deleted, and its members stay", async () => {
   await dialog("Delete group eu?").getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog("Delete group eu?").getByRole("button", { name: "Delete group" }).click();
   await live(group("eu"), { state: "detached" });
-  await live(said("group eu deleted"));
-  const { items } = await elsewhere("GET", `/tenants/${slug}/nodes`);
+  await live(loggedEvent("group eu deleted"));
+  const { items } = await api("GET", `/tenants/${slug}/nodes`);
   assert.equal(items.length, 3);
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -1,6 +1,6 @@
-/** The headings of all pages, by which people with a screen reader walk through them. As page.test.mjs. */
+/** The heading structure of all pages, for screen readers. */
 import { headingsCheck } from "./axe.mjs";
-import { controller, elsewhere, logIn, page, run, settled, step, title } from "./stage.mjs";
+import { api, controller, logIn, page, run, settled, step, title } from "./stage.mjs";
 
 const [full, empty, bare] = ["full", "empty", "bare"].map((name) => `${name}-${run}`);
 const PAGES = [
@@ -21,20 +21,20 @@ async function check(path) {
   await headingsCheck(page, path);
 }
 
-step("headings do not skip a level, before there is a tenant", async () => {
+step("headings skip no level before a tenant exists", async () => {
   await page.goto(controller.url);
   await logIn(page, controller.user, controller.password);
   await page.getByRole("heading", { level: 1 }).waitFor();
   for (const path of ["", "~cluster", "~vrouters", "~users", "~events", "nowhere"]) await check(path);
 });
 
-step("nor on the pages of a tenant, be it full or empty", async () => {
-  for (const slug of [full, empty, bare]) await elsewhere("POST", "/tenants", { slug });
-  for (const slug of [full, empty]) await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "lab" });
+step("headings skip no level on the pages of a tenant", async () => {
+  for (const slug of [full, empty, bare]) await api("POST", "/tenants", { slug });
+  for (const slug of [full, empty]) await api("POST", `/tenants/${slug}/cvlans`, { name: "lab" });
   const wgPublicKey = Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64");
-  await elsewhere("POST", `/tenants/${full}/nodes`, { cvlan: "lab", name: "printer", wgPublicKey });
-  await elsewhere("POST", `/tenants/${full}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
-  await elsewhere("POST", `/tenants/${full}/groups`, { name: "ops" });
+  await api("POST", `/tenants/${full}/nodes`, { cvlan: "lab", name: "printer", wgPublicKey });
+  await api("POST", `/tenants/${full}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
+  await api("POST", `/tenants/${full}/groups`, { name: "ops" });
   await page.goto(`${controller.url}#/${full}`);
   await title("Machines").waitFor();
   const paths = [`${full}/lab`, `${full}/lab/printer`, `${full}/lab/nowhere`, `${empty}/lab`];

@@ -1,19 +1,6 @@
-/** The page with the keyboard alone: each stop of the Tab key can be seen, and no dialog loses the focus. As page.test.mjs. */
+/** Keyboard navigation: every tab stop has a focus ring, and dialogs restore the focus. */
 import assert from "node:assert/strict";
-import {
-  complaints,
-  controller,
-  elsewhere,
-  live,
-  logIn,
-  page,
-  run,
-  settled,
-  shot,
-  step,
-  title,
-  wgKey,
-} from "./stage.mjs";
+import { api, browserErrors, controller, live, logIn, page, run, settled, shot, step, title, wgKey } from "./stage.mjs";
 
 const slug = `keys-${run}`;
 const PAGES = [
@@ -29,7 +16,7 @@ const PAGES = [
 ];
 const STOPS_MAX = 150;
 
-/** Opens a page anew, without a focus. */
+/** Loads a page from scratch, so that nothing has the focus. */
 async function open(path) {
   await page.goto("about:blank");
   await page.goto(`${controller.url}#/${path}`);
@@ -37,14 +24,14 @@ async function open(path) {
   await settled();
 }
 
-/** What has the focus, in words, and whether a ring shows that. */
+/** Returns the name of the focused element, and whether it has a focus ring. */
 const focused = () =>
   page.evaluate(() => {
     const at = document.activeElement;
     if (!at || at === document.body) return undefined;
     const isFirst = !at.dataset.seen;
     at.dataset.seen = "yes";
-    // A field in a box, or a radio button that is drawn otherwise, has the ring around it.
+    // Wrapped inputs and styled radio buttons have the ring on their parent.
     const ringed = [at, at.parentElement, ...at.querySelectorAll("*")].map((each) => getComputedStyle(each));
     const hasRing = ringed.some(({ outlineStyle, outlineWidth }) => outlineStyle !== "none" && outlineWidth !== "0px");
     return { name: (at.ariaLabel ?? at.textContent ?? "").trim().slice(0, 60), isFirst, hasRing };
@@ -58,12 +45,12 @@ const hasFocus = (name) =>
 
 step("a network with machines", async () => {
   await page.goto(`${controller.url}#/${slug}`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.94.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "prod", ipv4Cidr: "10.94.0.0/24" });
   const items = ["ci", "db", "nas", "web"].map((name) => ({ cvlan: "prod", name, wgPublicKey: wgKey() }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
-  await elsewhere("POST", `/tenants/${slug}/tokens`, { cvlan: "prod", maxUses: 1, expiresInSeconds: 600 });
-  await elsewhere("POST", `/tenants/${slug}/groups`, { name: "ops" });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/tokens`, { cvlan: "prod", maxUses: 1, expiresInSeconds: 600 });
+  await api("POST", `/tenants/${slug}/groups`, { name: "ops" });
   await logIn(page, controller.user, controller.password);
   await title("Machines").waitFor();
 });
@@ -79,7 +66,7 @@ step("the Tab key reaches everything, and each stop has a ring", async () => {
       if (!at?.isFirst) break;
       if (!at.hasRing) hidden.push(at.name);
     }
-    // Arrow keys walk the rows of a list.
+    // Rows are reached with the arrow keys.
     const missed = await page.evaluate(() =>
       [...document.querySelectorAll("a[href], button, input, select")]
         .filter((each) => !each.dataset.seen && each.tabIndex >= 0 && !each.disabled && each.checkVisibility())
@@ -97,7 +84,7 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
     const buttons = page.locator("main button:enabled:visible:not(th *, [aria-expanded])");
     for (const button of await buttons.all()) {
       const name = ((await button.getAttribute("aria-label")) ?? (await button.textContent())).trim();
-      // These open a form in their place, or none. Column headers only sort, and list items expand.
+      // These open an inline form or nothing. Column headers only sort, and list items expand.
       if (/^(Copy|Event JSON|Rule$|(Edit|Delete) within)/.test(name)) continue;
       await button.focus();
       await page.keyboard.press("Enter");
@@ -117,7 +104,7 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
   assert(dialogs > 15, `only ${dialogs} dialogs were opened`);
 });
 
-step("a rule is edited in its place, and the focus comes back to its button", async () => {
+step("closing an inline rule form returns the focus to its button", async () => {
   await open(`${slug}/~access`);
   const edit = page.getByRole("button", { name: "Edit within-cvlan" });
   await edit.focus();
@@ -130,7 +117,7 @@ step("a rule is edited in its place, and the focus comes back to its button", as
   await shot("keyboard-rule");
 });
 
-step("the way back from a machine leads to its row, and the next row follows a deleted one", async () => {
+step("the focus returns to a machine's row, or to the next row after a deletion", async () => {
   await open(slug);
   await page.keyboard.press("ArrowDown");
   await hasFocus("ci");
@@ -150,6 +137,6 @@ step("the way back from a machine leads to its row, and the next row follows a d
   await shot("keyboard-row");
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { after } from "node:test";
 import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
-import { contextNew, controller, elsewhere, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import { api, contextNew, controller, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
 
 const slug = `machine-${run}`;
 const tenant = `/tenants/${slug}`;
@@ -15,17 +15,17 @@ const lines = (name) => section(name).getByRole("listitem");
 after(() => agent?.stop());
 
 step("the menu counts the machines, until it has to count faults", async () => {
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `${tenant}/cvlans`, { name: "lab", ipv4Cidr: "10.77.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `${tenant}/cvlans`, { name: "lab", ipv4Cidr: "10.77.0.0/24" });
   await page.goto(`${controller.url}#/${slug}`);
   await logIn(page, controller.user, controller.password);
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   const items = ["a", "b", "c", "d"].map((name) => ({ cvlan: "lab", name, wgPublicKey: wgKey() }));
-  await elsewhere("POST", `${tenant}/nodes:bulk`, { items });
+  await api("POST", `${tenant}/nodes:bulk`, { items });
   await live(menu("Machines").getByText("4", { exact: true }));
-  await elsewhere("DELETE", `${tenant}/nodes/d`);
+  await api("DELETE", `${tenant}/nodes/d`);
   await live(menu("Machines").getByText("3", { exact: true }));
-  const { secret } = await elsewhere("POST", `${tenant}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
+  const { secret } = await api("POST", `${tenant}/tokens`, { cvlan: "lab", maxUses: 1, expiresInSeconds: 600 });
   agent = await agentStart("nas", secret);
   await page.getByRole("row").filter({ hasText: "nas" }).getByText("Online", { exact: true }).waitFor();
   await agent.stopProgram("cvland");
@@ -44,11 +44,11 @@ step("its own routes, groups and history follow the log", async () => {
   await section("Routes").getByText("Not a subnet router or exit node.").waitFor();
   await section("Groups").getByText("Not in any group.").waitFor();
   await lines("History").first().waitFor();
-  await elsewhere("POST", `${tenant}/groups`, { name: "others", nodes: ["a"] });
-  await elsewhere("POST", `${tenant}/groups`, { name: "storage", description: "File servers", nodes: ["nas"] });
-  await elsewhere("POST", `${tenant}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
-  await elsewhere("PUT", `${tenant}/nodes/a/tags`, { tags: ["foreign"] });
-  await elsewhere("PUT", `${tenant}/nodes/nas/tags`, { tags: ["backup"] });
+  await api("POST", `${tenant}/groups`, { name: "others", nodes: ["a"] });
+  await api("POST", `${tenant}/groups`, { name: "storage", description: "File servers", nodes: ["nas"] });
+  await api("POST", `${tenant}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
+  await api("PUT", `${tenant}/nodes/a/tags`, { tags: ["foreign"] });
+  await api("PUT", `${tenant}/nodes/nas/tags`, { tags: ["backup"] });
   await live(lines("Routes").getByText("192.168.7.0/24", { exact: true }));
   await live(lines("Groups").getByText("storage"));
   await live(lines("History").filter({ hasText: "backup" }));
@@ -59,13 +59,13 @@ step("its own routes, groups and history follow the log", async () => {
   assert.doesNotMatch(await section("History").textContent(), /foreign/);
   await section("History").scrollIntoViewIfNeeded();
   await axeCheck(page, "machine", shot);
-  await elsewhere("PATCH", `${tenant}/groups/storage`, { removeNodes: ["nas"] });
+  await api("PATCH", `${tenant}/groups/storage`, { removeNodes: ["nas"] });
   await live(section("Groups").getByText("Not in any group."));
 });
 
 step("a role that may not read the log sees routes and groups, and no history", async () => {
   const rita = { name: "rita", role: "readonly", password: "correct horse battery" };
-  await elsewhere("POST", `${tenant}/users`, rita);
+  await api("POST", `${tenant}/users`, rita);
   const tab = await (await contextNew()).newPage();
   await tab.goto(`${controller.url}#/${slug}/lab/a`);
   await logIn(tab, rita.name, rita.password, slug);

@@ -1,18 +1,18 @@
-/** The machines of all networks: filtered by words, walked by keyboard, changed together. As page.test.mjs. */
+/** The machine list: filters, keyboard navigation and bulk changes. */
 import assert from "node:assert/strict";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   live,
+  loggedEvent,
   logIn,
   page,
   run,
-  said,
   shot,
   step,
   title,
-  watchChanges,
+  watchEvents,
   wgKey,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
@@ -21,27 +21,26 @@ const slug = `many-${run}`;
 const row = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
 const field = () => page.getByRole("searchbox", { name: "Filter machines" });
 const views = () => page.getByRole("navigation", { name: "Views" });
-/** Waits until these machines are in the list, from top to bottom. */
 const listed = (...names) =>
   page.waitForFunction(
     (wanted) => [...document.querySelectorAll("tr a")].map((link) => link.ariaLabel).join(" ") === wanted,
     names.join(" "),
   );
 
-watchChanges();
+watchEvents();
 
 step("machines of two networks are in a single list", async () => {
   await page.goto(`${controller.url}#/${slug}`);
-  await elsewhere("POST", "/tenants", { slug });
+  await api("POST", "/tenants", { slug });
   for (const [name, ipv4Cidr] of Object.entries({ office: "10.81.0.0/24", prod: "10.82.0.0/24" })) {
-    await elsewhere("POST", `/tenants/${slug}/cvlans`, { name, ipv4Cidr });
+    await api("POST", `/tenants/${slug}/cvlans`, { name, ipv4Cidr });
   }
   const machines = { "web-10": "prod shop", "web-2": "prod shop", "db-1": "prod lab", printer: "office lab" };
   const items = Object.entries(machines).map(([name, words]) => {
     const [cvlan, tag] = words.split(" ");
     return { cvlan, name, tags: [tag], wgPublicKey: wgKey() };
   });
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   await logIn(page, controller.user, controller.password);
   await title("Machines").waitFor();
   await row("printer").getByText("office", { exact: true }).waitFor();
@@ -50,7 +49,7 @@ step("machines of two networks are in a single list", async () => {
   await shot("machines");
 });
 
-step("words filter them, and stand in the address, as does the order", async () => {
+step("the filter and the sort order are in the URL", async () => {
   await page.keyboard.press("/");
   await page.keyboard.type("network prod not tag lab");
   await listed("web-2", "web-10");
@@ -65,14 +64,14 @@ step("words filter them, and stand in the address, as does the order", async () 
   await until(async () => assert.equal(await field().inputValue(), "network prod not tag lab"));
 });
 
-step("a word that lacks its value says what to write", async () => {
+step("an incomplete filter shows a hint", async () => {
   await field().fill("tag");
   await page.getByRole("status").getByText("tag: write a name behind it: tag db").waitFor();
   await field().fill("state asleep");
   await page.getByRole("status").getByText("“asleep” is none of online").waitFor();
 });
 
-step("a view is an address with a name, until it is forgotten", async () => {
+step("a view is saved and deleted", async () => {
   await field().fill("tag shop");
   await page.waitForURL(/\?q=tag\+shop/);
   await page.getByRole("button", { name: "Save view" }).click();
@@ -91,7 +90,7 @@ step("a view is an address with a name, until it is forgotten", async () => {
   await row("printer").waitFor();
 });
 
-step("arrows walk, X selects, and the selected machines are changed together", async () => {
+step("machines are selected by keyboard and tagged in bulk", async () => {
   await page.keyboard.press("/");
   await page.keyboard.press("ArrowDown");
   await page.keyboard.press("x");
@@ -109,12 +108,12 @@ step("arrows walk, X selects, and the selected machines are changed together", a
   await tags.waitFor({ state: "detached" });
   for (const name of ["db-1", "printer"]) {
     await live(row(name).getByText("eu", { exact: true }));
-    await live(said(`${name} is tagged eu`));
+    await live(loggedEvent(`${name} is tagged eu`));
   }
   await selected.waitFor({ state: "detached" });
 });
 
-step("Enter opens a machine, and Escape leads back to the list", async () => {
+step("Enter opens a machine, and Escape returns to the list", async () => {
   await row("web-2").getByRole("link").focus();
   await page.keyboard.press("Enter");
   await title("web-2").waitFor();
@@ -123,7 +122,7 @@ step("Enter opens a machine, and Escape leads back to the list", async () => {
   await title("Machines").waitFor();
 });
 
-step("Escape selects none; many are deleted only after their number was typed", async () => {
+step("Escape clears the selection, and a bulk deletion requires the count", async () => {
   const selected = page.getByRole("region", { name: "Selected machines" });
   const all = page.getByRole("checkbox", { name: "Select all 4" });
   await all.check();
@@ -141,9 +140,9 @@ step("Escape selects none; many are deleted only after their number was typed", 
   await page.getByText(`No machines in ${slug} yet`).waitFor();
 });
 
-step("a group gets more members than a request may name", async () => {
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "wide", ipv4Cidr: "10.84.0.0/16" });
-  await elsewhere("POST", `/tenants/${slug}/groups`, { name: "everything" });
+step("group members are added in batches", async () => {
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "wide", ipv4Cidr: "10.84.0.0/16" });
+  await api("POST", `/tenants/${slug}/groups`, { name: "everything" });
   for (const [first, total] of [
     [0, 1_000],
     [1_000, 1],
@@ -153,7 +152,7 @@ step("a group gets more members than a request may name", async () => {
       name: `m-${first + at}`,
       wgPublicKey: wgKey(),
     }));
-    await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+    await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   }
   await page.getByRole("checkbox", { name: "Select all 1,001" }).check();
   await page.getByRole("region", { name: "Selected machines" }).getByRole("button", { name: "Group" }).click();
@@ -161,13 +160,13 @@ step("a group gets more members than a request may name", async () => {
   await add.getByLabel("Group").selectOption("everything");
   await add.getByRole("button", { name: "Add to group" }).click();
   await add.waitFor({ state: "detached" });
-  const { items } = await elsewhere("GET", `/tenants/${slug}/groups`);
+  const { items } = await api("GET", `/tenants/${slug}/groups`);
   assert.deepEqual(
     items.map(({ name, nodes }) => [name, nodes]),
     [["everything", 1_001]],
   );
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -1,12 +1,12 @@
-/** The picture of a network: which way packets go, and what happens if a vrouter or a machine fails. As page.test.mjs. */
+/** The network diagram and its failure simulation. */
 import assert from "node:assert/strict";
 import { after } from "node:test";
 import { axeCheck } from "./axe.mjs";
 import { freePort } from "./controller.mjs";
 import {
-  complaints,
+  api,
+  browserErrors,
   controller,
-  elsewhere,
   fitsWidth,
   live,
   logIn,
@@ -25,38 +25,37 @@ const [one, two] = [`one-${run}`, `two-${run}`];
 const vrouters = new Map();
 
 const picture = () => page.getByRole("figure");
-/** The box of a vrouter or a machine, with what it does. */
 const box = (name, does = "") => picture().getByRole("link", { name: new RegExp(`^${name} ${does}`) });
 const ifFails = (name) => page.getByRole("region", { name: `If ${name} fails` });
-const waysIn = () => page.getByRole("region", { name: "Gateway" });
-const waysOut = () => page.getByRole("region", { name: "Routes" });
+const gatewaySection = () => page.getByRole("region", { name: "Gateway" });
+const routeSection = () => page.getByRole("region", { name: "Routes" });
 
 after(async () => {
   for (const vrouter of vrouters.values()) await vrouter.stop();
 });
 
-step("a network has a gateway that two vrouters play", async () => {
+step("a network has a gateway on two vrouters", async () => {
   await page.goto(`${controller.url}#/${slug}/office`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.91.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.91.0.0/24" });
   for (const name of [one, two]) {
-    const { joinToken } = await elsewhere("POST", "/vrouters", { name, expiresInSeconds: "600" });
+    const { joinToken } = await api("POST", "/vrouters", { name, expiresInSeconds: "600" });
     vrouters.set(name, vrouterStart(joinToken, `127.0.0.1:${await freePort()}`));
   }
   await until(async () => {
-    const { items } = await elsewhere("GET", "/vrouters");
+    const { items } = await api("GET", "/vrouters");
     assert.equal(items.filter(({ name, state }) => vrouters.has(name) && state === "joined").length, 2);
   });
-  await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
+  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
   await logIn(page, controller.user, controller.password);
   await title("office").waitFor();
   await box(two, "is on standby").waitFor();
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "phone", wgPublicKey: wgKey() });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "phone", wgPublicKey: wgKey() });
   await live(box(one, "serves 1 device"));
   await shot("network-gateway");
 });
 
-step("would the second gateway take over? One click says so, and its answer has an address", async () => {
+step("a click simulates a failover, which has its own URL", async () => {
   await box(one).click();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
   await page.waitForURL(({ hash }) => hash === `#/${slug}/office?fails=vrouter.${one}`);
@@ -67,7 +66,7 @@ step("would the second gateway take over? One click says so, and its answer has 
   await ifFails(one).waitFor({ state: "detached" });
 });
 
-step("the keyboard alone is enough", async () => {
+step("the simulation works by keyboard", async () => {
   await title("office").waitFor();
   const isThere = () => box(one).evaluate((link) => link === document.activeElement);
   for (let stops = 0; !(await isThere()); stops += 1) {
@@ -84,45 +83,45 @@ step("the keyboard alone is enough", async () => {
   await ifFails(two).waitFor({ state: "detached" });
 });
 
-step("the second vrouter dies, and the page says that it is not ready for failover", async () => {
+step("a stopped standby is shown as not ready for failover", async () => {
   await box(one).click();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
   await vrouters.get(two).kill();
   await box(two, "is not ready for failover").waitFor();
   await ifFails(one).getByText("1 device loses connectivity").waitFor();
-  await waysIn().getByText(`Online. If ${one} fails now, 1 device loses connectivity.`).waitFor();
+  await gatewaySection().getByText(`Online. If ${one} fails now, 1 device loses connectivity.`).waitFor();
   await shot("network-standby-dead");
   vrouters.get(two).start();
   await ifFails(one).getByText(`${two} takes over`).waitFor();
 });
 
-step("the first vrouter dies, and what the page has said comes true", async () => {
+step("the gateway fails over as the simulation predicted", async () => {
   await vrouters.get(one).kill();
   await box(two, "serves 1 device").waitFor();
-  await waysIn().getByText(`Online, but devices behind NAT depend on ${one}.`).waitFor();
+  await gatewaySection().getByText(`Online, but devices behind NAT depend on ${one}.`).waitFor();
   await ifFails(one).getByText(`No effect: ${one} is not ready for failover`).waitFor();
   await vrouters.get(two).kill();
-  await waysIn().getByText("Down: 1 device loses connectivity.").waitFor();
+  await gatewaySection().getByText("Down: 1 device loses connectivity.").waitFor();
   await shot("network-dead");
 });
 
-/** A route as the controller would answer it. */
+/** A route as the API returns it. */
 const routeOf = (via, prefix, more = {}) => ({
   ...{ id: `${via} ${prefix}`, viaId: via, via, prefix, state: "active", revision: "1" },
   ...more,
 });
 
-/** The controller's answers, with these items in place of its own. */
-async function answerWith(noun, items) {
+/** Replaces the items in the controller's responses. */
+async function mockList(noun, items) {
   await page.route(
     (url) => url.pathname.endsWith(`/${noun}`),
     async (route) => route.fulfill({ response: await route.fetch(), json: { items } }),
   );
 }
 
-step("routers, exits and sites are on the other side, and a broken way says so", async () => {
+step("the diagram shows subnet routers, exit nodes, sites and their faults", async () => {
   for (const vrouter of vrouters.values()) vrouter.start();
-  const [{ cvlanId, nodeId }] = (await elsewhere("GET", `/tenants/${slug}/gateways`)).items;
+  const [{ cvlanId, nodeId }] = (await api("GET", `/tenants/${slug}/gateways`)).items;
   const fault = {
     code: "forwarding_blocked",
     detail: "its firewall drops forwarded packets; accept those of the CVLAN",
@@ -134,7 +133,7 @@ step("routers, exits and sites are on the other side, and a broken way says so",
     routeOf("exit-fra", "0.0.0.0/0"),
     routeOf("depot-1", "192.168.40.0/24", { state: "offered", description: "Depot" }),
   ];
-  await answerWith(
+  await mockList(
     "routes",
     routes.map((route) => ({ ...route, cvlanId })),
   );
@@ -146,7 +145,7 @@ step("routers, exits and sites are on the other side, and a broken way says so",
     remote: "203.0.113.9",
     state: "connected",
   };
-  await answerWith("sites", [site]);
+  await mockList("sites", [site]);
   await page.goto(`${controller.url}#/${slug}/office`);
   await page.reload();
   await box("nas", "is not ready for failover").waitFor();
@@ -160,10 +159,10 @@ step("routers, exits and sites are on the other side, and a broken way says so",
 });
 
 step("a large network stays readable, and a phone has only the list", async () => {
-  const [{ cvlanId }] = (await elsewhere("GET", `/tenants/${slug}/gateways`)).items;
+  const [{ cvlanId }] = (await api("GET", `/tenants/${slug}/gateways`)).items;
   const many = Array.from({ length: 200 }, (_, at) => routeOf(`router-${at % 40}`, `172.16.${at}.0/24`, { cvlanId }));
   const fault = { code: "node_offline", detail: "router-7 is not connected to a controller" };
-  await answerWith("routes", [
+  await mockList("routes", [
     ...many.with(7, { ...many[7], state: "offline", fault }),
     routeOf("exit-fra", "0.0.0.0/0", { cvlanId }),
   ]);
@@ -172,7 +171,7 @@ step("a large network stays readable, and a phone has only the list", async () =
   await picture().getByText("The list below has 195 more routes").waitFor();
   await box("router-7", "1 of 5 routes down").waitFor();
   await box("exit-fra", "is active").waitFor();
-  await until(async () => assert.equal(await waysOut().getByText("172.16.").count(), 200));
+  await until(async () => assert.equal(await routeSection().getByText("172.16.").count(), 200));
   const { height } = await picture().boundingBox();
   assert(height < 450, `the picture is ${height} pixels high`);
   await shot("network-large");
@@ -185,6 +184,6 @@ step("a large network stays readable, and a phone has only the list", async () =
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -1,28 +1,28 @@
-/** The page in a real browser, against a real controller: `npm run e2e`. */
+/** The main scenario of the web UI, against a real controller. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
 import {
-  complaints,
+  api,
+  browserErrors,
   contextNew,
   controller,
-  elsewhere,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   menu,
   page,
   run,
-  said,
   settled,
   shot,
   step,
   tenantNew,
   title,
-  watchChanges,
+  watchEvents,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
-/** What the page may load: nothing but itself. */
+/** The content security policy allows only the same origin. */
 const POLICY = {
   "default-src": "'none'",
   "script-src": "'self'",
@@ -37,15 +37,15 @@ const POLICY = {
 
 const slug = `e2e-${run}`;
 
-/** Leads to a network from its old address. */
+/** Opens a network by its URL. */
 const network = async (name) => {
   await page.goto(`${controller.url}#/${slug}/${name}`);
   await title(name).waitFor();
 };
 
-watchChanges();
+watchEvents();
 
-step("the page comes with a policy that lets nothing else in", async () => {
+step("the content security policy allows only the same origin", async () => {
   const response = await page.goto(controller.url);
   assert.equal(response.status(), 200);
   const policy = response.headers()["content-security-policy"] ?? "";
@@ -63,17 +63,17 @@ step("the page comes with a policy that lets nothing else in", async () => {
   assert.equal(await page.locator("style, script:not([src]), [style]").count(), 0, "nothing inline");
 });
 
-step("a wrong password is refused in the controller's words", async () => {
+step("a wrong password shows the controller's error", async () => {
   await page.getByLabel("Name").fill(controller.user);
   await page.getByLabel("Password").fill("not the password");
   await page.getByRole("button", { name: "Log in" }).click();
   await page.getByRole("alert").waitFor();
-  // The browser itself reports a 401 on its console.
+  // The browser logs the 401.
   assert(
-    complaints.every((complaint) => complaint.includes("401")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("401")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
 step("log in", async () => {
@@ -84,7 +84,7 @@ step("log in", async () => {
   await shot("overview");
 });
 
-step("a tenant created on the page is chosen at the top, and its first page says how to begin", async () => {
+step("a new tenant is selected and shows its empty state", async () => {
   await tenantNew();
   const dialog = page.getByRole("dialog", { name: "New tenant" });
   await dialog.getByLabel("Slug").fill(slug);
@@ -92,10 +92,10 @@ step("a tenant created on the page is chosen at the top, and its first page says
   await page.keyboard.press("Enter");
   await live(page.getByRole("banner").getByRole("button", { name: `Tenant: ${slug}` }));
   await page.getByRole("heading", { name: `${slug} has no network yet` }).waitFor();
-  await live(said(`tenant ${slug} created`));
+  await live(loggedEvent(`tenant ${slug} created`));
 });
 
-step("a CVLAN created on the page is among the networks and the changes", async () => {
+step("a new CVLAN appears in the networks and the events", async () => {
   await page.getByRole("main").getByRole("button", { name: "New network" }).click();
   const dialog = page.getByRole("dialog", { name: `New network in ${slug}` });
   await dialog.getByLabel("Name").fill("prod");
@@ -103,7 +103,7 @@ step("a CVLAN created on the page is among the networks and the changes", async 
   await dialog.getByRole("button", { name: "Create network" }).click();
   await title("prod").waitFor();
   await page.getByText("No machines in prod yet").waitFor();
-  await live(said("CVLAN prod created with 10.77.0.0/24"));
+  await live(loggedEvent("CVLAN prod created with 10.77.0.0/24"));
   await menu("Networks").click();
   const line = page.getByRole("region", { name: "Networks" }).getByRole("listitem").filter({ hasText: "prod" });
   await line.getByText("10.77.0.0/24").waitFor();
@@ -111,7 +111,7 @@ step("a CVLAN created on the page is among the networks and the changes", async 
   await shot("networks");
 });
 
-step("a refusal keeps the dialog open and shows the problem", async () => {
+step("an API error is shown in the open dialog", async () => {
   await page.getByRole("button", { name: "New network" }).click();
   const dialog = page.getByRole("dialog", { name: `New network in ${slug}` });
   await dialog.getByLabel("Name").fill("clash");
@@ -121,13 +121,13 @@ step("a refusal keeps the dialog open and shows the problem", async () => {
   assert.match(code, /^[a-z][a-z0-9_]+$/);
   await page.keyboard.press("Escape");
   assert(
-    complaints.every((complaint) => complaint.includes("409")),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => complaint.includes("409")),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
+  browserErrors.length = 0;
 });
 
-step("a token's text is shown once, with the machine's command", async () => {
+step("a token is shown once, with the install command", async () => {
   await page.getByRole("main").getByRole("link", { name: "prod" }).click();
   await page.getByRole("button", { name: "Add machine" }).click();
   await page.getByRole("dialog", { name: "New registration token" }).getByLabel("Note").fill("end to end");
@@ -136,7 +136,7 @@ step("a token's text is shown once, with the machine's command", async () => {
   await dialog.getByText(/echo cvj_[A-Za-z0-9_-]{100,} >\/etc\/cvlan\/token/).waitFor();
   await shot("token");
   await dialog.getByRole("button", { name: "Done" }).click();
-  await live(said('"end to end" created for 1 machine in prod'));
+  await live(loggedEvent('"end to end" created for 1 machine in prod'));
   await page.getByRole("region", { name: "About prod" }).getByText("end to end").waitFor();
 });
 
@@ -156,15 +156,15 @@ const runsRight = (locator, text) =>
     return left(from) < left(from + wanted.length - 1);
   }, text);
 
-step("a name that runs from right to left does not turn the words beside it", async () => {
-  // Hebrew letters run from right to left, and so would what follows them, unless they are kept apart.
+step("right-to-left text does not reorder the text beside it", async () => {
+  // Without isolation, Hebrew text would reverse the direction of the text after it.
   const note = "\u05e9\u05dc\u05d5\u05dd";
-  await elsewhere("POST", `/tenants/${slug}/tokens`, { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, note });
+  await api("POST", `/tenants/${slug}/tokens`, { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, note });
   await page.goto(`${controller.url}#/${slug}/~networks`);
   const row = page.getByRole("region", { name: "Tokens" }).getByRole("listitem").filter({ hasText: note });
   await live(row);
   assert(await runsRight(row, "for"), "the list");
-  const line = said(note);
+  const line = loggedEvent(note);
   await live(line);
   assert(await runsRight(line, " created for"), "the changes");
   await network("prod");
@@ -172,13 +172,13 @@ step("a name that runs from right to left does not turn the words beside it", as
 
 step("a machine that was refused is listed above the tokens", async () => {
   const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600 };
-  const { secret } = await elsewhere("POST", `/tenants/${slug}/tokens`, token);
-  const { nodeUrls } = await elsewhere("GET", "/cluster");
+  const { secret } = await api("POST", `/tenants/${slug}/tokens`, token);
+  const { nodeUrls } = await api("GET", "/cluster");
   const data = { token: secret, hostname: "lost" };
-  const answer = await page.request.post(`${nodeUrls[0]}/client/register`, { data });
-  assert.equal(answer.status(), 400, await answer.text());
+  const reply = await page.request.post(`${nodeUrls[0]}/client/register`, { data });
+  assert.equal(reply.status(), 400, await reply.text());
   const about = page.getByRole("region", { name: "About prod" });
-  // The log does not tell of it: the page asks every ten seconds.
+  // Rejected registrations have no events, so the web UI polls every ten seconds.
   await about.getByRole("listitem").filter({ hasText: "lost" }).waitFor();
   await shot("refused");
   await menu("Machines").click();
@@ -191,40 +191,37 @@ step("a machine that was refused is listed above the tokens", async () => {
   await shot("machines-refused");
 });
 
-step("a node made elsewhere appears by itself", async () => {
+step("a node created by another session appears live", async () => {
   const wgPublicKey = Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64");
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "printer", wgPublicKey });
   const row = page.getByRole("row").filter({ hasText: "printer" });
   await live(row);
-  await live(said("printer was added to prod"));
-  // It has no agent, so nothing is said of its state.
+  await live(loggedEvent("printer was added to prod"));
+  // It has no agent, so its state is unknown.
   await row.getByText("Unknown: no agent").waitFor();
 });
 
-step(
-  "a CVLAN with nodes and a tenant with CVLANs are not deleted: the dialogs say so, and ask for nothing",
-  async () => {
-    await network("prod");
-    await page.getByRole("button", { name: "Delete network prod" }).click();
-    const cvlan = page.getByRole("dialog", { name: "Delete network prod?" });
-    await cvlan.getByText("prod has 1 machine. Delete it first.").waitFor();
-    assert.equal(await cvlan.getByRole("textbox").count(), 0);
-    await page.keyboard.press("Escape");
-    await page
-      .getByRole("banner")
-      .getByRole("button", { name: `Tenant: ${slug}` })
-      .click();
-    await page.getByRole("button", { name: `Delete tenant ${slug}` }).click();
-    const tenant = page.getByRole("dialog", { name: `Delete tenant ${slug}?` });
-    await tenant.getByText(`${slug} has 1 network. Delete it first.`).waitFor();
-    assert.equal(await tenant.getByRole("textbox").count(), 0);
-    await page.keyboard.press("Escape");
-  },
-);
+step("a CVLAN with nodes and a tenant with CVLANs cannot be deleted", async () => {
+  await network("prod");
+  await page.getByRole("button", { name: "Delete network prod" }).click();
+  const cvlan = page.getByRole("dialog", { name: "Delete network prod?" });
+  await cvlan.getByText("prod has 1 machine. Delete it first.").waitFor();
+  assert.equal(await cvlan.getByRole("textbox").count(), 0);
+  await page.keyboard.press("Escape");
+  await page
+    .getByRole("banner")
+    .getByRole("button", { name: `Tenant: ${slug}` })
+    .click();
+  await page.getByRole("button", { name: `Delete tenant ${slug}` }).click();
+  const tenant = page.getByRole("dialog", { name: `Delete tenant ${slug}?` });
+  await tenant.getByText(`${slug} has 1 network. Delete it first.`).waitFor();
+  assert.equal(await tenant.getByRole("textbox").count(), 0);
+  await page.keyboard.press("Escape");
+});
 
-step("an event opens to its JSON, and the things in its sentence lead to their places", async () => {
+step("an event expands to its JSON, and links to its resources", async () => {
   await menu("Events").click();
-  const line = said("printer was added to prod", page);
+  const line = loggedEvent("printer was added to prod", page);
   const record = line.getByRole("button", { name: /^Event JSON/ });
   await record.click();
   const event = JSON.parse(await line.locator("pre").textContent());
@@ -241,7 +238,7 @@ step("an event opens to its JSON, and the things in its sentence lead to their p
   await page.goBack();
 });
 
-step("the changes are filtered by words, which stand in the address", async () => {
+step("the event filter is in the URL", async () => {
   const lines = page.getByRole("region", { name: "Events" }).getByRole("article");
   await lines.nth(1).waitFor();
   await page.keyboard.press("/");
@@ -251,14 +248,14 @@ step("the changes are filtered by words, which stand in the address", async () =
   await page.waitForURL(/~events\?q=printer$/);
   await shot("changes");
   await page.reload();
-  await said("printer", page).waitFor();
+  await loggedEvent("printer", page).waitFor();
   await until(async () => assert.equal(await lines.count(), 1));
   await page.keyboard.press("/");
   await page.keyboard.press("Escape");
   await lines.nth(1).waitFor();
 });
 
-step("a machine is opened and deleted by keyboard, after a question", async () => {
+step("a machine is opened and deleted by keyboard", async () => {
   await menu("Machines").click();
   await page.getByRole("row").getByRole("link", { name: "printer" }).focus();
   await page.keyboard.press("Enter");
@@ -273,15 +270,14 @@ step("a machine is opened and deleted by keyboard, after a question", async () =
   await dialog.getByText("Checking what this affects").waitFor({ state: "hidden" });
   await dialog.getByRole("button", { name: "Delete machine" }).click();
   await live(page.getByRole("row").filter({ hasText: "printer" }), { state: "detached" });
-  await live(said("node printer deleted"));
-  await live(said("“retired: e2e – ä”"));
+  await live(loggedEvent("node printer deleted"));
+  await live(loggedEvent("“retired: e2e – ä”"));
 });
 
-/** A member's row in the table of the cluster's page. */
 const memberRow = (name) =>
   page.getByRole("table", { name: "Cluster members" }).getByRole("row").filter({ hasText: name });
 
-step("the cluster of one says what three would bring", async () => {
+step("a single controller suggests high availability", async () => {
   await menu("Controllers").click();
   await title("Controllers").waitFor();
   const quorum = page.getByRole("region", { name: "Quorum" });
@@ -296,7 +292,7 @@ step("the cluster of one says what three would bring", async () => {
   await shot("cluster");
 });
 
-step("a member is added: its join token is shown once, with the line that starts it", async () => {
+step("a new controller's join token is shown once, with its start command", async () => {
   await page.getByRole("button", { name: "Add controller" }).first().click();
   const dialog = page.getByRole("dialog", { name: "Add a controller" });
   await dialog.getByLabel("Name").fill("m2");
@@ -316,7 +312,7 @@ step("a member is added: its join token is shown once, with the line that starts
   await started.getByRole("button", { name: "Done" }).click();
 });
 
-step("who is admitted and has not joined is listed, drawn and said aloud", async () => {
+step("a pending controller appears in the table, the diagram and the alerts", async () => {
   // The log does not contain the state of Raft, so this page polls.
   await memberRow("m2").getByText("pending", { exact: true }).waitFor();
   await memberRow("m2")
@@ -328,11 +324,11 @@ step("who is admitted and has not joined is listed, drawn and said aloud", async
     .getByRole("listitem")
     .getByText("m2 was added but has not joined yet")
     .waitFor();
-  await live(said(/member m2 .* may join/));
+  await live(loggedEvent(/member m2 .* may join/));
   await shot("cluster-admitted");
 });
 
-step("the last member is not removed: the dialog says so, and asks for nothing", async () => {
+step("the last controller cannot be removed", async () => {
   await memberRow("founder").getByRole("button", { name: "Remove founder" }).click();
   const dialog = page.getByRole("dialog", { name: "Remove controller founder?" });
   await dialog.getByText("It is the only controller.").waitFor();
@@ -341,7 +337,7 @@ step("the last member is not removed: the dialog says so, and asks for nothing",
   await dialog.getByRole("button", { name: "Close" }).last().click();
 });
 
-step("a member is removed by keyboard, after its name was typed", async () => {
+step("a controller is removed by keyboard", async () => {
   await memberRow("m2").getByRole("button", { name: "Remove m2" }).focus();
   await page.keyboard.press("Enter");
   const dialog = page.getByRole("dialog", { name: "Remove controller m2?" });
@@ -350,7 +346,7 @@ step("a member is removed by keyboard, after its name was typed", async () => {
   await page.keyboard.press("Enter");
   await dialog.waitFor({ state: "detached" });
   await memberRow("m2").waitFor({ state: "detached" });
-  await live(said("member m2 removed"));
+  await live(loggedEvent("member m2 removed"));
 });
 
 step("the cluster's page in light and dark, and in a small window, does not scroll sideways", async () => {
@@ -373,7 +369,7 @@ step("the cluster's page in light and dark, and in a small window, does not scro
   await network("prod");
 });
 
-step("the controller dies and comes back; the page says so, and goes on where it was", async () => {
+step("the web UI reconnects after a controller restart", async () => {
   if (!controller.kill) return;
   const banner = page.getByRole("banner");
   await controller.kill();
@@ -382,55 +378,55 @@ step("the controller dies and comes back; the page says so, and goes on where it
   await title("prod").waitFor();
   await controller.start();
   await banner.getByText("Live", { exact: true }).waitFor();
-  // The browser itself reports requests without an answer.
+  // The browser logs requests that get no response.
   assert(
-    complaints.every((complaint) => /ERR_(CONNECTION|INCOMPLETE|HTTP2|NETWORK|EMPTY)/.test(complaint)),
-    complaints.join("\n"),
+    browserErrors.every((complaint) => /ERR_(CONNECTION|INCOMPLETE|HTTP2|NETWORK|EMPTY)/.test(complaint)),
+    browserErrors.join("\n"),
   );
-  complaints.length = 0;
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "afterwards" });
+  browserErrors.length = 0;
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "afterwards" });
   await menu("Networks").click();
   await live(page.getByRole("main").getByRole("link", { name: "afterwards" }));
-  await live(said("CVLAN afterwards created"));
+  await live(loggedEvent("CVLAN afterwards created"));
 });
 
-step("a user who may only look is offered nothing else", async () => {
+step("a read-only user has no edit buttons", async () => {
   const password = "correct horse battery";
-  await elsewhere("POST", `/tenants/${slug}/users`, { name: "eve", role: "readonly", password });
+  await api("POST", `/tenants/${slug}/users`, { name: "eve", role: "readonly", password });
   const context = await contextNew();
-  const looking = await context.newPage();
-  await looking.goto(controller.url);
-  await logIn(looking, "eve", password, slug);
-  await menu("Networks", looking).click();
-  await looking.getByRole("main").getByRole("link", { name: "prod" }).click();
-  await looking.getByText("No machines in prod yet").waitFor();
-  await looking.getByRole("banner").getByText("Polling", { exact: true }).waitFor();
-  assert.equal(await looking.getByRole("button", { name: /New|Add|Delete|Revoke|Create/ }).count(), 0);
+  const viewer = await context.newPage();
+  await viewer.goto(controller.url);
+  await logIn(viewer, "eve", password, slug);
+  await menu("Networks", viewer).click();
+  await viewer.getByRole("main").getByRole("link", { name: "prod" }).click();
+  await viewer.getByText("No machines in prod yet").waitFor();
+  await viewer.getByRole("banner").getByText("Polling", { exact: true }).waitFor();
+  assert.equal(await viewer.getByRole("button", { name: /New|Add|Delete|Revoke|Create/ }).count(), 0);
   for (const name of ["Events", "Users", "Controllers", "Vrouters"]) {
-    assert.equal(await menu(name, looking).count(), 0, `the menu has no ${name}`);
+    assert.equal(await menu(name, viewer).count(), 0, `the menu has no ${name}`);
   }
-  await looking.goto(`${controller.url}#/${slug}/~events`);
-  await looking.getByText("Your role cannot view events").waitFor();
-  await looking.goto(`${controller.url}#/~cluster`);
-  await looking.getByText("Your role cannot view the controllers").waitFor();
-  await shot("readonly", looking);
+  await viewer.goto(`${controller.url}#/${slug}/~events`);
+  await viewer.getByText("Your role cannot view events").waitFor();
+  await viewer.goto(`${controller.url}#/~cluster`);
+  await viewer.getByText("Your role cannot view the controllers").waitFor();
+  await shot("readonly", viewer);
   await context.close();
 });
 
 step("an auditor of the whole cluster sees its members and changes nothing", async () => {
   const [name, password] = [`aud-${run}`, "correct horse battery"];
-  await elsewhere("POST", "/users", { name, role: "auditor", password });
+  await api("POST", "/users", { name, role: "auditor", password });
   const context = await contextNew();
-  const looking = await context.newPage();
-  await looking.goto(`${controller.url}#/~cluster`);
-  await logIn(looking, name, password);
-  await looking.getByRole("table", { name: "Cluster members" }).getByText("founder", { exact: true }).waitFor();
-  await looking.getByRole("heading", { name: "Set up high availability" }).waitFor();
-  assert.equal(await looking.getByRole("button", { name: /Add|Remove|Transfer|Promote/ }).count(), 0);
+  const viewer = await context.newPage();
+  await viewer.goto(`${controller.url}#/~cluster`);
+  await logIn(viewer, name, password);
+  await viewer.getByRole("table", { name: "Cluster members" }).getByText("founder", { exact: true }).waitFor();
+  await viewer.getByRole("heading", { name: "Set up high availability" }).waitFor();
+  assert.equal(await viewer.getByRole("button", { name: /Add|Remove|Transfer|Promote/ }).count(), 0);
   await context.close();
 });
 
-step("a reload keeps the session and the place", async () => {
+step("a reload keeps the session and the page", async () => {
   await network("prod");
   await page.reload();
   await title("prod").waitFor();
@@ -449,9 +445,9 @@ step("light, and a small window", async () => {
   }
 });
 
-step("in a small window all details of a node are in sight, however long they are", async () => {
+step("long node details are fully visible in a small window", async () => {
   const name = "measurement-station-of-the-northern-harbour-pier-12-left-side";
-  await elsewhere("POST", `/tenants/${slug}/nodes`, {
+  await api("POST", `/tenants/${slug}/nodes`, {
     cvlan: "prod",
     name,
     wgPublicKey: Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64"),
@@ -479,13 +475,13 @@ step("in a small window all details of a node are in sight, however long they ar
   });
   assert.deepEqual(cut, []);
   await shot("node-1100");
-  await elsewhere("DELETE", `/tenants/${slug}/nodes/${name}`);
+  await api("DELETE", `/tenants/${slug}/nodes/${name}`);
 });
 
-step("on a phone a node's name is there to be read, and nothing scrolls sideways", async () => {
+step("a phone shows a node's full name, without horizontal scrolling", async () => {
   const name = "storage-frankfurt-rack-12";
   const wgPublicKey = Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64");
-  await elsewhere("POST", `/tenants/${slug}/nodes`, {
+  await api("POST", `/tenants/${slug}/nodes`, {
     cvlan: "prod",
     name,
     wgPublicKey,
@@ -518,7 +514,7 @@ step("on a phone a node's name is there to be read, and nothing scrolls sideways
     await fitsWidth(what);
     await shot(`phone-${what}`);
   }
-  // The five pages are tabs at the bottom.
+  // A phone has a tab bar at the bottom.
   await page.goto(`${controller.url}#/${slug}`);
   for (const name of ["Networks", "Access", "Users", "Events", "Machines"]) {
     await menu(name).click();
@@ -534,6 +530,6 @@ step("log out", async () => {
   assert.equal(await page.evaluate(() => sessionStorage.length), 0);
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -1,6 +1,6 @@
 /**
- * A phone: wireguard-go, which knows the gateway alone. Its interface has no address and no route, so it changes nothing on
- * this computer. Handshakes and keepalives go to the gateway on loopback.
+ * Simulates a phone with wireguard-go, whose only peer is the gateway on loopback. Its interface has no address or
+ * route, so it does not affect this host.
  */
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -13,7 +13,7 @@ import { until } from "./wait.mjs";
 
 const wg = (args, input = "") => execFileSync("wg", args, { input, encoding: "utf8" }).trim();
 
-/** Why no phone can run here; empty if one can. */
+/** Returns the missing prerequisite, or "". */
 export function phoneMissing() {
   if (process.getuid() !== 0) return "a phone needs root";
   if (!existsSync("/dev/net/tun")) return "a phone needs /dev/net/tun";
@@ -26,18 +26,17 @@ export function phoneKey() {
   return { privateKey, publicKey: wg(["pubkey"], privateKey) };
 }
 
-/** Connects to the gateway with this public key. */
 export async function phoneStart(privateKey, gatewayKey, endpoint) {
   // Chromium aborts its requests when the network changes. It ignores a link named tun… that has no address.
   const name = `tunphone${process.pid % 1_000_000}`;
-  const folder = mkdtempSync(join(tmpdir(), "cvlan-e2e-phone-"));
-  const keyFile = join(folder, "key");
+  const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-phone-"));
+  const keyFile = join(directory, "key");
   writeFileSync(keyFile, privateKey, { mode: 0o600 });
   const child = spawn("wireguard-go", ["-f", name], { stdio: "ignore" });
   const stop = async () => {
     child.kill("SIGTERM");
     if (child.exitCode === null && child.signalCode === null) await once(child, "exit");
-    rmSync(folder, { recursive: true, force: true });
+    rmSync(directory, { recursive: true, force: true });
   };
   try {
     await until(() => assert(existsSync(`/var/run/wireguard/${name}.sock`), "wireguard-go did not start"));

@@ -1,14 +1,11 @@
-/**
- * The questions with which administrators come to the page, and how many clicks the answer may take. Each begins on the
- * first page. Typing is free. As page.test.mjs.
- */
+/** Common tasks of administrators, each with a click budget from the Machines page. Typing is free. */
 import assert from "node:assert/strict";
 import { cpSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
 import { freePort } from "./controller.mjs";
 import { phoneKey, phoneMissing, phoneStart } from "./phone.mjs";
-import { complaints, controller, elsewhere, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import { api, browserErrors, controller, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
 import { vrouterStart } from "./vrouter.mjs";
 import { until } from "./wait.mjs";
 
@@ -23,7 +20,7 @@ after(async () => {
   for (const each of running) await each.stop();
 });
 
-/** Answers a question from the first page on. A key that presses a button makes a click, too, but none of the mouse. */
+/** Counts only mouse clicks. Key presses on buttons also fire click events, with `detail` 0. */
 function question(text, clicksMax, answer) {
   step(`${text} (${clicksMax} clicks at most)`, async () => {
     await page.goto("about:blank");
@@ -46,23 +43,23 @@ if (!phone) console.log(`SKIPPED: no device connects in the browser tests: ${pho
 
 step("a network with a gateway, a phone and machines, of which one was refused", async () => {
   await page.goto(`${controller.url}#/${slug}`);
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.93.0.0/24" });
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "office", ipv4Cidr: "10.93.0.0/24" });
   const endpoint = `127.0.0.1:${await freePort()}`;
   for (const [name, at] of [
     [one, endpoint],
     [two, `127.0.0.1:${await freePort()}`],
   ]) {
-    const { joinToken } = await elsewhere("POST", "/vrouters", { name, expiresInSeconds: "600" });
+    const { joinToken } = await api("POST", "/vrouters", { name, expiresInSeconds: "600" });
     running.push(vrouterStart(joinToken, at));
   }
   await until(async () => {
-    const { items } = await elsewhere("GET", "/vrouters");
+    const { items } = await api("GET", "/vrouters");
     assert.equal(items.filter(({ name, state }) => [one, two].includes(name) && state === "joined").length, 2);
   });
-  await elsewhere("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
+  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
   const gateway = await until(async () => {
-    const [found] = (await elsewhere("GET", `/tenants/${slug}/gateways`)).items;
+    const [found] = (await api("GET", `/tenants/${slug}/gateways`)).items;
     assert(found.wgPublicKey && found.standbyReady && !found.fault && !found.standbyFault, JSON.stringify(found));
     return found;
   });
@@ -70,12 +67,12 @@ step("a network with a gateway, a phone and machines, of which one was refused",
     ...{ cvlan: "office", name, throughGateway: name === "mara-phone" },
     wgPublicKey: name === "mara-phone" && phone ? phone.publicKey : wgKey(),
   }));
-  await elsewhere("POST", `/tenants/${slug}/nodes:bulk`, { items });
+  await api("POST", `/tenants/${slug}/nodes:bulk`, { items });
   const closed = { name: "db-closed", deny: ["tcp/5432"], from: ["node:ci"], to: ["node:db"] };
-  await elsewhere("PATCH", `/tenants/${slug}/policy`, { setRules: [closed] });
+  await api("PATCH", `/tenants/${slug}/policy`, { setRules: [closed] });
   const token = { cvlan: "office", maxUses: 1, expiresInSeconds: 600 };
-  const { secret } = await elsewhere("POST", `/tenants/${slug}/tokens`, token);
-  const { nodeUrls } = await elsewhere("GET", "/cluster");
+  const { secret } = await api("POST", `/tenants/${slug}/tokens`, token);
+  const { nodeUrls } = await api("GET", "/cluster");
   await page.request.post(`${nodeUrls[0]}/client/register`, { data: { token: secret, hostname: "lost" } });
   if (phone) running.push(await phoneStart(phone.privateKey, gateway.wgPublicKey, endpoint));
   await logIn(page, controller.user, controller.password);
@@ -119,8 +116,10 @@ question("How do I add a machine?", 1, async () => {
   await page.getByRole("button", { name: "Add machine" }).click();
   await page.getByRole("dialog", { name: "New registration token" }).waitFor();
   await page.keyboard.press("Enter");
-  const made = page.getByRole("dialog", { name: "Add a machine to office" });
-  await made.getByText(/^\$ true; for u in 'https:.*curl .*\/install\/machine\.sh.* echo cvj_\S+ \| sh -c/).waitFor();
+  const created = page.getByRole("dialog", { name: "Add a machine to office" });
+  await created
+    .getByText(/^\$ true; for u in 'https:.*curl .*\/install\/machine\.sh.* echo cvj_\S+ \| sh -c/)
+    .waitFor();
 });
 
 question("How do I cut off a stolen laptop?", 3, async () => {
@@ -138,7 +137,7 @@ question("Would the second gateway take over?", 1, async () => {
   await page.getByRole("region", { name: "Gateway" }).getByText(`If ${one} fails, ${two} takes over`).waitFor();
 });
 
-/** As if two machines had agents, one of them an earlier version. */
+/** Overrides the agent versions in the node list. */
 async function withVersions(versions) {
   await page.route(
     (url) => url.pathname.endsWith("/nodes:columns"),
@@ -162,6 +161,6 @@ question("Which machines are old?", 1, async () => {
   await row("db").waitFor({ state: "detached" });
 });
 
-step("nothing was blocked, and there were no errors", () => {
-  assert.deepEqual(complaints, []);
+step("the browser logged no errors or blocked requests", () => {
+  assert.deepEqual(browserErrors, []);
 });

@@ -11,14 +11,13 @@ import { join } from "node:path";
 import { after } from "node:test";
 import { fileURLToPath } from "node:url";
 import { freePort, programPath } from "./controller.mjs";
-import { controller, elsewhere, logIn, page, settled, step } from "./stage.mjs";
+import { api, controller, logIn, page, settled, step } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
 const PICTURE = fileURLToPath(new URL("../../docs/images/web-ui.png", import.meta.url));
 const PICTURE_BYTES_MAX = 150_000;
 
 const NETWORKS = { prod: "10.20.0.0/24", office: "10.30.0.0/24" };
-/** Name, network and tags. */
 const MACHINES = [
   ["web-fra-1", "prod", ["web", "frankfurt"]],
   ["web-ams-1", "prod", ["web", "amsterdam"]],
@@ -33,7 +32,6 @@ const MACHINES = [
 const OFFLINE = "sales-laptop";
 
 const directory = mkdtempSync(join(tmpdir(), "cvlan-screenshot-"));
-/** The processes of each machine. */
 const agents = new Map();
 
 async function agentStart(name, token) {
@@ -66,14 +64,14 @@ after(async () => {
 });
 
 step("machines join two networks", async () => {
-  await elsewhere("POST", "/tenants", { slug: "acme" });
+  await api("POST", "/tenants", { slug: "acme" });
   for (const [name, ipv4Cidr] of Object.entries(NETWORKS)) {
-    await elsewhere("POST", "/tenants/acme/cvlans", { name, ipv4Cidr });
+    await api("POST", "/tenants/acme/cvlans", { name, ipv4Cidr });
   }
   for (const [name, cvlan, tags] of MACHINES) {
-    const { secret } = await elsewhere("POST", "/tenants/acme/tokens", { cvlan, tags, expiresInSeconds: 600 });
+    const { secret } = await api("POST", "/tenants/acme/tokens", { cvlan, tags, expiresInSeconds: 600 });
     await agentStart(name, secret);
-    await until(async () => assert((await elsewhere("GET", `/tenants/acme/nodes/${name}`)).online));
+    await until(async () => assert((await api("GET", `/tenants/acme/nodes/${name}`)).online));
   }
   await agentStop(OFFLINE);
 });

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { axeCheck } from "./axe.mjs";
-import { controller, elsewhere, logIn, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import { api, controller, logIn, page, run, shot, step, title, wgKey } from "./stage.mjs";
 
 const slug = `secret-${run}`;
 const ada = { name: "ada", role: "tenantadmin", password: "correct horse battery" };
@@ -27,10 +27,10 @@ async function stillShown(secret) {
 }
 
 step("a tenant with a network", async () => {
-  await elsewhere("POST", "/tenants", { slug });
-  await elsewhere("POST", `/tenants/${slug}/cvlans`, { name: "lab", ipv4Cidr: "10.77.0.0/24" });
-  await elsewhere("POST", `/tenants/${slug}/nodes`, { cvlan: "lab", name: "printer", wgPublicKey: wgKey() });
-  await elsewhere("POST", `/tenants/${slug}/users`, ada);
+  await api("POST", "/tenants", { slug });
+  await api("POST", `/tenants/${slug}/cvlans`, { name: "lab", ipv4Cidr: "10.77.0.0/24" });
+  await api("POST", `/tenants/${slug}/nodes`, { cvlan: "lab", name: "printer", wgPublicKey: wgKey() });
+  await api("POST", `/tenants/${slug}/users`, ada);
   await page.goto(controller.url);
   await logIn(page, controller.user, controller.password);
   await title("Machines").waitFor();
@@ -86,9 +86,9 @@ step("a private key outlives the session, and nothing else of the tenant stays o
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   const secret = await create(`${slug}/lab`, "Add device", "tablet");
   assert.match(secret, /PrivateKey = \S{43}=/);
-  await elsewhere("DELETE", `/tenants/${slug}/users/${ada.name}`);
+  await api("DELETE", `/tenants/${slug}/users/${ada.name}`);
   await dialog().getByText("Your session has ended").waitFor();
-  // The lists behind the settings are polled, and the controller refuses that.
+  // The dialog's lists are still polled, and the controller rejects those requests.
   await page.waitForResponse((response) => response.url().includes("/routes") && response.status() === 401);
   await stillShown(secret);
   assert.equal(await page.locator("main, nav").count(), 0);

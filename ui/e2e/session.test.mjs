@@ -1,7 +1,7 @@
 /** The first login of a tenant's user, and one session in several tabs. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { contextNew, controller, elsewhere, logIn, page, run, shot, step, title } from "./stage.mjs";
+import { api, contextNew, controller, logIn, page, run, shot, step, title } from "./stage.mjs";
 
 const slug = `session-${run}`;
 const changed = "correct horse battery";
@@ -19,7 +19,7 @@ async function tabOpen(context, url) {
 }
 
 step("a superadmin logs in at the address of a tenant, and creates a user there", async () => {
-  await elsewhere("POST", "/tenants", { slug });
+  await api("POST", "/tenants", { slug });
   await page.goto(`${controller.url}#/${slug}/~users`);
   await page.getByLabel("Name").fill(controller.user);
   await page.getByLabel("Password").fill(controller.password);
@@ -27,11 +27,11 @@ step("a superadmin logs in at the address of a tenant, and creates a user there"
   await page.getByRole("button", { name: "New user" }).first().click();
   await page.getByLabel("Name").fill("ada");
   await page.keyboard.press("Enter");
-  const made = page.getByRole("dialog", { name: "ada can log in" });
-  password = await made.locator("code").textContent();
-  link = await made.getByText(/^https:/).textContent();
+  const created = page.getByRole("dialog", { name: "ada can log in" });
+  password = await created.locator("code").textContent();
+  link = await created.getByText(/^https:/).textContent();
   await axeCheck(page, "login-link", shot);
-  await made.getByRole("button", { name: "Done" }).click();
+  await created.getByRole("button", { name: "Done" }).click();
 });
 
 step("a failed login names no flag, and is the same for a wrong tenant, name and password", async () => {

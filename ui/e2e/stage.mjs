@@ -8,19 +8,18 @@ import { basename, extname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { browserStart } from "./browser.mjs";
 import { controllerStart } from "./controller.mjs";
-import { PATIENCE, until } from "./wait.mjs";
+import { until, WAIT_TIMEOUT_MS } from "./wait.mjs";
 
 const { CVLAN_DIST, CVLAN_SHOTS } = process.env;
 
-/** For names that no other run has. */
+/** Makes names unique to this run. */
 export const run = Date.now().toString(36);
 
 export let controller;
 export let origin;
 let browser;
 export let page;
-/** Everything that must not happen. */
-export const complaints = [];
+export const browserErrors = [];
 
 const capture = (name, of) => of.screenshot({ path: join(CVLAN_SHOTS || "test-results", `${name}.png`) });
 
@@ -29,12 +28,12 @@ export async function shot(name, of = page) {
   if (CVLAN_SHOTS) await capture(name, of);
 }
 
-/** The page with the changes of the whole cluster, in a tab of its own: they have to be there without a reload. */
-export let changes;
-export const said = (text, of = changes) =>
+/** The cluster-wide Events page, in a separate tab that is never reloaded. */
+export let eventsPage;
+export const loggedEvent = (text, of = eventsPage) =>
   of.getByRole("region", { name: "Events" }).getByRole("article").filter({ hasText: text }).first();
 
-/** Fills the form that is shown to people without a session. */
+/** Submits the login form. */
 export async function logIn(of, name, password, tenant = "") {
   await of.getByLabel("Name").fill(name);
   await of.getByLabel("Password").fill(password);
@@ -45,14 +44,11 @@ export async function logIn(of, name, password, tenant = "") {
 /** The public key of a machine that does not run. */
 export const wgKey = () => Buffer.from(crypto.getRandomValues(new Uint8Array(32))).toString("base64");
 
-/** A link of the menu. */
 export const menu = (name, of = page) =>
   of.getByRole("navigation", { name: "Pages" }).getByRole("link", { name: new RegExp(`^${name}\\b`) });
 
-/** The title of what is shown. */
 export const title = (name, of = page) => of.getByRole("heading", { name, level: 1, exact: true });
 
-/** Opens the dialog for a new tenant. */
 export async function tenantNew() {
   await page
     .getByRole("banner")
@@ -61,7 +57,7 @@ export async function tenantNew() {
   await page.getByRole("dialog", { name: "Tenants" }).getByRole("button", { name: "New tenant" }).click();
 }
 
-/** The elements that scroll sideways now. Only the names of the views may do so. */
+/** Returns the elements that scroll horizontally. Only the view tabs may do so. */
 const sideways = () =>
   page.evaluate(() =>
     [document.documentElement, ...document.querySelectorAll("body *")]
@@ -106,7 +102,7 @@ export const settled = () =>
     );
   });
 
-/** One step of the story. After a failure the later steps fail at once: they need what it would have left. */
+/** Steps depend on each other, so after a failure the remaining steps fail immediately. */
 let failed = false;
 export function step(name, action) {
   test(name, async () => {
@@ -123,12 +119,12 @@ export function step(name, action) {
 
 function watch(target) {
   target.on("console", (message) => {
-    if (["error", "warning"].includes(message.type())) complaints.push(`console: ${message.text()}`);
+    if (["error", "warning"].includes(message.type())) browserErrors.push(`console: ${message.text()}`);
   });
-  target.on("pageerror", (error) => complaints.push(`page: ${error.message}`));
+  target.on("pageerror", (error) => browserErrors.push(`page: ${error.message}`));
   target.on("request", (request) => {
     const url = new URL(request.url());
-    if (url.protocol !== "data:" && url.origin !== origin) complaints.push(`request to ${url.origin}`);
+    if (url.protocol !== "data:" && url.origin !== origin) browserErrors.push(`request to ${url.origin}`);
     if (request.isNavigationRequest()) pending.clear();
     if (!url.searchParams.has("follow")) pending.add(request);
   });
@@ -137,7 +133,7 @@ function watch(target) {
 
 const KINDS = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
-/** The page from CVLAN_DIST, under the headers that the controller sends with its own. */
+/** Serves the web UI from CVLAN_DIST, with the controller's headers. */
 async function pageFrom(context) {
   if (!CVLAN_DIST) return;
   const policy = (await context.request.get(controller.url)).headers()["content-security-policy"];
@@ -160,7 +156,7 @@ export async function contextNew(options = {}) {
     reducedMotion: "reduce",
     ...options,
   });
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(WAIT_TIMEOUT_MS);
   await context.addInitScript(pollsMakeHoldable);
   await pageFrom(context);
   return context;
@@ -169,7 +165,7 @@ export async function contextNew(options = {}) {
 let accessToken;
 
 /** An API call in another session of the administrator. A read shows every write that was acknowledged before. */
-export async function elsewhere(method, path, body) {
+export async function api(method, path, body) {
   if (!accessToken) {
     const data = { name: controller.user, password: controller.password };
     ({ accessToken } = await (await page.request.post(`${origin}/api/v1/auth/login`, { data })).json());
@@ -199,16 +195,16 @@ const startOnce = () => {
 };
 before(startOnce);
 
-/** Opens `changes` before the first step. Only files that use `said` pay for the second tab and its login. */
-export function watchChanges() {
+/** Opens `eventsPage` before the first step. Only files that use `loggedEvent` need the second tab. */
+export function watchEvents() {
   before(async () => {
     await startOnce();
     // Tabs of one context share their session.
-    changes = await (await contextNew({ colorScheme: "dark" })).newPage();
-    changes.on("pageerror", (error) => complaints.push(`page of the changes: ${error.message}`));
-    await changes.goto(`${controller.url}#/~events`);
-    await logIn(changes, controller.user, controller.password);
-    await changes.getByRole("region", { name: "Events" }).waitFor();
+    eventsPage = await (await contextNew({ colorScheme: "dark" })).newPage();
+    eventsPage.on("pageerror", (error) => browserErrors.push(`page of the changes: ${error.message}`));
+    await eventsPage.goto(`${controller.url}#/~events`);
+    await logIn(eventsPage, controller.user, controller.password);
+    await eventsPage.getByRole("region", { name: "Events" }).waitFor();
   });
 }
 

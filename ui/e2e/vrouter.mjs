@@ -1,4 +1,4 @@
-/** vrouterd for a test, on loopback and in a temporary folder. */
+/** vrouterd for a test, on loopback and in a temporary directory. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -6,11 +6,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { programPath } from "./controller.mjs";
 
-/** `kill` ends it as a power cut would, and `start` starts it again with what it has kept. */
+/** `kill` sends SIGKILL, and `start` restarts it with its stored state. */
 export function vrouterStart(joinToken, endpoint) {
-  const folder = mkdtempSync(join(tmpdir(), "cvlan-e2e-vrouter-"));
+  const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-vrouter-"));
   const env = { ...process.env, CVLAN_JOIN_TOKEN: joinToken, CVLAN_ENDPOINT: endpoint };
-  const args = [`--state-dir=${folder}/state`, `--socket=${folder}/vrouterd.sock`];
+  const args = [`--state-dir=${directory}/state`, `--socket=${directory}/vrouterd.sock`];
   let child;
   const start = () => {
     child = spawn(programPath("vrouterd"), args, { stdio: "ignore", env });
@@ -26,7 +26,7 @@ export function vrouterStart(joinToken, endpoint) {
     kill: () => end("SIGKILL"),
     stop: async () => {
       await end("SIGTERM");
-      rmSync(folder, { recursive: true, force: true });
+      rmSync(directory, { recursive: true, force: true });
     },
   };
 }

@@ -1,32 +1,31 @@
-/**
- * The page:
+/** The layout of the web UI:
  *
  *   ┌──────────── header: the tenant, the search, the state of the connection, the user ────────────┐
  *   │ Machines │                                                                                   │
- *   │ Networks │  the page that the address names (lib/route)                                      │
+ *   │ Networks │  the page that the URL selects (lib/route)                                        │
  *   │ Access … │                                                                                   │
  *   └──────────┴───────────────────────────────────────────────────────────────────────────────────┘
  *
- * A phone has the names of the pages below. React Query holds the lists, and live/live keeps them up to date.
+ * A phone has a tab bar at the bottom. React Query holds the lists, and live/live keeps them up to date.
  */
 import { useQueryClient } from "@tanstack/react-query";
 import { useEffect, useLayoutEffect, useState } from "react";
 import { problemOf } from "./api/problem";
 import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
-import { Trial } from "./features/access/trial";
+import { ConfirmationBanner } from "./features/access/confirmation";
 import { FailingTests } from "./features/access/warnings";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
-import { News } from "./features/log/news";
-import { Elsewhere } from "./features/member/elsewhere";
-import { ClusterTrouble } from "./features/member/trouble";
+import { EventAnnouncer } from "./features/log/announcer";
+import { ClusterAlertBanner } from "./features/member/alert-banner";
+import { FailoverBanner } from "./features/member/failover";
 import { Navigation, pageOf } from "./features/nav";
-import { Place } from "./features/place";
 import { FOLDS } from "./features/registry";
+import { Router } from "./features/router";
 import { Header } from "./features/system/header";
 import { useTenants } from "./features/tenant/api";
-import { lastTenant, lastTenantSet } from "./features/tenant/home";
+import { lastTenant, lastTenantSet } from "./features/tenant/landing";
 import { Login } from "./features/user/login";
 import { mayManageNetworks } from "./features/user/model";
 import { useIsHeld } from "./kit/hold";
@@ -43,7 +42,7 @@ export function App() {
   // The session that the open dialog and the cached lists belong to.
   const [owner, setOwner] = useState(session);
   useLayoutEffect(() => {
-    // A dialog with a secret keeps the lists that it is drawn from. The next session is shown after it has closed.
+    // A dialog with a secret still needs the cached lists. The next session is shown after it closes.
     if (owner === session || isHeld) return;
     dialogClose();
     // The next user may see less than this one.
@@ -65,11 +64,11 @@ function Screen({ session }: { session: Session }) {
   return <Page key={session.user.id} user={session.user} />;
 }
 
-/** After a reload the page tries the refresh token before it asks for a password. */
+/** After a reload the web UI tries the refresh token before it asks for a password. */
 function Restoring() {
   const [error, setError] = useState<unknown>();
   const [tries, setTries] = useState(0);
-  // biome-ignore lint/correctness/useExhaustiveDependencies: tries again by itself
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a change of `tries` triggers the retry
   useEffect(() => {
     renew().catch((problem) => setError(problemOf(problem)));
   }, [tries]);
@@ -94,7 +93,7 @@ function Page({ user }: { user: User }) {
   const help = () => dialogOpen((close) => <Help onClose={close} />);
 
   const tenants = useTenants().data?.items;
-  // Pages of the whole cluster keep the menu of the tenant that was shown before.
+  // Cluster-wide pages keep the menu of the previous tenant.
   const slug = route.tenant.startsWith("~") ? lastTenant() : route.tenant;
   const tenant = tenants?.find((each) => each.slug === slug);
   const isOpen = tenant?.slug === route.tenant;
@@ -107,17 +106,19 @@ function Page({ user }: { user: User }) {
   return (
     <div className="flex h-full flex-col">
       <Header {...{ user, tenant }} onGoTo={goTo} />
-      <Elsewhere user={user} />
-      {pageOf(route) !== "controllers" && <ClusterTrouble user={user} home={pageOf(route) === "machines"} />}
+      <FailoverBanner user={user} />
+      {pageOf(route) !== "controllers" && (
+        <ClusterAlertBanner user={user} includeWarnings={pageOf(route) === "machines"} />
+      )}
       {tenant && isOpen && ["machines", "access"].includes(pageOf(route)) && <FailingTests tenant={tenant} />}
-      {tenant && <Trial tenant={tenant} mayWrite={mayManageNetworks(user)} />}
+      {tenant && <ConfirmationBanner tenant={tenant} mayWrite={mayManageNetworks(user)} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />
         <main className="flex min-h-0 min-w-0 flex-1 flex-col bg-panel">
-          <Place {...{ user, route }} />
+          <Router {...{ user, route }} />
         </main>
       </div>
-      <News />
+      <EventAnnouncer />
     </div>
   );
 }

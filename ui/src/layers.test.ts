@@ -2,7 +2,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
 import { expect, it } from "vitest";
 
-/** Each folder may use those before it. */
+/** Each directory may import those before it. */
 const LAYERS = ["gen", "lib", "api", "live", "kit", "features"];
 const ROOT = import.meta.dirname;
 
@@ -12,7 +12,7 @@ const files = readdirSync(ROOT, { recursive: true, encoding: "utf8" }).filter((n
 
 const layer = (file: string) => LAYERS.indexOf(file.split("/")[0] ?? "");
 
-it("dependencies between the folders point one way", () => {
+it("dependencies between the directories point one way", () => {
   const wrong = files.flatMap((file) => {
     const text = readFileSync(join(ROOT, file), "utf8");
     const imports = [...text.matchAll(/from "(\.[^"]+)"/g)].map(([, path = ""]) =>

@@ -6,7 +6,7 @@ import { sessionShare } from "./api/session";
 import { App } from "./app";
 import "./app.css";
 
-/** A read is repeated after no answer or a server error. A refusal is final. */
+/** Reads are retried after network and server errors only. */
 const RETRIES = 2;
 
 const client = new QueryClient({

@@ -1,17 +1,14 @@
 /**
- * Checkpoints: `EPOCH.SEQ` names a position in the log.
- *
- * Every answer has the checkpoint of its state. The page sends the newest with every read. The read then sees at least
- * what the page has already seen or written, on whichever member.
+ * A checkpoint, `EPOCH.SEQ`, is a position in the log. Every response has one, and every read sends the newest. This
+ * gives monotonic reads and read-your-writes on any cluster member.
  */
 
 export interface Checkpoint {
-  /** Which incarnation of the log: 32 hex digits. */
+  /** Identifies the log: 32 hex digits. */
   epoch: string;
   seq: number;
 }
 
-/** The parsed form, or undefined where it is none. */
 export function checkpointParse(text: string | null | undefined): Checkpoint | undefined {
   const match = /^([0-9a-f]{32})\.(\d{1,16})$/.exec(text ?? "");
   return match?.[1] && match[2] ? { epoch: match[1], seq: Number(match[2]) } : undefined;
@@ -29,10 +26,10 @@ let logs = 0;
 
 export const checkpointNewest = () => newest;
 
-/** Changes when answers come from another log than before. Then nothing holds that was read from the old log. */
+/** Changes when responses come from a different log, which invalidates all cached data. */
 export const checkpointLog = () => logs;
 
-/** For a controller that does not know the checkpoint: its log is another one, or was set back. */
+/** Call this when the controller rejects the checkpoint because its log was replaced or truncated. */
 export function checkpointForget(): void {
   newest = undefined;
   logs += 1;

@@ -1,12 +1,12 @@
 import { describe, expect, it } from "vitest";
 import { Problem, problemOf, problemRead } from "./problem";
 
-const answer = (status: number, body: string, headers: Record<string, string>) =>
+const reply = (status: number, body: string, headers: Record<string, string>) =>
   problemRead(new Response(body, { status, headers }));
 
 describe("problemRead", () => {
   it("takes title, detail and code from problem+json", async () => {
-    const problem = await answer(
+    const problem = await reply(
       409,
       JSON.stringify({ type: "about:blank", title: "Conflict", status: 409, detail: "taken", code: "cidr_overlap" }),
       { "Content-Type": "application/problem+json" },
@@ -20,12 +20,12 @@ describe("problemRead", () => {
     ["rules name it; change them first, then delete it", "rules name it; change them first, then delete it"],
     ["the disk is full (os error 28); free some space", "the disk is full; free some space"],
   ])("shows %j as %j", async (detail, shown) => {
-    const problem = await answer(409, JSON.stringify({ detail }), { "Content-Type": "application/problem+json" });
+    const problem = await reply(409, JSON.stringify({ detail }), { "Content-Type": "application/problem+json" });
     expect(problem.detail).toBe(shown);
   });
 
   it("keeps Retry-After", async () => {
-    const problem = await answer(429, JSON.stringify({ code: "rate_limited", title: "Too many" }), {
+    const problem = await reply(429, JSON.stringify({ code: "rate_limited", title: "Too many" }), {
       "Content-Type": "application/problem+json",
       "Retry-After": "7",
     });
@@ -37,8 +37,8 @@ describe("problemRead", () => {
     ["broken JSON", 500, "{", "application/problem+json"],
     ["JSON that is no problem", 500, "[1]", "application/json"],
     ["JSON null", 500, "null", "application/json"],
-  ])("does not pass %s off as the controller's words", async (_, status, body, type) => {
-    const problem = await answer(status, body, { "Content-Type": type });
+  ])("does not show %s as a controller error", async (_, status, body, type) => {
+    const problem = await reply(status, body, { "Content-Type": type });
     expect(problem).toMatchObject({ status, code: "unknown" });
     expect(problem.detail).not.toContain("<html>");
   });

@@ -1,15 +1,15 @@
-/** Problems as the controller words them (RFC 9457, `application/problem+json`). */
+/** API errors (RFC 9457, `application/problem+json`). */
 import type { Problem as ProblemBody } from "../gen/cvlan/v1/user";
 
 export class Problem extends Error {
   constructor(
-    /** HTTP status; 0: there was no answer. */
+    /** The HTTP status, or 0 if there was no response. */
     readonly status: number,
     /** Stable snake_case. */
     readonly code: string,
     readonly title: string,
     readonly detail: string,
-    /** Seconds, where the answer asked to wait. */
+    /** The Retry-After header, in seconds. */
     readonly retryAfter: number | undefined = undefined,
   ) {
     super(detail || title);
@@ -19,7 +19,7 @@ export class Problem extends Error {
 
 const isObject = (value: unknown): value is Partial<ProblemBody> => typeof value === "object" && value !== null;
 
-/** Reads an unsuccessful answer. The body may also be a proxy's error page, which is not shown. */
+/** Parses an error response. The body of a proxy's error page is not shown. */
 export async function problemRead(response: Response): Promise<Problem> {
   const seconds = Number(response.headers.get("Retry-After") ?? "");
   const retryAfter = Number.isFinite(seconds) && seconds > 0 ? seconds : undefined;
@@ -39,13 +39,12 @@ export async function problemRead(response: Response): Promise<Problem> {
   );
 }
 
-/** A clause that only says which command lists things. The web UI shows those lists itself. */
+/** A hint to a cvlanctl list command. The web UI shows those lists itself. */
 const LOOKUP = /; `cvlanctl [a-z -]+` (shows|lists) [^;]*$/;
 
 /** The detail for a user of the web UI. Controllers of earlier versions include error numbers. */
 export const detailShown = (detail: string) => detail.replace(LOOKUP, "").replace(/ \(os error \d+\)/g, "");
 
-/** Anything that was thrown, as a Problem. */
 export function problemOf(error: unknown): Problem {
   if (error instanceof Problem) return error;
   if (error instanceof TypeError) {

@@ -1,8 +1,6 @@
 /**
- * The session of the user, and the request that all others are made with.
- *
- * The access token is in memory alone. The refresh token is in the session storage: a reload of the tab keeps the
- * session, and other tabs get a copy (tabs.ts). A refused access token is renewed by a single request, for which others wait.
+ * The user's session, and authenticated requests. The access token is only in memory. The refresh token is in session
+ * storage, so it survives a reload; other tabs get a copy (tabs.ts). Concurrent requests share one token refresh.
  */
 import { storeCreate, useStore } from "../lib/store";
 import { checkpointForget, checkpointNewest, checkpointParse, checkpointSeen } from "./checkpoint";
@@ -37,13 +35,12 @@ export type Session =
 const BASE = "/api/v1";
 /** A new tab shows the login form after this time. It still accepts a later offer. */
 const OFFER_TIMEOUT_MS = 200;
-/** The access token is renewed so long before it expires. */
+/** Seconds before its expiry at which the access token is renewed. */
 const RENEW_BEFORE_S = 30;
-/** Codes of the refusal of a checkpoint that belongs to another log. */
+/** Error codes for a checkpoint from a different log. */
 const OTHER_LOG = new Set(["epoch_other", "checkpoint_beyond"]);
 
 export const session = storeCreate<Session>(refreshTokenRead() ? { state: "restoring" } : { state: "out" });
-/** The version of the controller that answered last. */
 export const controllerVersion = storeCreate("");
 export const useSession = () => useStore(session, (value) => value);
 
@@ -52,18 +49,17 @@ let renewing: Promise<void> | undefined;
 /** Counts logouts. A token that was requested before a logout is discarded. */
 let logouts = 0;
 
-/** An `Idempotency-Key` for a body. */
 export type Keys = (body: unknown) => string;
 
 /**
- * The keys of a dialog that creates something. The same input has the same key: a user who sends it again after a lost
- * answer gets that answer, and no second thing.
+ * Idempotency keys for one dialog. The same input gets the same key, so a retry after a lost response creates no
+ * duplicate.
  */
 export function keysCreate(): Keys {
   const keys = new Map<string, string>();
   return (body) => {
     const text = JSON.stringify(body);
-    // Not randomUUID(): a page that came over plain HTTP has none.
+    // randomUUID() is unavailable over plain HTTP.
     const key = keys.get(text) ?? crypto.getRandomValues(new BigUint64Array(2)).join("-");
     keys.set(text, key);
     return key;
@@ -73,7 +69,6 @@ export function keysCreate(): Keys {
 export interface RequestOptions {
   body?: unknown;
   keys?: Keys | undefined;
-  /** Why, for the log. */
   reason?: string;
   /** The revision that the caller saw. The controller refuses the write (412) if there is a newer one. */
   ifMatch?: string;
@@ -85,7 +80,7 @@ type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
 
 const aborted = (error: unknown) => error instanceof DOMException && error.name === "AbortError";
 
-/** Sends a request as it is, and returns the answer of any status. */
+/** Returns the response regardless of its status. */
 async function send(method: Method, path: string, options: RequestOptions): Promise<Response> {
   const headers = new Headers({ Accept: options.accept ?? "application/json" });
   if (access) headers.set("Authorization", `Bearer ${access.token}`);
@@ -106,7 +101,7 @@ async function send(method: Method, path: string, options: RequestOptions): Prom
   return response;
 }
 
-/** Sends a request as the user who is logged in. Throws a Problem unless the answer is a success. */
+/** Sends an authenticated request. Throws a Problem on an error status. */
 export async function request(method: Method, path: string, options: RequestOptions = {}): Promise<Response> {
   if (access && Date.now() >= access.renewAt) await renew().catch(() => undefined);
   let response = await send(method, path, options);
@@ -116,7 +111,7 @@ export async function request(method: Method, path: string, options: RequestOpti
   }
   if (response.ok) return response;
   const problem = await problemRead(response);
-  // The controller did nothing, because it remembers no more keys. Without a key it carries the request out.
+  // The controller's idempotency table is full and it did nothing. It accepts the request without a key.
   if (options.keys && problem.code === "idempotency_keys_full") {
     return request(method, path, { ...options, keys: undefined });
   }
@@ -125,7 +120,7 @@ export async function request(method: Method, path: string, options: RequestOpti
   return request(method, path, options);
 }
 
-/** The JSON of an answer, the seq of the state that it was read from, and how many things a list has on all its pages. */
+/** Returns the body, the seq of its checkpoint, and the total number of items across all pages. */
 export async function requestJson<T>(
   method: Method,
   path: string,
@@ -138,15 +133,15 @@ export async function requestJson<T>(
   return { body: text ? (JSON.parse(text) as Wire<T>) : {}, seq, total };
 }
 
-function enter(answer: Wire<LoginResponse>): void {
-  if (!answer.accessToken) throw new Problem(0, "page_failed", "The login response has no access token", "");
-  const seconds = Number(answer.expiresInSeconds ?? "0");
+function enter(reply: Wire<LoginResponse>): void {
+  if (!reply.accessToken) throw new Problem(0, "page_failed", "The login response has no access token", "");
+  const seconds = Number(reply.expiresInSeconds ?? "0");
   const renewAt = seconds > 0 ? Date.now() + Math.max(seconds - RENEW_BEFORE_S, seconds / 2) * 1000 : Infinity;
-  access = { token: answer.accessToken, renewAt };
-  if (answer.refreshToken) refreshTokenStore(answer.refreshToken);
+  access = { token: reply.accessToken, renewAt };
+  if (reply.refreshToken) refreshTokenStore(reply.refreshToken);
   const before = session.get();
-  if (before.state !== "in" || answer.user?.id !== before.user.id) {
-    session.set({ state: "in", user: filled(USER, answer.user ?? {}) });
+  if (before.state !== "in" || reply.user?.id !== before.user.id) {
+    session.set({ state: "in", user: filled(USER, reply.user ?? {}) });
   }
 }
 
@@ -161,8 +156,8 @@ async function authPost(path: string, body: LoginRequest | RefreshRequest): Prom
   const before = logouts;
   const response = await send("POST", path, { body });
   if (!response.ok) throw await problemRead(response);
-  const answer = (await response.json()) as Wire<LoginResponse>;
-  if (before === logouts) enter(answer);
+  const reply = (await response.json()) as Wire<LoginResponse>;
+  if (before === logouts) enter(reply);
 }
 
 export async function login(name: string, password: string, tenant: string): Promise<void> {
@@ -172,7 +167,7 @@ export async function login(name: string, password: string, tenant: string): Pro
   if (refreshToken) tabsSend({ kind: "login", refreshToken });
 }
 
-/** Gets a new access token. A refusal ends the session; without an answer the session goes on, and the next call tries again. */
+/** Refreshes the access token. A rejection ends the session; after a network error the next call retries. */
 export function renew(): Promise<void> {
   renewing ??= (async () => {
     const refreshToken = refreshTokenRead();
@@ -195,11 +190,11 @@ export function renew(): Promise<void> {
 }
 
 /**
- * Changes the user's own password. That ends all their sessions, this one too, so the page logs in anew. Requests that
- * are refused meanwhile wait for the new session.
+ * A password change ends all of the user's sessions, so this logs in again. Requests that are rejected meanwhile wait
+ * for the new session.
  */
 export async function passwordChange(oldPassword: string, newPassword: string): Promise<void> {
-  // If the session is over already, this request finds out before the password changes.
+  // Detects an expired session before the password changes.
   const me = filled(USER, (await requestJson<User>("GET", "/me")).body);
   const change = async () => {
     const body: PasswordChangeRequest = { oldPassword, newPassword };
@@ -209,7 +204,7 @@ export async function passwordChange(oldPassword: string, newPassword: string): 
     );
     if (failed && failed.status > 0 && failed.status < 500) throw failed;
     const before = access;
-    // Without a clear answer, the login shows whether the new password was set.
+    // After an ambiguous failure, the login shows whether the new password was set.
     await login(me.name, newPassword, me.tenantId).catch(() => {
       if (!failed) return leave("Your password has been changed. Log in with the new one.");
       access = before;
@@ -228,12 +223,12 @@ export async function passwordChange(oldPassword: string, newPassword: string): 
 
 export async function logout(): Promise<void> {
   const refreshToken = refreshTokenRead() ?? "";
-  // The session ends here even if the controller does not answer.
-  const told = send("POST", "/auth/logout", { body: { refreshToken } }).catch(() => undefined);
+  // The local session ends even if the controller is unreachable.
+  const sent = send("POST", "/auth/logout", { body: { refreshToken } }).catch(() => undefined);
   logouts += 1;
   leave();
   tabsLogOut();
-  await told;
+  await sent;
 }
 
 /** Continues with the session of another tab. */

@@ -1,4 +1,4 @@
-/** The words, from proto/ (`npm run gen`), under the names this page uses. */
+/** Re-exports the types generated from proto/ (`npm run gen`). */
 import type { Event } from "../gen/cvlan/v1/log";
 import type { Sentence } from "../gen/cvlan/v1/sentence";
 import type { User } from "../gen/cvlan/v1/user";
@@ -21,10 +21,10 @@ export type {
   UserList,
 } from "../gen/cvlan/v1/user";
 
-/** An answer as it is sent: proto3 JSON leaves out fields with their default values. */
+/** A message as sent: proto3 JSON omits fields that have their default values. */
 export type Wire<T> = Partial<T>;
 
-/** An answer with every field: absent fields have their proto3 defaults. */
+/** Restores the omitted defaults. */
 export function filled<T>(defaults: T, wire: Wire<T>): T {
   return { ...defaults, ...wire };
 }

@@ -26,7 +26,7 @@ const NODES: Record<string, Node[]> = {
   globex: [node("probe", "lab", { ipv6: "fd00::7" })],
 };
 
-/** The controller looks for a single text, as LIKE %text% does. */
+/** The controller matches one substring, like LIKE %text%. */
 const sources = (asked: string[] = []): Sources => ({
   cvlans: async ({ slug }) => CVLANS[slug] ?? [],
   nodes: async ({ slug }, part, most) => {
@@ -39,7 +39,7 @@ const sources = (asked: string[] = []): Sources => ({
 });
 
 async function search(text: string, tenants = TENANTS, from = sources()) {
-  let last: Progress = { targets: [], answered: 0, failed: 0 };
+  let last: Progress = { targets: [], responded: 0, failed: 0 };
   await findEverywhere(tenants, partsOf(text), from, new AbortController().signal, (progress) => {
     last = progress;
   });
@@ -53,7 +53,7 @@ describe("the search over all tenants", () => {
     ["10.0.0.2", ["#/acme/prod/web"]],
     ["shoes", ["#/acme/prod/web"]],
     ["sells web", ["#/acme/prod/web"]],
-    // A part may stand for the tenant, or for a network.
+    // A term may match the tenant or a network.
     ["acme probe", []],
     ["globex probe", ["#/globex/lab/probe"]],
     ["prod web", ["#/acme/prod/web"]],
@@ -64,26 +64,26 @@ describe("the search over all tenants", () => {
     expect((await search(text)).targets.map(({ href }) => href)).toEqual(hrefs);
   });
 
-  it("asks each tenant once if a part can only be a machine's", async () => {
+  it("queries each tenant once if a term can only match a machine", async () => {
     const asked: string[] = [];
     await search("prod shoes", TENANTS, sources(asked));
     expect(asked).toEqual(["acme: shoes", "globex: shoes"]);
   });
 
-  it("goes on where a tenant does not answer, and says so", async () => {
+  it("continues after a tenant fails, and reports it", async () => {
     const working = sources();
     const failing: Sources = {
       ...working,
       cvlans: (each) => (each.slug === "acme" ? Promise.reject(new Error("gone")) : working.cvlans(each)),
     };
     expect(await search("probe", TENANTS, failing)).toMatchObject({
-      answered: 1,
+      responded: 1,
       failed: 1,
       targets: [{ name: "probe" }],
     });
   });
 
-  it("stops when there are enough", async () => {
+  it("stops at the result limit", async () => {
     const asked: string[] = [];
     const many: Sources = {
       cvlans: async () => [cvlan("net")],

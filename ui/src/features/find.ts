@@ -1,4 +1,4 @@
-/** The search over all tenants: the page has read only a part of their machines, so the controller looks for them. */
+/** Search across all tenants. It runs on the controller, because only some machines are loaded. */
 import type { Cvlan, Node, Tenant } from "../api/types";
 import { routeHref } from "../lib/route";
 import { nodeTextsLine } from "./node/fields";
@@ -6,25 +6,25 @@ import { nodeTextsLine } from "./node/fields";
 export interface Target {
   kind: "page" | "tenant" | "network" | "machine" | "access rule" | "connectivity";
   name: string;
-  /** Tells it from others with the same name. */
+  /** Distinguishes items with the same name. */
   more: string;
   href: string;
 }
 
 export interface Sources {
   cvlans: (tenant: Tenant) => Promise<readonly Cvlan[]>;
-  /** The first `most` nodes with this part in a name, an address or a description. */
+  /** Returns the first `most` nodes whose name, address or description contains `part`. */
   nodes: (tenant: Tenant, part: string, most: number) => Promise<readonly Node[]>;
 }
 
-/** Targets in a list: more would not be read. */
+/** Maximum number of results. */
 export const TARGETS_MAX = 40;
-/** Requests at a time. */
+/** Maximum number of concurrent requests. */
 const AT_ONCE = 6;
-/** The controller looks for a single part. If there are more, the page drops those of its answer that lack one. */
+/** The controller matches one term. Its results are then filtered locally by the other terms. */
 const CANDIDATES = 200;
-/** Parts to ask for if each of them could also mean a network. */
-const PARTS_ASKED = 3;
+/** Maximum number of queries per tenant if every term could also match a network. */
+const QUERY_TERMS_MAX = 3;
 
 export const partsOf = (text: string) => text.toLowerCase().split(/\s+/).filter(Boolean);
 
@@ -40,13 +40,13 @@ export const tenantTarget = ({ slug, name }: Tenant): Target => ({
 export const targetMatches = ({ name, more, kind }: Target, parts: readonly string[]) =>
   has(`${name} ${more} ${kind}`, parts);
 
-/** The parts that a node's own texts must have: the others may stand for its tenant or its network. */
-function partsAsked(tenant: Tenant, cvlans: readonly Cvlan[], parts: readonly string[]): string[] {
+/** Selects the terms to send. The others may match the node's tenant or network. */
+function queryTerms(tenant: Tenant, cvlans: readonly Cvlan[], parts: readonly string[]): string[] {
   const longest = parts.toSorted((a, b) => b.length - a.length);
   const rest = longest.filter((part) => !has(`${tenant.slug} ${tenant.name}`, [part]));
   const own = rest.filter((part) => !cvlans.some(({ name }) => has(name, [part])));
   if (own.length > 0) return own.slice(0, 1);
-  return (rest.length > 0 ? rest : longest).slice(0, PARTS_ASKED);
+  return (rest.length > 0 ? rest : longest).slice(0, QUERY_TERMS_MAX);
 }
 
 async function findIn(tenant: Tenant, parts: readonly string[], sources: Sources): Promise<Target[]> {
@@ -54,15 +54,15 @@ async function findIn(tenant: Tenant, parts: readonly string[], sources: Sources
   const most = parts.length > 1 ? CANDIDATES : TARGETS_MAX;
   const ask = (asked: readonly string[]) =>
     Promise.all(tenant.nodeCount > 0 ? asked.map((part) => sources.nodes(tenant, part, most)) : []);
-  // Only several parts have to be told apart by the networks' names.
+  // A single term can be sent without waiting for the network names.
   const early = parts.length === 1 ? ask(parts) : undefined;
   const [cvlans] = await Promise.all([tenant.cvlanCount > 0 ? sources.cvlans(tenant) : [], early]);
   const networks = cvlans.map(({ name, ipv4Cidr, ipv6Cidr }): Target => {
     const more = [ipv4Cidr, ipv6Cidr].filter(Boolean).join(" ");
     return { kind: "network", name: `${slug} / ${name}`, more, href: routeHref(slug, name) };
   });
-  const answers = await (early ?? ask(partsAsked(tenant, cvlans, parts)));
-  const nodes = [...new Map(answers.flat().map((node) => [node.id, node])).values()];
+  const responses = await (early ?? ask(queryTerms(tenant, cvlans, parts)));
+  const nodes = [...new Map(responses.flat().map((node) => [node.id, node])).values()];
   const machines = nodes.flatMap((node): Target[] => {
     const cvlan = cvlans.find(({ id }) => id === node.cvlanId)?.name ?? "";
     const text = nodeTextsLine(node);
@@ -77,12 +77,12 @@ async function findIn(tenant: Tenant, parts: readonly string[], sources: Sources
 
 export interface Progress {
   targets: Target[];
-  /** Tenants that answered, and tenants that did not. */
-  answered: number;
+  /** The number of tenants that responded. */
+  responded: number;
   failed: number;
 }
 
-/** Asks tenant after tenant, until there are enough targets. `report` hears of each answer. */
+/** Searches the tenants until the result limit is reached. Calls `report` after each response. */
 export async function findEverywhere(
   tenants: readonly Tenant[],
   parts: readonly string[],
@@ -90,16 +90,16 @@ export async function findEverywhere(
   signal: AbortSignal,
   report: (progress: Progress) => void,
 ): Promise<void> {
-  let progress: Progress = { targets: [], answered: 0, failed: 0 };
+  let progress: Progress = { targets: [], responded: 0, failed: 0 };
   const waiting = [...tenants];
   const work = async () => {
     for (let tenant = waiting.shift(); tenant; tenant = waiting.shift()) {
       const found = await findIn(tenant, parts, sources).catch(() => undefined);
       if (signal.aborted || progress.targets.length >= TARGETS_MAX) return;
-      const { targets, answered, failed } = progress;
+      const { targets, responded, failed } = progress;
       progress = found
-        ? { targets: [...targets, ...found].slice(0, TARGETS_MAX), answered: answered + 1, failed }
-        : { targets, answered, failed: failed + 1 };
+        ? { targets: [...targets, ...found].slice(0, TARGETS_MAX), responded: responded + 1, failed }
+        : { targets, responded, failed: failed + 1 };
       report(progress);
     }
   };

@@ -1,4 +1,4 @@
-/** Events for tests, as the API writes them: defaults left out. */
+/** Test events as the API sends them, with defaults omitted. */
 import type { LogEvent } from "../api/types";
 
 type Body = Partial<Pick<LogEvent, "system" | "tenant" | "cvlan" | "node" | "token" | "user" | "member">>;

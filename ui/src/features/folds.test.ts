@@ -130,7 +130,7 @@ describe("nodes", () => {
     ["one that is not listed, deleted", nodeDeleted(11, "n9"), [node]],
   ])("%s", (_, change, items) => expect(folded("nodes", NODES, [node], [change])?.items).toEqual(items));
 
-  it("are read again where only the controller knows whether a new one belongs", () => {
+  it("are refetched if only the controller knows whether a new one matches", () => {
     expect(folded("nodes", [TENANT_ID, CVLAN_ID, "web"], [node], [nodeCreated(11, "n2")])).toBeUndefined();
     expect(folded("nodes", NODES, [node], [nodeCreated(11, "n2")], { complete: false })).toBeUndefined();
   });
@@ -212,7 +212,7 @@ describe("a snapshot", () => {
     expect(whole?.seq).toBeGreaterThan(10);
     for (let cut = 0; cut <= history.length; cut += 1) {
       const first = folded(noun, args, items, history.slice(0, cut));
-      // The rest comes with some that were seen before.
+      // The second batch overlaps the first.
       const overlap = history.slice(Math.max(0, cut - 2));
       const then = folded(noun, args, first?.items ?? [], overlap, { seq: 10 + cut });
       expect(then?.items).toEqual(whole?.items);
@@ -225,7 +225,7 @@ describe("a snapshot", () => {
     expect(fold && snapshotFold(before, history, fold, args)).toBe(before);
   });
 
-  it("stays the same object where nothing that it shows has changed", () => {
+  it("keeps its identity if no visible field changes", () => {
     const before: Snapshot<Item> = { seq: 10, items: [node], complete: true };
     const fold = FOLDS.nodes;
     expect(fold && snapshotFold(before, [cvlanCreated(11, "c2")], fold, NODES)).toBe(before);
@@ -239,7 +239,7 @@ describe("gateways", () => {
     ["a gateway of another tenant", event(11, { gateway: { set: { cvlanId: "c2" } } }, { tenantId: "t2" }), false],
     ["a machine", nodeCreated(11, "web"), false],
     ["a device behind one", nodeCreated(11, "phone", { throughGateway: true }), true],
-  ])("are read again after a change of %s: %s", (_, change, isRead) => {
+  ])("are refetched after a change of %s: %s", (_, change, isRead) => {
     expect(folded("gateways", [TENANT_ID], [{ cvlanId: CVLAN_ID }], [change]) === undefined).toBe(isRead);
   });
 });

@@ -14,7 +14,7 @@ export const GATEWAY: Gateway = {
   activeEndpoint: "",
   revision: "0",
 };
-/** The controller lists no more. */
+/** The controller's limit. */
 export const GATEWAYS_MAX = 1_000;
 
 const tenantPath = (tenantId: string) => `/tenants/${segment(tenantId)}`;
@@ -37,10 +37,10 @@ export const useGateway = (cvlan: Cvlan, enabled = true) =>
     refetchInterval: usePolling(),
   });
 
-/** How often the faults of gateways are read without an event. */
+/** Poll interval for gateway faults. */
 const GATEWAYS_MS = 30_000;
 
-/** The gateways of a tenant. The names of their devices are only in the answer for a single gateway. */
+/** The list omits device names; `useGateway` has them. */
 export const useGateways = (tenantId: string) =>
   useQuery({
     queryKey: ["gateways", tenantId],
@@ -58,7 +58,7 @@ export async function gatewayUnset(cvlan: Cvlan, reason: string): Promise<void> 
   await request("DELETE", gatewayPath(cvlan), { reason });
 }
 
-/** A gateway may have more or fewer devices after this. */
+/** Returns true if the event may change a gateway's device count. */
 function devicesMayChange({ node }: LogEvent): boolean {
   const { created, updated, deleted } = node ?? {};
   return Boolean(created?.throughGateway || updated?.throughGateway !== undefined || deleted);

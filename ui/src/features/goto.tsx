@@ -4,7 +4,7 @@ import type { Tenant, User } from "../api/types";
 import { Dialog } from "../kit/dialog";
 import { count } from "../lib/format";
 import { ROUTE_CLUSTER, ROUTE_VROUTERS, routeGo, routeHref } from "../lib/route";
-import { useAnswer } from "./access/answer";
+import { useQuestionResult } from "./access/question-result";
 import { cvlansOf } from "./cvlan/api";
 import {
   findEverywhere,
@@ -20,8 +20,8 @@ import { nodesFind } from "./node/api";
 import { useTenants } from "./tenant/api";
 import { mayReadCluster } from "./user/model";
 
-/** A pause in typing: only then is the controller asked. */
-const PAUSE_MS = 150;
+/** Debounce interval. */
+const DEBOUNCE_MS = 150;
 
 const CLUSTER: readonly Target[] = [
   { kind: "page", name: "Controllers", more: "cluster, members, quorum, log", href: routeHref(ROUTE_CLUSTER) },
@@ -33,21 +33,21 @@ const sourcesOf = (client: QueryClient, signal: AbortSignal): Sources => ({
   nodes: ({ id }, part, most) => nodesFind(id, part, most, signal),
 });
 
-/** What the controller finds for a text; undefined before its first answer. */
+/** Returns undefined until the first response. */
 function useFound(text: string, tenants: readonly Tenant[] | undefined): Progress | undefined {
   const client = useQueryClient();
   const [found, setFound] = useState<{ text: string; progress: Progress }>();
-  // The list of tenants counts their machines: a change of it is no reason to search again.
+  // The tenant list changes with every machine count, which must not restart the search.
   const search = useEffectEvent((signal: AbortSignal) => {
     const report = (progress: Progress) => setFound({ text, progress });
     void findEverywhere(tenants ?? [], partsOf(text), sourcesOf(client, signal), signal, report);
   });
   const ready = tenants !== undefined && partsOf(text).length > 0;
-  // biome-ignore lint/correctness/useExhaustiveDependencies: another text is another search
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a new text restarts the search
   useEffect(() => {
     if (!ready) return;
     const stop = new AbortController();
-    const timer = setTimeout(() => search(stop.signal), PAUSE_MS);
+    const timer = setTimeout(() => search(stop.signal), DEBOUNCE_MS);
     return () => {
       clearTimeout(timer);
       stop.abort();
@@ -58,21 +58,18 @@ function useFound(text: string, tenants: readonly Tenant[] | undefined): Progres
 
 interface GoToProps {
   user: User;
-  /** The tenant that the page shows. Questions are about its machines. */
+  /** Connectivity questions refer to this tenant. */
   tenant: Tenant | undefined;
   onClose: () => void;
 }
 
-/**
- * Ctrl-K: to any tenant, network or machine, by a part of its name, address or description. It also answers whether a
- * machine may reach another, and why it does not.
- */
+/** The Ctrl+K dialog. It searches tenants, networks and machines, and checks connectivity. */
 export function GoTo({ user, tenant, onClose }: GoToProps) {
   const tenants = useTenants().data?.items;
   const [text, setText] = useState("");
   const [at, setAt] = useState(0);
   const list = useRef<HTMLDivElement>(null);
-  const answer = useAnswer(tenant, text);
+  const answer = useQuestionResult(tenant, text);
   const progress = useFound(answer ? "" : text, tenants);
   const parts = partsOf(text);
   const places = [...(mayReadCluster(user) ? CLUSTER : []), ...(tenants ?? []).map(tenantTarget)];
@@ -145,7 +142,7 @@ interface LineProps {
 function Line({ target, id, current, onGo }: LineProps) {
   const { kind, name, more } = target;
   return (
-    // biome-ignore lint/a11y/useKeyWithClickEvents: the field has the keys, as in every combobox
+    // biome-ignore lint/a11y/useKeyWithClickEvents: the combobox's input handles the keyboard
     <div
       id={id}
       role="option"
@@ -168,18 +165,17 @@ interface StatusProps {
   found: number;
 }
 
-/** How far the search is. */
 function Status({ progress, tenants = [], asked, found }: StatusProps) {
-  const { answered = 0, failed = 0 } = progress ?? {};
-  const done = answered + failed === tenants.length;
-  const say = () => {
+  const { responded = 0, failed = 0 } = progress ?? {};
+  const done = responded + failed === tenants.length;
+  const statusText = () => {
     if (!asked) return "Type to search the machines of all tenants.";
     if (found >= TARGETS_MAX) return `Showing the first ${TARGETS_MAX} results. Type more to narrow the search.`;
-    if (!done) return `Searching… ${count(answered + failed)} of ${count(tenants.length)} tenants.`;
+    if (!done) return `Searching… ${count(responded + failed)} of ${count(tenants.length)} tenants.`;
     if (failed > 0) return `${count(failed)} of ${count(tenants.length)} tenants could not be searched.`;
     return found === 0 ? "No name, address or description matches." : "";
   };
-  return <StatusLine>{say()}</StatusLine>;
+  return <StatusLine>{statusText()}</StatusLine>;
 }
 
 const StatusLine = ({ children }: { children: string }) => (

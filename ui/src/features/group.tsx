@@ -1,4 +1,4 @@
-/** Groups: named sets of a tenant's nodes and users. All that the page knows of them. The page Access shows them. */
+/** Groups: named sets of a tenant's nodes and users, shown on the Access rules page. */
 import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
 import { type Keys, keysCreate, request, requestJson } from "../api/session";
@@ -16,7 +16,7 @@ import { useDraft } from "../kit/draft";
 import { Field } from "../kit/field";
 import { Icon } from "../kit/icon";
 import { dialogOpen } from "../kit/open";
-import { Waiting } from "../kit/panel";
+import { Skeleton } from "../kit/panel";
 import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
 import { plural } from "../lib/format";
@@ -28,14 +28,12 @@ import { Consequences } from "./consequences/list";
 import { nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
 import { usersFind } from "./user/api";
-import { mayManageNetworks, mayReadPeople } from "./user/model";
+import { mayManageNetworks, mayReadUsers } from "./user/model";
 
 const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0, users: 0, revision: "0" };
 const GROUPS_MAX = 5_000;
-/** Things that a picker shows for a text. */
+/** Maximum number of suggestions. */
 const PICKED_FROM = 50;
-
-// Requests.
 
 const groupsPath = (tenantId: string) => `/tenants/${segment(tenantId)}/groups`;
 const groupPath = ({ tenantId, id }: Group) => `${groupsPath(tenantId)}/${segment(id)}`;
@@ -61,8 +59,6 @@ const groupCreate = (tenantId: string, body: GroupCreateRequest, keys: Keys) =>
   request("POST", groupsPath(tenantId), { body, keys });
 
 const groupRead = async (group: Group) => filled(GROUP, (await requestJson<Group>("GET", groupPath(group))).body);
-
-// Events.
 
 /** Scope: [tenant id]. */
 const groupFold: Fold<Group> = (items, event, { args: [tenantId] }) => {
@@ -116,8 +112,6 @@ const memberFold: Fold<GroupMember> = (items, { group, node, user }, { args: [, 
   return name === undefined ? items : itemChange(items, nodeId, (item) => ({ ...item, name }));
 };
 
-// Dialogs.
-
 interface Picked {
   nodes: readonly Pickable[];
   users: readonly Pickable[];
@@ -160,7 +154,7 @@ function GroupFields({ user, tenant, draft, set, picked, onPick }: FieldsProps) 
         onChange={(nodes) => onPick({ ...picked, nodes })}
         find={findNodes}
       />
-      {mayReadPeople(user, tenant.id) && (
+      {mayReadUsers(user, tenant.id) && (
         <Picker
           label="Users"
           placeholder="Find a user"
@@ -178,7 +172,7 @@ const ids = (things: readonly { id: string }[]) => things.map(({ id }) => id);
 const without = (things: readonly { id: string }[], others: readonly { id: string }[]) =>
   ids(things).filter((id) => !others.some((other) => other.id === id));
 
-/** A user whose role may not read events would see the groups as they were. */
+/** For roles without the event stream. */
 function useGroupsRefresh(tenantId: string): () => Promise<void> {
   const client = useQueryClient();
   return async () => {
@@ -222,7 +216,7 @@ function GroupEditDialog({ group, ...props }: DialogProps & { group: Group }) {
   if (data) return <GroupEditForm {...props} group={group} members={data.items} />;
   return (
     <Dialog title={`Edit group ${group.name}`} onClose={props.onClose}>
-      {error ? <ProblemBox error={error} /> : <Waiting />}
+      {error ? <ProblemBox error={error} /> : <Skeleton />}
     </Dialog>
   );
 }
@@ -233,7 +227,7 @@ interface EditProps extends DialogProps {
 }
 
 function GroupEditForm({ user, tenant, group, members, onClose }: EditProps) {
-  // Members that others add meanwhile stay: the request names only the differences to these.
+  // The request has only the differences from this state, so concurrently added members stay.
   const [before] = useState<Picked>({
     nodes: members.filter(({ kind }) => kind === "node"),
     users: members.filter(({ kind }) => kind === "user"),
@@ -297,9 +291,7 @@ function GroupDeleteDialog({ group, onClose }: { group: Group; onClose: () => vo
 export const groupAdd = (props: SectionProps) =>
   dialogOpen((close) => <GroupCreateDialog {...props} onClose={close} />);
 
-// The list.
-
-/** A longer list has a field to search it. */
+/** A longer list has a search field. */
 const FIND_ABOVE = 10;
 
 const sizeOf = ({ nodes, users }: Group) =>
@@ -317,7 +309,7 @@ export function GroupSection({ user, tenant }: SectionProps) {
     .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   return (
     <section aria-label="Groups">
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="px-4 py-4 text-muted">
           A group is a named set of machines and users that access rules can refer to.
@@ -384,7 +376,7 @@ function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
 
 function Members({ tenant, group }: { tenant: Tenant; group: Group }) {
   const { data, error, refetch } = useMembers(group);
-  if (!data) return error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={1} />;
+  if (!data) return error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />;
   return (
     <ul aria-label={`Members of ${group.name}`} className="flex flex-wrap gap-x-4 gap-y-1 py-1 pl-5.5">
       {data.items.map(({ kind, id, name }) => (

@@ -1,8 +1,8 @@
-/** The pages: on the left, and on phones below. A mark says that something there needs somebody. */
+/** The sidebar, and the tab bar on phones. A mark indicates that a page needs attention. */
 import type { ReactNode } from "react";
 import type { Tenant, User } from "../api/types";
 import { Icon, type IconName } from "../kit/icon";
-import { StateMark, type Tone, toneCalls } from "../kit/state";
+import { StateMark, type Tone, toneNeedsAttention } from "../kit/state";
 import { count } from "../lib/format";
 import { useNow } from "../lib/hooks";
 import {
@@ -20,27 +20,27 @@ import { usePolicy } from "./access/api";
 import { failingText } from "./access/words";
 import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
-import { useWays } from "./network/api";
-import { waysWorst } from "./network/ways";
+import { usePaths } from "./network/api";
+import { worstPath } from "./network/paths";
 import { useCluster } from "./system/api";
-import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadPeople } from "./user/model";
+import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadUsers } from "./user/model";
 import { useVrouters } from "./vrouter/api";
 
 export type PageName =
   | "machines"
   | "networks"
   | "access"
-  | "people"
+  | "users"
   | "api-keys"
-  | "changes"
+  | "events"
   | "controllers"
   | "vrouters";
 
-/** The page that an address belongs to: a machine belongs to the machines, and a network to the networks. */
+/** The menu entry that a route belongs to. */
 export function pageOf({ tenant, cvlan, node }: Route): PageName {
   const named: Readonly<Record<string, PageName>> = {
-    ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "people" },
-    ...{ [ROUTE_EVENTS]: "changes", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
+    ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "users" },
+    ...{ [ROUTE_EVENTS]: "events", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
     [ROUTE_API_KEYS]: "api-keys",
   };
   return named[cvlan] ?? named[tenant] ?? (cvlan && !node ? "networks" : "machines");
@@ -48,7 +48,7 @@ export function pageOf({ tenant, cvlan, node }: Route): PageName {
 
 interface Mark {
   tone: Tone;
-  /** For a pointer that rests on it, and for screen readers. */
+  /** The tooltip and the accessible name. */
   label: string;
   /** The number of things that need attention. */
   total?: number;
@@ -66,16 +66,15 @@ interface Item {
   mark?: Mark | undefined;
 }
 
-const called = (tone: Tone | undefined, label: string): Mark | undefined =>
-  tone && toneCalls(tone) ? { tone, label } : undefined;
+const attentionMark = (tone: Tone | undefined, label: string): Mark | undefined =>
+  tone && toneNeedsAttention(tone) ? { tone, label } : undefined;
 
-/** The pages of a tenant. What a role may not see is absent. */
 function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const { machines = [] } = useMachines(tenant);
   const { confirmBy, failingTests } = usePolicy(tenant?.id ?? "").data?.items[0] ?? {};
   const unconfirmed =
-    confirmBy && mayManageNetworks(user) ? called("warn", "a change is awaiting confirmation") : undefined;
-  const worst = waysWorst(useWays(tenant?.id ?? ""));
+    confirmBy && mayManageNetworks(user) ? attentionMark("warn", "a change is awaiting confirmation") : undefined;
+  const worst = worstPath(usePaths(tenant?.id ?? ""));
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
   const slug = tenant?.slug ?? "";
@@ -96,7 +95,7 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
     {
       ...{ name: "networks", title: "Networks", icon: "networks", href: routeHref(slug, ROUTE_NETWORKS) },
       ...figure(tenant?.cvlanCount ?? 0),
-      mark: worst && called(worst.tone, `${worst.name || worst.place}: ${worst.text}`),
+      mark: worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
     },
     {
       ...{
@@ -109,18 +108,17 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
     },
   ];
-  const place = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
-  const people: Item = { name: "people", title: "Users", icon: "people", href: place(ROUTE_USERS) };
-  const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: place(ROUTE_API_KEYS) };
-  const changes: Item = { name: "changes", title: "Events", icon: "changes", href: place(ROUTE_EVENTS) };
+  const pageHref = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
+  const users: Item = { name: "users", title: "Users", icon: "users", href: pageHref(ROUTE_USERS) };
+  const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: pageHref(ROUTE_API_KEYS) };
+  const events: Item = { name: "events", title: "Events", icon: "changes", href: pageHref(ROUTE_EVENTS) };
   return [
     ...(tenant ? ofTenant : []),
-    ...(mayReadPeople(user, tenant?.id ?? "") ? [people, apiKeys] : []),
-    ...(mayReadLog(user) ? [changes] : []),
+    ...(mayReadUsers(user, tenant?.id ?? "") ? [users, apiKeys] : []),
+    ...(mayReadLog(user) ? [events] : []),
   ];
 }
 
-/** The pages of the cluster, for those who may see it. */
 function useClusterPages(user: User): Item[] {
   const now = useNow();
   const mayRead = mayReadCluster(user);

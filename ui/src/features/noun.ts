@@ -1,10 +1,9 @@
-/** What the page has to know about a noun of the log. */
+/** The web UI's interface to a noun of the log. */
 import type { ComponentType } from "react";
 import type { Tenant, User } from "../api/types";
 import type { Folds } from "../live/fold";
 
 export interface SectionProps {
-  /** The user who is logged in: decides what is offered. */
   user: User;
   tenant: Tenant;
 }
@@ -12,6 +11,6 @@ export interface SectionProps {
 export interface Noun {
   /** How its events change the lists. */
   folds?: Folds;
-  /** Its part of the page Networks, with the actions that it offers. */
+  /** Its section on the Networks page. */
   section?: ComponentType<SectionProps>;
 }

@@ -19,12 +19,12 @@ const policyFold: Fold<Partial<Policy>> = (items, event, { args: [tenantId] }) =
   return event.tenantId === tenantId && isStale ? undefined : items;
 };
 
-/** Which machines the rules are about also depends on their tags, groups and routes. Scope: [tenant id, …]. */
-const answerFold: Fold<unknown> = (items, event, { args: [tenantId] }) => {
+/** Evaluation results also depend on tags, groups and routes. Scope: [tenant id, …]. */
+const evaluationFold: Fold<unknown> = (items, event, { args: [tenantId] }) => {
   const { policy, group, cvlan, node, route, site } = event;
   return event.tenantId === tenantId && (policy || group || cvlan || node || route || site) ? undefined : items;
 };
 
 export const POLICY_NOUN: Noun = {
-  folds: { policies: policyFold, "policy-answers": answerFold },
+  folds: { policies: policyFold, "policy-evaluations": evaluationFold },
 };

@@ -1,4 +1,4 @@
-/** The nouns of the log, one line each. The page Networks shows their sections in this order. */
+/** The nouns of the log. The Networks page shows their sections in this order. */
 import type { LogEvent } from "../api/types";
 import type { Folds } from "../live/fold";
 import { apiKeyFold } from "./api-key/model";

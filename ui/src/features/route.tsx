@@ -1,4 +1,4 @@
-/** Routes: networks behind a machine, which its CVLAN reaches through it. All that the page knows of them. */
+/** Routes through subnet routers and exit nodes. */
 import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
 import { type Keys, keysCreate, request } from "../api/session";
@@ -7,7 +7,7 @@ import { Button, IconButton } from "../kit/button";
 import { FormDialog } from "../kit/dialog";
 import { Choice, Field } from "../kit/field";
 import { dialogOpen } from "../kit/open";
-import { Waiting } from "../kit/panel";
+import { Skeleton } from "../kit/panel";
 import { PickOne } from "../kit/pick-one";
 import type { Pickable } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
@@ -27,18 +27,15 @@ const ROUTE: Route = {
   ...{ id: "", tenantId: "", cvlanId: "", cvlan: "", prefix: "", viaId: "", via: "", masquerade: false },
   ...{ description: "", state: "", revision: "0", inbound: false },
 };
-/** The controller's own limit for a tenant. */
+/** The controller's limit per tenant. */
 const ROUTES_MAX = 1_000;
-/** Events do not say which machine packets go through: it follows from presence. */
+/** The active router depends on presence, which has no events. */
 const STATE_MS = 5_000;
-/** Machines that the picker shows for a text. */
+/** Maximum number of suggestions. */
 const PICKED_FROM = 50;
-
-// Requests.
 
 const routesPath = (tenantId: string) => `/tenants/${segment(tenantId)}/routes`;
 
-/** The routes of a tenant. */
 export const useRoutes = (tenantId: string, everyMs = STATE_MS) =>
   useQuery({
     queryKey: ["routes", tenantId],
@@ -55,23 +52,19 @@ function useRoutesRefresh(tenantId: string): () => Promise<void> {
   return () => client.invalidateQueries({ queryKey: ["routes", tenantId] });
 }
 
-// Events.
-
-/** Scope: [tenant id]. Names and states are in no event, so the list is read again for most of them. */
-const routeFold: Fold<Route> = (items, { tenantId: whose, route, node }, { args: [tenantId] }) => {
-  if (whose !== tenantId) return items;
+/** Scope: [tenant id]. Events lack names and states, so most of them cause a refetch. */
+const routeFold: Fold<Route> = (items, { tenantId: eventTenantId, route, node }, { args: [tenantId] }) => {
+  if (eventTenantId !== tenantId) return items;
   if (route?.created || route?.updated) return undefined;
   const changed = node?.updated?.nodeId ?? node?.deleted?.nodeId;
   if (changed && items.some(({ viaId }) => viaId === changed)) return undefined;
   const gone = route?.deleted && items.find(({ id }) => id === route.deleted?.routeId);
   if (!gone) return items;
-  // Another machine may forward into this network from now on.
+  // A standby router may become active.
   return items.some(({ id, prefix }) => id !== gone.id && prefix === gone.prefix)
     ? undefined
     : itemRemove(items, gone.id);
 };
-
-// Dialogs.
 
 interface DialogProps extends SectionProps {
   onClose: () => void;
@@ -98,7 +91,7 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
       onClose={onClose}
       onSubmit={async () => {
         const body = { prefix: prefix.trim(), via: machine?.id ?? "", masquerade: masquerade === "on" };
-        // Controllers of earlier versions refuse a field that they do not know.
+        // Earlier controllers reject unknown fields.
         const more = inbound === "on" ? { inbound: true } : {};
         await routeCreate(tenant.id, { ...body, ...more, description: description.trim() }, keys);
         await refresh();
@@ -195,9 +188,6 @@ function RouteDeleteDialog({ route, onClose }: { route: Route; onClose: () => vo
   );
 }
 
-// The list.
-
-/** What a machine does with packets now. */
 const STATES: Readonly<Record<string, string>> = {
   active: "",
   standby: "standby",
@@ -217,12 +207,12 @@ function RouteSection({ user, tenant }: SectionProps) {
         <h2 className="label">Routes</h2>
         <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
         {mayWrite && (
-          <Button look="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
+          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
             New route
           </Button>
         )}
       </div>
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
           No routes. Add one to reach a subnet through a subnet router, or the internet through an exit node.
@@ -257,7 +247,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
       </span>
       {state !== "offered" && <WhoLink href={whoHref(tenant, prefixSelector(prefix), cvlan)} name={prefix} />}
       {mayWrite && state === "offered" && (
-        <Button look="quiet" className="text-xs" onClick={approve}>
+        <Button variant="quiet" className="text-xs" onClick={approve}>
           Approve
         </Button>
       )}

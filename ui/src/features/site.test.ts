@@ -25,9 +25,9 @@ describe("sites", () => {
     ["has not connected yet", { state: "waiting" }],
     ["is disconnected", { state: "waiting", changedAt: "2026-12-21T10:00:00Z" }],
     ["is connected", { state: "connected", changedAt: "2026-12-21T10:00:00Z" }],
-  ])("say of their router that it %s", (text, shown) => expect(stateOf(shown)).toBe(text));
+  ])("describe their router: %s", (text, shown) => expect(stateOf(shown)).toBe(text));
 
-  it("have their secret in one place of the settings", () => {
+  it("have their pre-shared key inserted into the configuration", () => {
     const strongswan = '# SECRET\nsecret = "SECRET"\n';
     expect(settingsOf({ strongswan }, "abc")).toBe('# SECRET\nsecret = "abc"\n');
   });

@@ -1,4 +1,4 @@
-/** Sites: networks elsewhere that a CVLAN reaches through an IPsec tunnel. All that the page knows of them. */
+/** Sites: remote subnets that a CVLAN reaches through an IPsec tunnel. */
 import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
 import { type Keys, keysCreate, request, requestJson } from "../api/session";
@@ -9,7 +9,7 @@ import { TextBlock } from "../kit/copy";
 import { Dialog, FormDialog } from "../kit/dialog";
 import { Field, Select } from "../kit/field";
 import { dialogOpen } from "../kit/open";
-import { Dot, Waiting } from "../kit/panel";
+import { Dot, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
 import { count, timeFull } from "../lib/format";
 import { textSave } from "../lib/save";
@@ -23,13 +23,11 @@ const SITE: Site = {
   ...{ id: "", tenantId: "", cvlanId: "", cvlan: "", name: "", remote: "", network: "", state: "", revision: "0" },
   ...{ gateway: "", gatewayNetwork: "", identity: "", gatewayIdentity: "", strongswan: "" },
 };
-/** The controller's own limit for a tenant. */
+/** The controller's limit per tenant. */
 const SITES_MAX = 100;
-/** No event of the site says that its gateway is gone. */
+/** A site has no event for the loss of its gateway. */
 const STATE_MS = 5_000;
 const SECRET_BYTES = 32;
-
-// Requests.
 
 const sitesPath = (tenantId: string) => `/tenants/${segment(tenantId)}/sites`;
 
@@ -49,7 +47,7 @@ function useSitesRefresh(tenantId: string): () => Promise<void> {
   return () => client.invalidateQueries({ queryKey: ["sites", tenantId] });
 }
 
-/** The controller puts a word where the secret belongs. */
+/** The controller's configuration has a placeholder for the pre-shared key. */
 export const settingsOf = ({ strongswan }: Pick<Site, "strongswan">, secret: string): string =>
   strongswan.replace('"SECRET"', `"${secret}"`);
 
@@ -58,21 +56,17 @@ const secretMake = () =>
     "",
   );
 
-// Events.
-
-/** Scope: [tenant id]. Most of what the page shows of a site is in no event. */
-const siteFold: Fold<Site> = (items, { tenantId: whose, site }, { args: [tenantId] }) => {
-  if (whose !== tenantId || !site) return items;
+/** Scope: [tenant id]. Events lack most displayed fields. */
+const siteFold: Fold<Site> = (items, { tenantId: eventTenantId, site }, { args: [tenantId] }) => {
+  if (eventTenantId !== tenantId || !site) return items;
   return site.deleted ? itemRemove(items, site.deleted.siteId) : undefined;
 };
-
-// Dialogs.
 
 interface DialogProps extends SectionProps {
   onClose: () => void;
 }
 
-/** Asks for the site, then shows the settings of its router with the secret, a single time. */
+/** Creates the site, then shows its router's configuration with the pre-shared key once. */
 function SiteAddDialog({ tenant, onClose }: DialogProps) {
   const cvlans = useCvlans(tenant.id).data?.items ?? [];
   const [chosen, setChosen] = useState("");
@@ -81,10 +75,10 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
   const [network, setNetwork] = useState("");
   const [secret] = useState(secretMake);
   const [keys] = useState(keysCreate);
-  const [made, setMade] = useState<Site>();
+  const [created, setCreated] = useState<Site>();
   const refresh = useSitesRefresh(tenant.id);
   const cvlan = chosen || (cvlans[0]?.id ?? "");
-  if (made) return <SiteConfig site={made} secret={secret} onClose={onClose} />;
+  if (created) return <SiteConfig site={created} secret={secret} onClose={onClose} />;
   return (
     <FormDialog
       title={`New site in ${tenant.slug}`}
@@ -93,7 +87,7 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
       onClose={onClose}
       onSubmit={async () => {
         const body = { name, cvlan, remote: remote.trim(), network: network.trim(), secret };
-        setMade(await siteCreate(tenant.id, body, keys));
+        setCreated(await siteCreate(tenant.id, body, keys));
         await refresh();
       }}
     >
@@ -133,12 +127,10 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
 
 interface ConfigProps {
   site: Site;
-  /** Undefined if only the router has it. */
   secret?: string;
   onClose: () => void;
 }
 
-/** The settings of the site's router, to copy and to save. */
 function SiteConfig({ site, secret, onClose }: ConfigProps) {
   const config = settingsOf(site, secret ?? "SECRET");
   const file = `cvlan-${site.name}.conf`;
@@ -160,7 +152,7 @@ function SiteConfig({ site, secret, onClose }: ConfigProps) {
         <Button icon="save" onClick={() => textSave(file, config)}>
           Download {file}
         </Button>
-        <Button look="solid" onClick={onClose}>
+        <Button variant="solid" onClick={onClose}>
           Done
         </Button>
       </footer>
@@ -190,8 +182,6 @@ function SiteDeleteDialog({ site, onClose }: { site: Site; onClose: () => void }
   );
 }
 
-// The list.
-
 /** Follows the address of the site's router. */
 const STATES: Readonly<Record<string, string>> = {
   connected: "is connected",
@@ -199,7 +189,7 @@ const STATES: Readonly<Record<string, string>> = {
   offline: "cannot connect: the gateway is offline",
 };
 
-/** A site that was connected before waits, too. */
+/** The state `waiting` also covers a site that was connected before. */
 export const stateOf = ({ state, changedAt }: Pick<Site, "state" | "changedAt">): string =>
   state === "waiting" && changedAt ? "is disconnected" : (STATES[state] ?? state);
 
@@ -214,12 +204,12 @@ function SiteSection({ user, tenant }: SectionProps) {
         <h2 className="label">Sites</h2>
         <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
         {mayWrite && (
-          <Button look="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
+          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
             New site
           </Button>
         )}
       </div>
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
           No sites. A site is a remote subnet, connected through a site-to-site IPsec tunnel.
@@ -248,7 +238,7 @@ function SiteLine({ site, mayWrite }: { site: Site; mayWrite: boolean }) {
           <span className="mono">{remote}</span> {stateOf(site)}
         </span>
       </span>
-      <Button look="quiet" className="text-xs" onClick={show}>
+      <Button variant="quiet" className="text-xs" onClick={show}>
         {" "}
         Configuration
       </Button>

@@ -1,7 +1,7 @@
 import type { ComponentProps } from "react";
 import { Icon, type IconName } from "./icon";
 
-const LOOKS = {
+const STYLES = {
   solid: "bg-solid text-on-solid hover:brightness-110 border-transparent",
   plain: "bg-panel text-text border-edge hover:bg-raised",
   quiet: "bg-transparent text-muted border-transparent hover:bg-raised hover:text-text",
@@ -9,15 +9,15 @@ const LOOKS = {
 } as const;
 
 interface ButtonProps extends ComponentProps<"button"> {
-  look?: keyof typeof LOOKS;
+  variant?: keyof typeof STYLES;
   icon?: IconName;
 }
 
-export function Button({ look = "plain", icon, className = "", children, ...rest }: ButtonProps) {
+export function Button({ variant = "plain", icon, className = "", children, ...rest }: ButtonProps) {
   return (
     <button
       type="button"
-      className={`inline-flex h-7.5 shrink-0 items-center gap-1.5 rounded-md border px-2.5 font-medium whitespace-nowrap transition-colors disabled:opacity-55 aria-disabled:opacity-55 touch:min-h-10 touch:min-w-10 touch:justify-center ${LOOKS[look]} ${className}`}
+      className={`inline-flex h-7.5 shrink-0 items-center gap-1.5 rounded-md border px-2.5 font-medium whitespace-nowrap transition-colors disabled:opacity-55 aria-disabled:opacity-55 touch:min-h-10 touch:min-w-10 touch:justify-center ${STYLES[variant]} ${className}`}
       {...rest}
     >
       {icon && <Icon name={icon} className="-ml-0.5" />}
@@ -28,7 +28,7 @@ export function Button({ look = "plain", icon, className = "", children, ...rest
 
 interface IconButtonProps extends ComponentProps<"button"> {
   icon: IconName;
-  /** The action in words: for screen readers, and for a pointer that rests on the icon. */
+  /** The accessible name and the tooltip. */
   label: string;
 }
 

@@ -3,7 +3,7 @@ import { Button, IconButton } from "./button";
 
 const SHOWN_MS = 1_600;
 
-/** Copies, and says so for a moment. Where the browser refuses, the text is selected instead. */
+/** Shows a brief confirmation. Selects the text if the clipboard is unavailable. */
 function useCopy() {
   const [copied, setCopied] = useState(false);
   const timer = useRef<ReturnType<typeof setTimeout>>(undefined);
@@ -40,14 +40,12 @@ export function CopyIcon({ text, label }: { text: string; label: string }) {
 
 interface TextBlockProps {
   text: string;
-  /** The action of the button, in words. */
   label: string;
   tall?: boolean;
-  /** The text, where it is to look otherwise than it is. */
+  /** A formatted rendering of `text`. */
   children?: ReactNode;
 }
 
-/** A text to take along whole. */
 export function TextBlock({ text, label, tall = false, children = text }: TextBlockProps) {
   const { copied, copy } = useCopy();
   const block = useRef<HTMLElement>(null);
@@ -74,7 +72,6 @@ export function TextBlock({ text, label, tall = false, children = text }: TextBl
   );
 }
 
-/** Lines for a shell. */
 export function Commands({ lines, label, tall }: { lines: readonly string[]; label: string; tall?: boolean }) {
   return (
     <TextBlock text={lines.join("\n")} label={label} tall={tall}>

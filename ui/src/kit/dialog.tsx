@@ -5,29 +5,30 @@ import { Field } from "./field";
 import { useHold } from "./hold";
 import { ProblemBox } from "./problem";
 
-/** Characters. The log keeps the reason for ever. */
+/** In characters. The log retains the reason permanently. */
 const REASON_MAX = 200;
 
 interface DialogProps {
   title: string;
   onClose: () => void;
   wide?: boolean;
-  /** It waits for an answer that it has to show, and cannot be closed. */
+  /** The dialog is waiting for a response, and cannot be closed. */
   busy?: boolean;
-  /** It has the only copy of a secret. It outlives the session, and only its own "Done" closes it without a question. */
+  /**
+   * The dialog has the only copy of a secret. It outlives the session, and only "Done" closes it without confirmation.
+   */
   once?: boolean;
   children: ReactNode;
 }
 
-/** The browser's own modal dialog: it keeps the focus inside, and closes by Escape. */
+/** The native modal dialog traps the focus and closes on Escape. */
 export function Dialog({ title, onClose, wide = false, busy = false, once = false, children }: DialogProps) {
   const element = useRef<HTMLDialogElement>(null);
   const titleId = useId();
   useEffect(() => {
     const dialog = element.current;
     dialog?.showModal();
-    // The first field to type in, or the chosen option: there, Enter sends the form. Without any, the button that changes
-    // nothing.
+    // Focus the first input or checked option, where Enter submits. Otherwise focus the harmless button.
     const find = (selector: string) => dialog?.querySelector<HTMLElement>(selector);
     const first = find("input:not([type=radio]:not(:checked))") ?? find("select, footer button");
     (once ? dialog : first)?.focus({ preventScroll: true });
@@ -104,7 +105,7 @@ function DiscardQuestion({ onKeep, onDiscard }: { onKeep: () => void; onDiscard:
       </div>
       <span className="flex gap-2">
         <Button onClick={onDiscard}>Close anyway</Button>
-        <Button look="solid" autoFocus onClick={onKeep}>
+        <Button variant="solid" autoFocus onClick={onKeep}>
           Keep open
         </Button>
       </span>
@@ -118,13 +119,12 @@ interface FormDialogProps extends DialogProps {
   ready?: boolean;
   /** Asks for a reason, which the log keeps. */
   askReason?: boolean;
-  /** Why the controller would refuse it now, and what to do first. Then the dialog asks for nothing. */
+  /** Why the controller would reject the action. If set, it replaces the form. */
   refusal?: ReactNode;
   /** If it throws, the dialog stays open and shows the problem. */
   onSubmit: (reason: string) => Promise<void>;
 }
 
-/** A dialog with a form and a single action. */
 export function FormDialog(props: FormDialogProps) {
   const { action, danger = false, ready = true, askReason = false, refusal, onSubmit, children, ...rest } = props;
   const [reason, setReason] = useState("");
@@ -144,7 +144,7 @@ export function FormDialog(props: FormDialogProps) {
   };
   if (refusal && !busy) {
     return (
-      // Another dialog: its button gets the focus that the form had.
+      // The key remounts the dialog, so that its button gets the focus.
       <Dialog key="refusal" {...rest}>
         <div role="status" className="px-5 py-4">
           {refusal}
@@ -170,13 +170,13 @@ export function FormDialog(props: FormDialogProps) {
           )}
           <ProblemBox error={error} />
         </div>
-        {/* In sight even if the form is longer than the window. */}
+        {/* Stays visible if the form is taller than the window. */}
         <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
           <Button onClick={rest.onClose} disabled={busy}>
             Cancel
           </Button>
-          {/* Switched off, it would lose the focus. */}
-          <Button type="submit" look={danger ? "danger" : "solid"} aria-disabled={busy} disabled={!busy && !ready}>
+          {/* A disabled button would lose the focus. */}
+          <Button type="submit" variant={danger ? "danger" : "solid"} aria-disabled={busy} disabled={!busy && !ready}>
             {busy ? "Please wait…" : action}
           </Button>
         </footer>
@@ -185,11 +185,10 @@ export function FormDialog(props: FormDialogProps) {
   );
 }
 
-/** The end of a dialog that asks for nothing. */
 export function DialogDone({ label = "Done", onClose }: { label?: string; onClose: () => void }) {
   return (
     <footer className="sticky bottom-0 flex justify-end border-t bg-ground px-5 py-3">
-      <Button look="solid" onClick={onClose}>
+      <Button variant="solid" onClick={onClose}>
         {label}
       </Button>
     </footer>

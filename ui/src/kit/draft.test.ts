@@ -8,7 +8,7 @@ interface Thing {
   note: string;
 }
 
-/** A controller with a single thing, and what others do to it before each write. */
+/** A fake controller with one resource, and concurrent changes before each write. */
 function controller(others: Partial<Thing>[]) {
   const start: Thing = { revision: 1, name: "web", note: "old" };
   let now = start;
@@ -38,12 +38,12 @@ describe("draftSave", () => {
     ["somebody else wrote the same text", [{ note: "new" }], undefined, "new"],
   ])("%s", async (_, others, fields, note) => {
     const { start, editing, now } = controller(others);
-    const clash = await draftSave(editing, start, { name: "web", note: "new" });
-    expect(clash?.fields).toEqual(fields);
+    const conflict = await draftSave(editing, start, { name: "web", note: "new" });
+    expect(conflict?.fields).toEqual(fields);
     expect(now().note).toBe(note);
   });
 
-  it("gives up on a thing that changes all the time", async () => {
+  it("gives up on a resource that keeps changing", async () => {
     const { start, editing } = controller(Array.from({ length: 50 }, () => ({})));
     await expect(draftSave(editing, start, { name: "web", note: "new" })).rejects.toMatchObject({ status: 412 });
   });

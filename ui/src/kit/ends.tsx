@@ -1,6 +1,6 @@
 import { splitEnd } from "../lib/format";
 
-/** A name that is cut in its middle if there is no room: long names often differ only at their end. */
+/** Truncates in the middle, because long names often differ only at the end. */
 export function Ends({ text }: { text: string }) {
   const [start, end] = splitEnd(text);
   return (

@@ -1,4 +1,4 @@
-/** The few marks this page uses, drawn on 16 × 16. */
+/** Icon paths on a 16 × 16 grid. */
 const PATHS = {
   plus: "M8 3.5v9M3.5 8h9",
   minus: "M3.5 8h9",
@@ -24,7 +24,7 @@ const PATHS = {
   tag: "M2.8 3v4.6l5.8 5.6 4.6-4.6L7.4 3zM5.4 5.5h.01",
   machines: "M2.8 3.2h10.4v3.9H2.8zM2.8 8.9h10.4v3.9H2.8zM5 5.2h.01M5 10.9h.01",
   networks: "M8 2.6v3.2M8 5.8H3.8v3M8 5.8h4.2v3M2.3 8.8h3v3.4h-3zM10.7 8.8h3v3.4h-3zM6.5 2.4h3v1.8h-3z",
-  people:
+  users:
     "M6 7.6a2.3 2.3 0 1 0 0-4.6 2.3 2.3 0 0 0 0 4.6ZM2 13c.3-2.3 1.8-3.6 4-3.6s3.7 1.3 4 3.6M10.6 7.4a2 2 0 0 0 0-3.9M11.7 9.6c1.4.4 2.2 1.6 2.4 3.4",
   changes: "M8 4.7V8l2.3 1.5M8 13.5a5.5 5.5 0 1 0-5.3-4M2.3 6.3l.4 3.2 3-1.1",
   controllers: "M8 2.5 13 5.3v5.4L8 13.5 3 10.7V5.3zM3 5.3l5 2.8 5-2.8M8 8.1v5.4",
@@ -52,7 +52,7 @@ export function Icon({ name, className = "" }: { name: IconName; className?: str
   );
 }
 
-/** Three machines, joined. */
+/** The logo. */
 export function Mark({ className = "" }: { className?: string }) {
   return (
     <svg viewBox="0 0 32 32" className={className} aria-hidden="true">

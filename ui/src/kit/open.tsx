@@ -1,4 +1,4 @@
-/** The dialog that is open. A component that offers an action opens its dialog by itself, from anywhere on the page. */
+/** The open dialog. Any component can open one. */
 import { Fragment, type ReactNode, useEffect } from "react";
 import { focusBack } from "../lib/focus";
 import { storeCreate, useStore } from "../lib/store";
@@ -16,14 +16,14 @@ let count = 0;
 /** What had the focus before the first of several dialogs. */
 let origin: Element | null = null;
 
-/** Takes the place of the dialog before it. */
+/** Replaces the open dialog, if any. */
 export function dialogOpen(render: Render): void {
   count += 1;
   if (!opened.get()) origin = document.activeElement;
   const now: Opened = {
     key: count,
     render,
-    // A dialog whose answer comes after it was closed does not close the next one.
+    // A late response to a closed dialog must not close the next one.
     close: () => {
       if (opened.get() === now) opened.set(undefined);
     },

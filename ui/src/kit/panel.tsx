@@ -2,12 +2,12 @@ import type { ReactNode } from "react";
 
 interface EmptyProps {
   title: string;
-  /** It stands for the whole page, which has no other title. */
+  /** It fills the page, so its title is the h1. */
   alone?: boolean;
   children?: ReactNode;
 }
 
-/** Stands where there is nothing to show yet: says what the place is for, and how to begin. */
+/** An empty state, which explains how to get started. */
 export function Empty({ title, alone = false, children }: EmptyProps) {
   const Title = alone ? "h1" : "h2";
   return (
@@ -20,16 +20,15 @@ export function Empty({ title, alone = false, children }: EmptyProps) {
 
 interface PageHeadProps {
   title: string;
-  /** The page that this one is a part of. */
   parent?: { name: string; href: string };
-  /** A few words beside the title, where there is room. */
+  /** A subtitle, shown if it fits. */
   more?: ReactNode;
   actions?: ReactNode;
-  /** A line parts it from what is below. */
+  /** Adds a bottom border. */
   lined?: boolean;
 }
 
-/** The top of every page. The name of a thing is whole; on a phone it has a line of its own. */
+/** A resource's name is never truncated. On a phone it has its own line. */
 export function PageHead({ title, parent, more, actions, lined = false }: PageHeadProps) {
   return (
     <header
@@ -55,7 +54,6 @@ export function PageHead({ title, parent, more, actions, lined = false }: PageHe
   );
 }
 
-/** A term and its value, in a list of facts. */
 export function Fact({ term, children }: { term: string; children: ReactNode }) {
   return (
     <div className="flex min-w-0 break-inside-avoid items-baseline gap-3 py-0.75">
@@ -66,33 +64,33 @@ export function Fact({ term, children }: { term: string; children: ReactNode }) 
 }
 
 export function Pill({ tone, children }: { tone: "ok" | "warn" | "bad" | "quiet"; children: ReactNode }) {
-  const looks = {
+  const styles = {
     ok: "text-ok border-ok/35",
     warn: "text-warn border-warn/40",
     bad: "text-bad border-bad/40",
     quiet: "text-muted border-line",
   };
   return (
-    <span className={`inline-flex items-center rounded-full border px-1.75 text-2xs font-medium ${looks[tone]}`}>
+    <span className={`inline-flex items-center rounded-full border px-1.75 text-2xs font-medium ${styles[tone]}`}>
       {children}
     </span>
   );
 }
 
-/** Lit, unlit, or hollow where presence is not known. */
+/** Hollow if presence is unknown. */
 export function Dot({ state, className = "" }: { state: "on" | "off" | "none"; className?: string }) {
-  const looks = {
+  const styles = {
     on: "bg-glow shadow-[0_0_0_3px] shadow-glow/20",
     off: "bg-edge",
     none: "border-[1.5px] border-edge",
   };
   return (
-    <span aria-hidden="true" className={`inline-block size-2 shrink-0 rounded-full ${looks[state]} ${className}`} />
+    <span aria-hidden="true" className={`inline-block size-2 shrink-0 rounded-full ${styles[state]} ${className}`} />
   );
 }
 
-/** Grey bars, until the content is there. */
-export function Waiting({ rows = 4 }: { rows?: number }) {
+/** A loading skeleton. */
+export function Skeleton({ rows = 4 }: { rows?: number }) {
   return (
     <div className="grid gap-2 p-3" role="status" aria-label="Loading">
       {Array.from({ length: rows }, (_, at) => (

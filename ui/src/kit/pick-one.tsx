@@ -6,15 +6,15 @@ import type { Pickable } from "./picker";
 interface PickOneProps<Thing extends Pickable> {
   label: string;
   placeholder: string;
-  /** The name of what is chosen; empty: nothing yet. */
+  /** The selected item's name, or "". */
   value: string;
   onPick: (thing: Thing) => void;
-  /** The first things that match, the best one first; the empty text matches all. */
+  /** Returns the first matches, best first. An empty text matches everything. */
   find: (text: string, signal: AbortSignal) => Promise<readonly Thing[]>;
   className?: string;
 }
 
-/** One thing out of many: a field that finds it. Enter takes the first match. */
+/** A combobox. Enter selects the first match. */
 export function PickOne<Thing extends Pickable>({
   label,
   placeholder,
@@ -26,7 +26,7 @@ export function PickOne<Thing extends Pickable>({
   const id = useId();
   const client = useQueryClient();
   const list = useRef<HTMLDivElement>(null);
-  /** Undefined while the user does not search: then the field shows what is chosen. */
+  /** Undefined while the field shows the selection instead of a search. */
   const [typed, setTyped] = useState<string>();
   const [at, setAt] = useState(0);
   const isOpen = typed !== undefined;
@@ -46,7 +46,7 @@ export function PickOne<Thing extends Pickable>({
     search(undefined);
     onPick(thing);
   };
-  // The list may still be that of a text before. Enter means the text that stands in the field.
+  // The list may belong to an earlier text, but Enter must use the current one.
   const enter = async () => {
     if (asked === text && !found.isPlaceholderData && found.data) return pick(things[at]);
     pick((await client.fetchQuery(queryFor(text)).catch(() => []))[0]);
@@ -115,7 +115,7 @@ interface OptionProps {
 
 function Option({ id, thing, current, onPick }: OptionProps) {
   return (
-    // biome-ignore lint/a11y/useKeyWithClickEvents: the field has the keys, as in every combobox
+    // biome-ignore lint/a11y/useKeyWithClickEvents: the combobox's input handles the keyboard
     <div
       id={id}
       role="option"

@@ -3,11 +3,10 @@ import { type KeyboardEvent, useDeferredValue, useId, useState } from "react";
 import { count } from "../lib/format";
 import { ProblemBox } from "./problem";
 
-/** A thing that exists and can be picked. */
 export interface Pickable {
   id: string;
   name: string;
-  /** Tells it from others with the same name. */
+  /** Distinguishes items with the same name. */
   more?: string;
 }
 
@@ -16,15 +15,15 @@ interface PickerProps {
   placeholder: string;
   chosen: readonly Pickable[];
   onChange: (chosen: readonly Pickable[]) => void;
-  /** The first things that match; the empty text matches all. */
+  /** Returns the first matches. An empty text matches everything. */
   find: (text: string, signal: AbortSignal) => Promise<readonly Pickable[]>;
 }
 
-/** Any number of things out of many: a search, and a list with a mark at each chosen thing. */
+/** A searchable multi-select list. */
 export function Picker({ label, placeholder, chosen, onChange, find }: PickerProps) {
   const id = useId();
   const [text, setText] = useState("");
-  // A thing keeps its place in the list when its mark changes.
+  // An item keeps its position when it is toggled.
   const [first] = useState(chosen);
   const asked = useDeferredValue(text.trim().toLowerCase());
   const found = useQuery({
@@ -35,7 +34,7 @@ export function Picker({ label, placeholder, chosen, onChange, find }: PickerPro
   });
   const fits = ({ name, more = "" }: Pickable, part = asked) => `${name} ${more}`.toLowerCase().includes(part);
   const matches = found.data ?? [];
-  // Each thing once, at its first place, as the newest answer has it.
+  // Each item appears once, at its first position, with its newest data.
   const all = [
     ...first.filter((thing) => fits(thing)),
     ...matches,
@@ -46,13 +45,13 @@ export function Picker({ label, placeholder, chosen, onChange, find }: PickerPro
   const marked = new Set(chosen.map((choice) => choice.id));
   const toggle = (choice: Pickable) =>
     onChange(marked.has(choice.id) ? chosen.filter((other) => other.id !== choice.id) : [...chosen, choice]);
-  // Enter would send the form. It marks the first match, which the list may not have yet for a text just typed.
+  // Enter selects the first match instead of submitting. The results may lag behind the typed text.
   const press = (event: KeyboardEvent) => {
     if (event.key !== "Enter") return;
     event.preventDefault();
     const now = text.trim().toLowerCase();
-    const answered = now === asked && !found.isPlaceholderData;
-    const next = now ? rows.find((thing) => !marked.has(thing.id) && (answered || fits(thing, now))) : undefined;
+    const responded = now === asked && !found.isPlaceholderData;
+    const next = now ? rows.find((thing) => !marked.has(thing.id) && (responded || fits(thing, now))) : undefined;
     if (!next) return;
     toggle(next);
     setText("");

@@ -1,6 +1,6 @@
 import { problemOf } from "../api/problem";
 
-/** A problem in the controller's words. Its code is for the manual and for bug reports. */
+/** Shows the error code too, for the manual and for bug reports. */
 export function ProblemBox({ error, onRetry }: { error: unknown; onRetry?: () => void }) {
   if (!error) return null;
   const { title, detail, code, retryAfter } = problemOf(error);

@@ -1,11 +1,11 @@
 import type { QrDrawing } from "../lib/qr";
 
-/** Squares of white around it; without them cameras do not find it. */
+/** The quiet zone, in modules. */
 const MARGIN = 4;
-/** Pixels a square, where there is room. */
+/** Pixels per module, if it fits. */
 const SCALE = 4;
 
-/** For a phone's camera: dark on light in either light of the page. */
+/** Dark on light in both colour schemes, so that cameras can read it. */
 export function QrCode({ drawing: { size, path }, label }: { drawing: QrDrawing; label: string }) {
   const side = size + 2 * MARGIN;
   return (

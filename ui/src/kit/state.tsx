@@ -1,15 +1,15 @@
-/** How things are, each with a shape of its own: a colour alone would not be seen by everybody. */
+/** Each state has its own shape, so that colour is not the only cue. */
 
-/** `wait`: it waits for somebody's decision. `none`: not known. */
+/** `wait`: pending. `none`: unknown. */
 export type Tone = "ok" | "wait" | "warn" | "bad" | "off" | "none";
 
-/** The worst first. */
+/** Returns the path with the most severe state. */
 const TONES: readonly Tone[] = ["bad", "warn", "wait", "ok", "off", "none"];
 
 export const toneCompare = (a: Tone, b: Tone) => TONES.indexOf(a) - TONES.indexOf(b);
 
-/** True if somebody has to do something about it. */
-export const toneCalls = (tone: Tone) => TONES.indexOf(tone) < TONES.indexOf("ok");
+/** Returns true for `bad`, `warn` and `wait`. */
+export const toneNeedsAttention = (tone: Tone) => TONES.indexOf(tone) < TONES.indexOf("ok");
 
 export const TONE_TEXT: Readonly<Record<Tone, string>> = {
   ok: "",
@@ -49,12 +49,12 @@ const SHAPES: Readonly<Record<Tone, React.ReactNode>> = {
   none: <circle cx="7" cy="7" r="3.8" fill="none" className="stroke-edge" strokeWidth="1.4" strokeDasharray="2 2" />,
 };
 
-/** The mark inside of a picture, 14 pixels wide. */
+/** For use inside an SVG; 14 pixels wide. */
 export const StateShape = ({ tone }: { tone: Tone }) => SHAPES[tone];
 
 interface StateMarkProps {
   tone: Tone;
-  /** For a mark without words beside it. */
+  /** Required if there is no adjacent text. */
   label?: string | undefined;
   className?: string;
 }

@@ -1,6 +1,6 @@
 interface TagsProps {
   tags: readonly string[];
-  /** In a row of a list there is room for a few: a number stands for the others, and its title names them. */
+  /** Maximum number of visible tags. A tooltip lists the rest. */
   most?: number;
 }
 

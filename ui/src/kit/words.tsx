@@ -8,10 +8,10 @@ export interface Words {
   typed: string;
 }
 
-/** A word counts as soon as it is typed. */
+/** Includes the text that is still being typed. */
 export const wordsAll = ({ chosen, typed }: Words): string[] => [...new Set([...chosen, ...words(typed)])];
 
-/** Words that the browser offers at a time. */
+/** Maximum number of suggestions. */
 const OFFERED = 50;
 
 interface WordsFieldProps {
@@ -19,13 +19,13 @@ interface WordsFieldProps {
   value: Words;
   onChange: (value: Words) => void;
   placeholder?: string;
-  /** The browser offers these while the user types. */
+  /** Suggestions. */
   known: readonly string[];
-  /** What is wrong with a word, and what to write. */
+  /** A validation error. */
   fault?: string | undefined;
 }
 
-/** A field for any number of words. Enter or a comma adds the word, and Backspace takes the last one away. */
+/** A token input. Enter or a comma adds a word, and Backspace removes the last one. */
 export function WordsField({ label, value, onChange, placeholder, known, fault }: WordsFieldProps) {
   const id = useId();
   const input = useRef<HTMLInputElement>(null);

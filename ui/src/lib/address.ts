@@ -23,7 +23,7 @@ function ipv6Bits(address: string): bigint {
 const within = (address: bigint, prefix: bigint, length: number, width: number) =>
   address >> BigInt(width - length) === prefix >> BigInt(width - length);
 
-/** False for an address of the other kind, and for "". */
+/** Returns false for the other address family, and for "". */
 export function addressIsIn(address: string, network: string): boolean {
   const [prefix = "", length = ""] = network.split("/");
   const isIpv6 = prefix.includes(":");

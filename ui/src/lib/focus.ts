@@ -1,15 +1,12 @@
-/** Where the keyboard is after something was closed. */
+/** Restores the keyboard focus after an element is removed. */
 import { type RefObject, useEffect, useEffectEvent, useRef, useState } from "react";
 
 export const focusIsNowhere = () => document.activeElement === null || document.activeElement === document.body;
 
-/** Where the focus goes if what had it was removed: a list has other rows. */
+/** The fallback if the focused element was removed, such as the next row of a list. */
 let next: (() => void) | undefined;
 
-/**
- * Gives the focus back to the element that had it, unless the user has gone elsewhere. A button that was drawn anew
- * meanwhile is found by its name.
- */
+/** Restores the focus unless the user has moved it. A remounted button is found by its label. */
 export function focusBack(before: Element | null): void {
   if (!focusIsNowhere() || !(before instanceof HTMLElement)) return;
   const name = before.getAttribute("aria-label");
@@ -19,18 +16,18 @@ export function focusBack(before: Element | null): void {
   else if (before !== document.body) next?.();
 }
 
-/** For a form that takes the place of the button that opened it: the focus goes back once the form is closed. */
+/** For an inline form: returns the focus to the button that opened it. */
 export function useFocusBack(): void {
-  // The button is still there while the form is drawn for the first time.
+  // The button still exists during the form's first render.
   const [before] = useState(() => document.activeElement);
   useEffect(() => () => focusBack(before), [before]);
 }
 
-/** Calls `found` after the element with the focus was removed from `area`, as long as the focus is nowhere. */
+/** Calls `found` when the focused element is removed from `area` and nothing else has the focus. */
 export function useFocusLost(area: RefObject<HTMLElement | null>, found: () => void): void {
   const last = useRef<Element>(null);
   const act = useEffectEvent(found);
-  // It may have been removed while a dialog asked about it.
+  // It may have been removed while a dialog had the focus.
   useEffect(() => {
     next = () => act();
     return () => {

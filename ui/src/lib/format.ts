@@ -1,4 +1,4 @@
-/** Numbers, times and addresses for people. */
+/** Human-readable numbers, times and addresses. */
 
 const NUMBER = new Intl.NumberFormat("en");
 export const count = (value: number) => NUMBER.format(value);
@@ -67,7 +67,7 @@ export function moment(time: string, now: number): string {
   return (then.getFullYear() === new Date(now).getFullYear() ? DATE : DATE_OF_YEAR).format(then);
 }
 
-/** 0.9.2 of 0.9.2+c0ffee12. */
+/** Shortens 0.9.2+c0ffee12 to 0.9.2. */
 export const versionShort = (version: string) => version.split("+")[0] ?? "";
 
 /** The first digits of a hash or an id: enough to compare by eye. */
@@ -89,14 +89,14 @@ export function ipv4Capacity(cidr: string): number | undefined {
   return length >= 0 && length <= 32 ? Math.max(0, 2 ** (32 - length) - 4) : undefined;
 }
 
-/** Letters at the end of a long name that stay in sight. */
+/** The number of trailing characters that are never truncated. */
 const END = 12;
 
-/** A long name in two parts, of which only the first may be cut. A short name is whole. */
+/** Splits a long name into a truncatable part and its end. */
 export const splitEnd = (text: string): [string, string] =>
   text.length <= 2 * END ? [text, ""] : [text.slice(0, -END), text.slice(-END)];
 
-/** A text of so many letters, cut in its middle. */
+/** Truncates in the middle to `most` characters. */
 export function cutMiddle(text: string, most: number): string {
   if (text.length <= most) return text;
   const end = Math.floor((most - 1) / 2);
@@ -105,14 +105,14 @@ export function cutMiddle(text: string, most: number): string {
 
 const isDigit = (text: string, at: number) => text.charCodeAt(at) >= 48 && text.charCodeAt(at) <= 57;
 
-// Reading behind the end of a text would be slow: it gives no integer.
+// Reading past the end would return NaN, which is slow.
 function digitsFrom(text: string, from: number): number {
   let at = from;
   while (at < text.length && isDigit(text, at)) at += 1;
   return at - from;
 }
 
-/** For sorting as people do: web-2 before web-10. It is several times as fast as Intl.Collator. */
+/** Natural order: web-2 before web-10. Several times faster than Intl.Collator. */
 export function naturalCompare(a: string, b: string): number {
   const end = Math.min(a.length, b.length);
   let at = 0;
@@ -123,13 +123,13 @@ export function naturalCompare(a: string, b: string): number {
   return at === end ? a.length - b.length : a.charCodeAt(at) - b.charCodeAt(at);
 }
 
-/** The words of a list, with spaces or commas between. */
+/** Splits at spaces and commas. */
 export const words = (text: string) => text.split(/[\s,]+/).filter(Boolean);
 
 /** Characters that change the direction of the text after them (Unicode, UAX #9). */
 const DIRECTIONS = /[\u061C\u200E\u200F\u202A-\u202E\u2066-\u2069]/g;
 
-/** A text that people write, for a sentence of plain text: its letters do not turn the words around it. */
+/** Isolates user input in plain text, so that its direction does not affect the surrounding text. */
 export const isolate = (text: string) => `\u2068${text.replace(DIRECTIONS, "")}\u2069`;
 
 /** Quotes a text as a single word of a POSIX shell. */

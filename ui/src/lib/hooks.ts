@@ -38,8 +38,8 @@ const MINUTE_MS = 60_000;
 /** The time, once a minute, for long lists. */
 export const useMinute = () => useSyncExternalStore(nowSubscribe, () => now - (now % MINUTE_MS));
 
-/** The same function for good, which does what `action` does now: a component with memo() gets it. */
-export function useSteady<A extends unknown[]>(action: (...args: A) => void): (...args: A) => void {
+/** Returns a function with a stable identity that calls the latest `action`, for memo() components. */
+export function useStableCallback<A extends unknown[]>(action: (...args: A) => void): (...args: A) => void {
   const latest = useRef(action);
   useLayoutEffect(() => {
     latest.current = action;
@@ -47,8 +47,8 @@ export function useSteady<A extends unknown[]>(action: (...args: A) => void): (.
   return useCallback((...args: A) => latest.current(...args), []);
 }
 
-/** A text, once it has stayed the same for a while. */
-export function useSettled(text: string, afterMs: number): string {
+/** Returns `text` once it has been unchanged for `afterMs`. */
+export function useDebounced(text: string, afterMs: number): string {
   const [settled, setSettled] = useState(text);
   useEffect(() => {
     const timer = setTimeout(() => setSettled(text), afterMs);
@@ -78,22 +78,22 @@ export function useShortcut(key: string, action: () => void, mod = false): void 
   }, [key, mod]);
 }
 
-/** The shortcut that leads to a field, for its placeholder. Touch screens have no keys, and get none. */
+/** The shortcut for a field's placeholder; empty on touch screens. */
 export const keyHint = (key: string) => (matchMedia("(pointer: coarse)").matches ? "" : ` (${key})`);
 
-/** Pixels around what is in sight that are drawn, too; and the steps in which the range moves. */
-const SIGHT_MARGIN = 340;
+/** The overscan, and the step in which the range moves, in pixels. */
+const OVERSCAN_PX = 340;
 
-/** The part of a long list that is in sight, in pixels from its top, and a little around it. */
-export function useSight(scroller: RefObject<HTMLElement | null>) {
-  const [sight, setSight] = useState({ from: 0, to: 2_000 });
+/** The visible pixel range of a scrolled list, including the overscan. */
+export function useVisibleRange(scroller: RefObject<HTMLElement | null>) {
+  const [range, setRange] = useState({ from: 0, to: 2_000 });
   useLayoutEffect(() => {
     const element = scroller.current;
     if (!element) return;
     const measure = () => {
-      const from = (Math.floor(element.scrollTop / SIGHT_MARGIN) - 1) * SIGHT_MARGIN;
-      const to = (Math.ceil((element.scrollTop + element.clientHeight) / SIGHT_MARGIN) + 1) * SIGHT_MARGIN;
-      setSight((before) => (before.from === from && before.to === to ? before : { from, to }));
+      const from = (Math.floor(element.scrollTop / OVERSCAN_PX) - 1) * OVERSCAN_PX;
+      const to = (Math.ceil((element.scrollTop + element.clientHeight) / OVERSCAN_PX) + 1) * OVERSCAN_PX;
+      setRange((before) => (before.from === from && before.to === to ? before : { from, to }));
     };
     measure();
     element.addEventListener("scroll", measure, { passive: true });
@@ -104,10 +104,9 @@ export function useSight(scroller: RefObject<HTMLElement | null>) {
       observer.disconnect();
     };
   }, [scroller]);
-  return sight;
+  return range;
 }
 
-/** The current size of an element, in pixels. */
 export function useSize(target: RefObject<HTMLElement | null>) {
   const [size, setSize] = useState({ width: 0, height: 0 });
   useLayoutEffect(() => {

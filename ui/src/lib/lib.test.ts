@@ -1,5 +1,5 @@
 import { describe, expect, it } from "vitest";
-import { jsonPieces } from "../features/log/json";
+import { jsonTokens } from "../features/log/json";
 import {
   age,
   countdown,
@@ -21,7 +21,7 @@ import { qrDraw } from "./qr";
 import { ROUTE_CLUSTER, routeHref, routeParse } from "./route";
 
 describe("format", () => {
-  it("keeps the end of a long name in sight", () => {
+  it("keeps the end of a long name visible", () => {
     expect(splitEnd("printer")).toEqual(["printer", ""]);
     expect(splitEnd("station-of-the-harbour-pier-12")).toEqual(["station-of-the-har", "bour-pier-12"]);
     expect(cutMiddle("station-of-pier-12", 15)).toBe("station…pier-12");
@@ -60,7 +60,7 @@ describe("format", () => {
     "10.0.0.9 10.0.0.10 10.0.1.1",
     "0.9.2 0.10 0.10.1",
     "a a1 a1b a2 a10 aa ab",
-  ])("sorted as people do: %s", (sorted) => {
+  ])("sorted naturally: %s", (sorted) => {
     const texts = sorted.split(" ");
     expect([...texts].reverse().sort(naturalCompare)).toEqual(texts);
     expect([...texts].sort((a, b) => naturalCompare(b, a)).reverse()).toEqual(texts);
@@ -80,13 +80,13 @@ describe("format", () => {
     expect(shellWord("it's; rm")).toBe("'it'\\''s; rm'");
     expect(words(" db, eu\n web ")).toEqual(["db", "eu", "web"]);
     expect(words(" ")).toEqual([]);
-    // A mark that turns the text after it is left out, and the rest is kept apart.
+    // Direction marks are removed, and the rest is isolated.
     expect(isolate("a\u202Eb\u2069c")).toBe("\u2068abc\u2069");
   });
 });
 
 describe("qrDraw", () => {
-  it("has room for what the largest code holds, and says where there is none", () => {
+  it("encodes the maximum length, and reports longer input", () => {
     // Version 40 with the least correction: 2,953 bytes (ISO/IEC 18004, table 7).
     expect(qrDraw("x".repeat(2_953))?.size).toBe(177);
     expect(qrDraw("x".repeat(2_954))).toBeUndefined();
@@ -99,7 +99,7 @@ it.each([
   ["2026-12-21T18:02:00", "yesterday, 18:02"],
   ["2026-12-03T18:02:00", "3 Dec"],
   ["2025-12-22T14:02:00", "22 Dec 2025"],
-])("the moment %s is “%s” to people", (time, text) => {
+])("the time %s is shown as “%s”", (time, text) => {
   expect(moment(time, Date.parse("2026-12-22T23:00:00"))).toBe(text);
 });
 
@@ -126,7 +126,7 @@ describe("route", () => {
     expect(routeParse(routeHref("a/b", "c?", "d#"))).toMatchObject({ tenant: "a/b", cvlan: "c?", node: "d#" });
   });
 
-  it("has what a page shows behind a question mark", () => {
+  it("keeps list parameters in the query string", () => {
     const href = routeHref("acme", "", "", { q: "not tag lab & ?", sort: "" });
     expect(href).toBe("#/acme?q=not+tag+lab+%26+%3F");
     const { tenant, query } = routeParse(href);
@@ -134,19 +134,19 @@ describe("route", () => {
   });
 });
 
-describe("jsonPieces", () => {
-  it("joined are the text, keys told from texts", () => {
+describe("jsonTokens", () => {
+  it("restore the input, and distinguish keys from strings", () => {
     const json = JSON.stringify({ a: 'b: \\"c', n: -1.5e3, t: true, l: [null, "x"], o: {} }, null, 2);
-    const pieces = jsonPieces(json);
-    expect(pieces.map(({ text }) => text).join("")).toBe(json);
-    expect(pieces.filter(({ kind }) => kind === "key").map(({ text }) => text)).toEqual([
+    const tokens = jsonTokens(json);
+    expect(tokens.map(({ text }) => text).join("")).toBe(json);
+    expect(tokens.filter(({ kind }) => kind === "key").map(({ text }) => text)).toEqual([
       '"a"',
       '"n"',
       '"t"',
       '"l"',
       '"o"',
     ]);
-    expect(pieces.filter(({ kind }) => kind === "other").map(({ text }) => text)).toEqual(["-1500", "true", "null"]);
+    expect(tokens.filter(({ kind }) => kind === "other").map(({ text }) => text)).toEqual(["-1500", "true", "null"]);
   });
 });
 

@@ -6,9 +6,9 @@ import { toSvgPath } from "lean-qr/extras/svg";
 const TOO_LONG = 4;
 
 export interface QrDrawing {
-  /** Dark and light squares on a side. */
+  /** Modules per side. */
   size: number;
-  /** For an SVG path, one unit a square. */
+  /** An SVG path with one unit per module. */
   path: string;
 }
 

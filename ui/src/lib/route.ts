@@ -1,6 +1,6 @@
 /**
- * The place in the page, as the fragment of the address: #/TENANT/CVLAN/NODE, by name. Pages that are none of these begin
- * with ~, as no name does: #/~cluster, #/TENANT/~access. What a page shows of its list stands behind a question mark.
+ * The route is the URL fragment: #/TENANT/CVLAN/NODE, by name. Other pages start with ~, which no name does:
+ * #/~cluster, #/TENANT/~access. List parameters follow a question mark.
  */
 import { useSyncExternalStore } from "react";
 
@@ -12,21 +12,21 @@ export interface Route {
   query: string;
 }
 
-/** These stand for the tenant. */
+/** These replace the tenant segment. */
 export const ROUTE_CLUSTER = "~cluster";
 export const ROUTE_VROUTERS = "~vrouters";
 
-/** These stand for the CVLAN. The last three stand for the tenant, too: then they are about the whole cluster. */
+/** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_ACCESS = "~access";
 export const ROUTE_USERS = "~users";
 export const ROUTE_API_KEYS = "~api-keys";
 export const ROUTE_EVENTS = "~events";
 
-/** Stands for the CVLAN in a link to a node whose CVLAN is not known: then the node goes by its id. */
+/** Replaces the CVLAN in a link that identifies a node by its id. */
 export const ROUTE_ANY = "~";
 
-/** Bookmarks may have these names of pages. */
+/** Alternative page names that bookmarks may contain. */
 const ALIASES = new Map([
   ["~people", ROUTE_USERS],
   ["~changes", ROUTE_EVENTS],

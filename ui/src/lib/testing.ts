@@ -1,4 +1,4 @@
-/** Node.js has no session storage, which a module of the page reads as it is loaded. */
+/** Node.js has no session storage, which the session module reads when it loads. */
 const kept = new Map<string, string>();
 
 globalThis.sessionStorage = {

@@ -1,15 +1,15 @@
 /**
- * Names for ids. Most events name things only by id, so the page remembers the names from all lists and events. It also
- * keeps the names of deleted things, for the timeline.
+ * Maps ids to names, because most events have only ids. It learns from all lists and events, and keeps the names of
+ * deleted resources.
  */
 import type { LogEvent } from "../api/types";
 import { short } from "../lib/format";
 import { storeCreate } from "../lib/store";
 
-/** The oldest names make room. All machines that the page holds have theirs. */
+/** The oldest names are evicted. The limit exceeds the number of loaded machines. */
 export const DIRECTORY_MAX = 150_000;
 
-/** What has places of its own on the page. */
+/** The nouns that have a page. */
 const NOUNS = ["tenant", "cvlan", "node", "group", "token", "user", "vrouter", "member"] as const;
 export type NounKnown = (typeof NOUNS)[number];
 
@@ -24,7 +24,7 @@ const things = new Map<string, Known>();
 /** Changes with new names. */
 export const directoryVersion = storeCreate(0);
 
-/** `noun` is an event's, or a list's, which has an s more. */
+/** Accepts an event's noun or a list's plural. */
 const nounKnown = (noun: string) => NOUNS.find((each) => noun === each || noun === `${each}s`);
 
 /** True if the name is new. */
@@ -43,7 +43,7 @@ const changed = () => directoryVersion.set(directoryVersion.get() + 1);
 
 export const nameOf = (id: string): string => things.get(id)?.name ?? (short(id) || "?");
 
-/** What the id stands for; undefined if that is not known, or if the thing was deleted. */
+/** Returns undefined for an unknown or deleted id. */
 export function nounOf(id: string): NounKnown | undefined {
   const known = things.get(id);
   return known?.isDeleted ? undefined : known?.noun;
@@ -54,11 +54,10 @@ export function directoryClear(): void {
   changed();
 }
 
-/** Whatever has an id and a name. */
 type Named = Partial<Record<"id" | "slug" | "name" | "note" | "prefix", string>>;
 
-/** Tenants go by their slug, tokens by their note and routes by their prefix. `noun` is an event's or a list's: both forms begin alike. */
-const called = (noun: string, { slug, name, note, prefix }: Named) =>
+/** Tenants are named by slug, tokens by note, and routes by prefix. `noun` may be singular or plural. */
+const displayName = (noun: string, { slug, name, note, prefix }: Named) =>
   noun.startsWith("tenant") ? slug : noun.startsWith("token") ? note : noun.startsWith("route") ? prefix : name;
 
 const DELETED = ["deleted", "removed"];
@@ -71,7 +70,7 @@ export function directoryLearnEvent(event: LogEvent): void {
     for (const [verb, fact] of Object.entries(verbs)) {
       if (!fact || typeof fact !== "object") continue;
       const id = (fact as Record<string, string>)[`${noun}Id`] ?? "";
-      if (learn(nounKnown(noun), id, called(noun, fact))) isNew = true;
+      if (learn(nounKnown(noun), id, displayName(noun, fact))) isNew = true;
       const known = things.get(id);
       if (known && DELETED.includes(verb)) things.set(id, { ...known, isDeleted: true });
     }
@@ -79,7 +78,7 @@ export function directoryLearnEvent(event: LogEvent): void {
   if (isNew) changed();
 }
 
-/** The names of a longer list are learned once the page has drawn the list. */
+/** Longer lists are indexed after they have rendered. */
 const AT_ONCE = 2_000;
 
 /** `noun` is the first word of the list's query key. */
@@ -87,7 +86,7 @@ export function directoryLearnList(noun: string, items: readonly Named[]): void 
   const known = nounKnown(noun);
   const learnAll = () => {
     let isNew = false;
-    for (const item of items) if (learn(known, item.id, called(noun, item))) isNew = true;
+    for (const item of items) if (learn(known, item.id, displayName(noun, item))) isNew = true;
     if (isNew) changed();
   };
   if (items.length <= AT_ONCE) learnAll();

@@ -16,7 +16,7 @@ describe("eventsAppend", () => {
     expect(seqs(eventsAppend(state(1, ...before), at(...incoming)))).toEqual(after);
   });
 
-  it("is the same object where nothing is new", () => {
+  it("keeps its identity if nothing is new", () => {
     const before = state(1, 1, 2);
     expect(eventsAppend(before, at(1, 2))).toBe(before);
   });

@@ -1,13 +1,13 @@
-/** The events that the page holds for its timeline. */
+/** The loaded events of the timeline. */
 import type { LogEvent } from "../api/types";
 import { eventSeq } from "./fold";
 
-/** `denied`: the role of the user may not read events. Then the lists are read every few seconds. */
+/** `denied`: the role cannot view events, so lists are polled. */
 export type Link = "connecting" | "live" | "lost" | "denied";
 
 export interface Live {
   link: Link;
-  /** Oldest first. No event is missing that the user may see. */
+  /** Oldest first, without gaps. */
   events: readonly LogEvent[];
   /** The log was read from this event on. Older events exist, unless this is 1. */
   from: number;
@@ -30,7 +30,6 @@ export function eventsAppend(state: Live, incoming: readonly LogEvent[], max = E
   return { ...state, events, from: events.length < all.length && events[0] ? eventSeq(events[0]) : state.from };
 }
 
-/** Adds events from before the oldest. */
 export function eventsPrepend(state: Live, from: number, older: readonly LogEvent[]): Live {
   const before = older.filter((event) => eventSeq(event) < state.from);
   return { ...state, from, events: [...before, ...state.events] };

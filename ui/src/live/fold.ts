@@ -1,10 +1,10 @@
 /**
- * A live list is an answer of the controller plus the events after it.
+ * A live list is an API response plus the events after it.
  *
  *   GET list ──▶ Snapshot { seq, items } ──┐
  *   event stream ──▶ events after seq ─────┴─ fold ──▶ Snapshot { later seq, items }
  *
- * A fold is pure. An event up to the snapshot's seq changes nothing, so an event may arrive twice, or both in the answer
+ * A fold is pure. An event up to the snapshot's seq changes nothing, so an event may arrive twice, or both in the response
  * and on the stream. If a fold cannot know the result, the list is read again.
  */
 import type { LogEvent } from "../api/types";
@@ -13,7 +13,7 @@ export interface Snapshot<T> {
   /** `items` contain all events up to this one. */
   seq: number;
   items: T[];
-  /** False if the page holds only a part of the list. */
+  /** False if the list is only partly loaded. */
   complete: boolean;
 }
 
@@ -49,51 +49,51 @@ export function snapshotFold<T>(
   return items === snapshot.items ? snapshot : { ...snapshot, seq, items };
 }
 
-/** Finds items by their ids. As long as it is asked in the order of the list, that needs no index. */
+/** Looks up items by id. It builds an index only when lookups deviate from the list's order. */
 export function inOrder<T extends { id: string }>(items: readonly T[]): (id: string) => T | undefined {
   let next = 0;
-  let places: Map<string, number> | undefined;
+  let indexes: Map<string, number> | undefined;
   return (id) => {
     if (items[next]?.id !== id) {
-      places ??= new Map(items.map((item, at) => [item.id, at]));
-      next = places.get(id) ?? items.length;
+      indexes ??= new Map(items.map((item, at) => [item.id, at]));
+      next = indexes.get(id) ?? items.length;
     }
     next += 1;
     return items[next - 1];
   };
 }
 
-let lastPlace = 0;
+let lastIndex = 0;
 
 /**
- * The place of the item with this id, or -1. The search begins where the last one ended: the events of a command about many
- * things are in the order of the list.
+ * Returns the index or -1. The search resumes at the previous hit, because the events of a bulk command follow the
+ * list's order.
  */
-function placeOf(items: readonly { id: string }[], id: string): number {
+function indexOf(items: readonly { id: string }[], id: string): number {
   for (let step = 0; step < items.length; step += 1) {
-    const place = (lastPlace + step) % items.length;
-    if (items[place]?.id !== id) continue;
-    lastPlace = place;
-    return place;
+    const index = (lastIndex + step) % items.length;
+    if (items[index]?.id !== id) continue;
+    lastIndex = index;
+    return index;
   }
   return -1;
 }
 
 /** Changes the item with this id. Without such an item it returns the same array. */
 export function itemChange<T extends { id: string }>(items: T[], id: string, change: (item: T) => T): T[] {
-  const place = placeOf(items, id);
-  const item = items[place];
-  return item === undefined ? items : items.with(place, change(item));
+  const index = indexOf(items, id);
+  const item = items[index];
+  return item === undefined ? items : items.with(index, change(item));
 }
 
 export function itemRemove<T extends { id: string }>(items: T[], id: string): T[] {
-  const place = placeOf(items, id);
-  return place < 0 ? items : items.toSpliced(place, 1);
+  const index = indexOf(items, id);
+  return index < 0 ? items : items.toSpliced(index, 1);
 }
 
-/** Adds an item, unless the list has it from the controller already: that answer has more than the event. */
+/** Keeps an existing item, because a response has more fields than an event. */
 export function itemAdd<T extends { id: string }>(items: T[], item: T): T[] {
-  return placeOf(items, item.id) < 0 ? [...items, item] : items;
+  return indexOf(items, item.id) < 0 ? [...items, item] : items;
 }
 
 /** Every change also sets these fields. */

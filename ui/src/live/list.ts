@@ -1,10 +1,8 @@
-/** Lists: every page up to a bound, as one snapshot. */
-
 import { requestJson } from "../api/session";
 import { filled, type Wire } from "../api/types";
 import type { Snapshot } from "./fold";
 
-interface ListAnswer<T> {
+interface ListResponse<T> {
   items: Wire<T>[];
   nextCursor: string;
 }
@@ -29,7 +27,7 @@ export async function listRead<T>(
   do {
     const query = new URLSearchParams({ ...params, limit: String(Math.min(PAGE, max)) });
     if (cursor) query.set("cursor", cursor);
-    const page = await requestJson<ListAnswer<T>>("GET", `${path}?${query}`, { signal });
+    const page = await requestJson<ListResponse<T>>("GET", `${path}?${query}`, { signal });
     for (const item of page.body.items ?? []) items.push(filled(defaults, item));
     seq ??= page.seq;
     cursor = page.body.nextCursor ?? "";
@@ -37,5 +35,4 @@ export async function listRead<T>(
   return { seq, items, complete: cursor === "" };
 }
 
-/** One segment of a path. */
 export const segment = encodeURIComponent;

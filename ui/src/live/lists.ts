@@ -9,27 +9,31 @@ import type { Fault } from "../gen/cvlan/v1/sync";
 import { directoryLearnList } from "./directory";
 import { type Folds, itemChange, type Snapshot, snapshotFold } from "./fold";
 
-/** The least time between two reads of a list that cannot be folded, and of the cluster's figures. */
+/** Minimum interval between refetches of a list or the cluster status. */
 export const REFRESH_MS = 600;
 const PRESENCE_MAX = 20_000;
-/** Lists of which the controller derives faults from the presence of a node, with the field that names this node. */
+/** Lists whose faults depend on a node's presence, with the field that has the node's id. */
 const FAULTS_BY: Readonly<Record<string, string>> = { gateway: "nodeId", gateways: "nodeId", routes: "viaId" };
 
 export interface Presence {
   online: boolean;
-  /** What keeps packets from passing; undefined: as before. */
+  /** Undefined if unchanged. */
   faults: Fault[] | undefined;
 }
 
 export interface Lists {
-  take(events: readonly LogEvent[], presence: ReadonlyMap<string, Presence>, updates: readonly NodeStateUpdate[]): void;
+  apply(
+    events: readonly LogEvent[],
+    presence: ReadonlyMap<string, Presence>,
+    updates: readonly NodeStateUpdate[],
+  ): void;
   /** A new stream is open. Presence may have changed in between, and lists that failed may work again. */
   reconnected(): void;
   stop(): void;
 }
 
-/** `recent` has the newest events, for answers that are older than those. */
-export function listsKeep(client: QueryClient, folds: Folds, recent: () => readonly LogEvent[]): Lists {
+/** `recent` returns the newest events, which are folded into older responses. */
+export function syncLists(client: QueryClient, folds: Folds, recent: () => readonly LogEvent[]): Lists {
   const online = new Map<string, boolean>();
   /** The last update of each node, for responses that are older than the stream. */
   const states = new Map<string, NodeStateUpdate>();
@@ -46,14 +50,14 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
     const before = client.getQueryData<Snapshot<never>>(key);
     if (!fold || !before) return;
     const folded = snapshotFold(before, events, fold, args);
-    if (!folded) return refresher.ask(key);
+    if (!folded) return refresher.schedule(key);
     // A response also reflects health reports, which have no event. It wins over an update of the same age.
     const minSeq = isResponse ? before.seq + 1 : before.seq;
     const after = noun === "nodes" ? statesOverlay(presenceOverlay(folded, online), updates, minSeq) : folded;
     if (after !== before) client.setQueryData(key, after);
   };
 
-  // An answer may be older than the stream: the events after it are folded in at once.
+  // A response may be older than the stream, so later events are folded in immediately.
   const unsubscribe = client.getQueryCache().subscribe(({ type, query, ...rest }) => {
     if (type !== "updated" || !("action" in rest) || rest.action.type !== "success" || rest.action.manual) return;
     const [noun] = query.queryKey as string[];
@@ -63,7 +67,7 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
   });
 
   return {
-    take(events, presence, updates) {
+    apply(events, presence, updates) {
       const latest = new Map(updates.map((update) => [update.nodeId, update]));
       for (const [nodeId, update] of latest) {
         states.delete(nodeId);
@@ -83,20 +87,21 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
       }
       for (const { queryKey } of client.getQueryCache().getAll()) {
         if (presence.size > 0 && hasOtherFaults(client.getQueryData(queryKey), queryKey, presence))
-          refresher.ask(queryKey);
+          refresher.schedule(queryKey);
         foldInto(queryKey, events, latest);
         const nodes = queryKey[0] === "nodes" ? client.getQueryData<Snapshot<Node>>(queryKey) : undefined;
-        // Whether its devices are connected is known while a gateway is.
-        const hasGatewayNews = presence.size > 0 && nodes?.items.some(({ id, gateway }) => gateway && presence.has(id));
-        if (hasGatewayNews) refresher.ask(queryKey);
-        if (hasGatewayNews || events.some(({ gateway }) => gateway)) {
+        // A gateway's presence determines whether its devices' presence is known.
+        const hasGatewayChange =
+          presence.size > 0 && nodes?.items.some(({ id, gateway }) => gateway && presence.has(id));
+        if (hasGatewayChange) refresher.schedule(queryKey);
+        if (hasGatewayChange || events.some(({ gateway }) => gateway)) {
           // Earlier reports about its devices must not override the controller's response.
           for (const { id, throughGateway } of nodes?.items ?? []) if (throughGateway) online.delete(id);
         }
         const after = nodes && faultsPut(nodes, presence);
         if (after !== nodes) client.setQueryData(queryKey, after);
       }
-      refresher.ask(["cluster"]);
+      refresher.schedule(["cluster"]);
     },
     reconnected() {
       online.clear();
@@ -113,7 +118,7 @@ export function listsKeep(client: QueryClient, folds: Folds, recent: () => reado
   };
 }
 
-/** True if an answer with faults may be old. */
+/** Returns true if the cached faults may be stale. */
 function hasOtherFaults(data: unknown, [noun]: QueryKey, presence: ReadonlyMap<string, Presence>): boolean {
   if (!data) return false;
   const field = FAULTS_BY[String(noun)];
@@ -162,18 +167,18 @@ function presenceOverlay(snapshot: Snapshot<Node>, online: ReadonlyMap<string, b
   return changed ? { ...snapshot, items } : snapshot;
 }
 
-/** Reads queries again. It collects the requests of a short time. */
+/** Batches refetches. */
 function refresherCreate(client: QueryClient) {
   const waiting = new Map<string, QueryKey>();
   let timer: ReturnType<typeof setTimeout> | undefined;
   const flush = () => {
     const keys = [...waiting.values()];
     waiting.clear();
-    // A read that is under way continues. If each event began it anew, a long list would never arrive.
+    // Do not cancel a running read: with frequent events, a long list would never load.
     for (const queryKey of keys) void client.invalidateQueries({ queryKey, exact: true }, { cancelRefetch: false });
   };
   return {
-    ask(key: QueryKey) {
+    schedule(key: QueryKey) {
       if (waiting.size === 0) timer = setTimeout(flush, REFRESH_MS);
       waiting.set(JSON.stringify(key), key);
     },

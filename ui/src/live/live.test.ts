@@ -1,4 +1,4 @@
-/** The live half against a controller made of fetch(): streams that are cut, answers that come late, sessions that end. */
+/** Live updates against a mocked fetch(): interrupted streams, late responses and expired sessions. */
 import { QueryClient, QueryObserver } from "@tanstack/react-query";
 import { afterEach, beforeEach, describe, expect, it, vi } from "vitest";
 import type { LogEvent, Node } from "../api/types";
@@ -21,25 +21,25 @@ interface Stream {
   cut(): void;
 }
 
-/** A controller: what its log holds, and the streams that are open. */
+/** A fake controller with a log and open streams. */
 class Controller {
   epoch = EPOCH;
   seq = 0;
   nodes: Node[] = [];
   streams: Stream[] = [];
   requests: { method: string; path: string; headers: Headers; body: string }[] = [];
-  /** Access tokens that are taken. */
+  /** Accepted access tokens. */
   valid = new Set(["access-1"]);
   refreshes = 0;
   forbidden = false;
-  /** Held back until it is called. */
+  /** Delays a response until it is released. */
   hold: Promise<void> | undefined;
 
   fetch = async (url: string, init: RequestInit): Promise<Response> => {
     const path = url.replace("/api/v1", "");
     const headers = new Headers(init.headers);
     this.requests.push({ method: init.method ?? "GET", path, headers, body: String(init.body ?? "") });
-    const answer = (body: unknown, status = 200) =>
+    const reply = (body: unknown, status = 200) =>
       new Response(JSON.stringify(body), {
         status,
         headers: { "Content-Type": "application/json", "Cvlan-Checkpoint": `${this.epoch}.${this.seq}` },
@@ -48,16 +48,16 @@ class Controller {
       if (path === "/auth/refresh") this.refreshes += 1;
       const accessToken = `access-${this.refreshes + 1}`;
       this.valid = new Set([accessToken]);
-      return answer({ accessToken, refreshToken: "refresh", expiresInSeconds: "900", user: { id: "u", name: "ada" } });
+      return reply({ accessToken, refreshToken: "refresh", expiresInSeconds: "900", user: { id: "u", name: "ada" } });
     }
     const token = headers.get("Authorization")?.replace("Bearer ", "") ?? "";
-    if (!this.valid.has(token)) return answer({ code: "token_expired", title: "Log in again" }, 401);
-    if (path === "/me") return answer({ id: "u" });
+    if (!this.valid.has(token)) return reply({ code: "token_expired", title: "Log in again" }, 401);
+    if (path === "/me") return reply({ id: "u" });
     if (path.startsWith("/log/events")) {
-      if (this.forbidden) return answer({ code: "forbidden", title: "Forbidden" }, 403);
+      if (this.forbidden) return reply({ code: "forbidden", title: "Forbidden" }, 403);
       return this.#stream(path, init.signal ?? undefined);
     }
-    const snapshot = answer({ items: this.nodes });
+    const snapshot = reply({ items: this.nodes });
     await this.hold;
     return snapshot;
   };
@@ -141,13 +141,13 @@ describe("the stream", () => {
     expect(first.from).toBe(1_000 - EVENTS_BEFORE + 1);
     await until(() => expect(names()).toEqual(["a"]));
     first.push(nodeDeleted(999, "a"), nodeCreated(1_001, "b"));
-    // 999 is in the timeline; the list was read after it, and knows better.
+    // Event 999 is in the timeline, but the list was read after it.
     await until(() => expect(names()).toEqual(["a", "b"]));
     expect(seqs()).toEqual([999, 1_001]);
     expect(live.get().link).toBe("live");
   });
 
-  it("goes on after a cut from the event after the last one, and reads presence again", async () => {
+  it("resumes after the last event, and refetches presence", async () => {
     controller.seq = 5;
     controller.nodes = [node("a")];
     const { stream, names, live, seqs } = await setUp(controller);
@@ -164,18 +164,18 @@ describe("the stream", () => {
     const second = await stream(1);
     expect(second.from).toBe(7);
     second.push(nodeCreated(7, "c"));
-    // Online was true before the cut; now nobody says so.
+    // It was online before the interruption, and no later report confirms that.
     await until(() => expect(names()).toEqual(["a", "b", "c"]));
     await until(() => expect(seqs()).toEqual([6, 7]));
   });
 
-  it("reads again what had failed, once it is back", async () => {
+  it("refetches failed queries after reconnecting", async () => {
     const { client, stream, live } = await setUp(controller);
     const first = await stream(0);
     await until(() => expect(live.get().link).toBe("live"));
-    const answer = async () => ({ seq: 0, items: [], complete: true });
-    const read = vi.fn(answer);
-    const failing = vi.fn(answer).mockRejectedValueOnce(new Error("503"));
+    const reply = async () => ({ seq: 0, items: [], complete: true });
+    const read = vi.fn(reply);
+    const failing = vi.fn(reply).mockRejectedValueOnce(new Error("503"));
     for (const [queryKey, queryFn] of [[["cvlans", TENANT_ID], failing] as const, [["tenants"], read] as const]) {
       after.push(new QueryObserver(client, { queryKey, queryFn }).subscribe(() => {}));
     }
@@ -186,7 +186,7 @@ describe("the stream", () => {
     expect([failing, read].map(({ mock }) => mock.calls.length)).toEqual([2, 1]);
   });
 
-  it("reads routes and gateways again after their machine came or went, and no others", async () => {
+  it("refetches only the routes and gateways of a machine whose presence changed", async () => {
     const { client, stream, live } = await setUp(controller);
     const first = await stream(0);
     await until(() => expect(live.get().link).toBe("live"));
@@ -224,7 +224,7 @@ describe("the stream", () => {
     await until(() => expect(names()).toEqual(["gw", "phone", "late"]));
   });
 
-  it("takes other faults of a machine from the stream, without another read of the list", async () => {
+  it("applies faults from the stream without refetching the list", async () => {
     controller.seq = 5;
     controller.nodes = [node("a"), node("b")];
     const { stream, client, names } = await setUp(controller);
@@ -264,7 +264,7 @@ describe("the stream", () => {
     expect(controller.requests.length).toBe(requests);
   });
 
-  it("brings an answer that lands late up to date", async () => {
+  it("updates a late response", async () => {
     controller.seq = 5;
     controller.nodes = [node("a")];
     let release = () => {};
@@ -281,7 +281,7 @@ describe("the stream", () => {
     await until(() => expect(names()).toEqual(["b+"]));
   });
 
-  it("starts over where another log answers", async () => {
+  it("resets when the log's epoch changes", async () => {
     controller.seq = 5;
     controller.nodes = [node("a")];
     const { stream, names, seqs } = await setUp(controller);
@@ -298,7 +298,7 @@ describe("the stream", () => {
     await until(() => expect(seqs()).toEqual([2, 4]));
   });
 
-  it("leaves out what it does not understand", async () => {
+  it("skips invalid messages", async () => {
     controller.seq = 5;
     const { stream, seqs } = await setUp(controller);
     const first = await stream(0);
@@ -306,7 +306,7 @@ describe("the stream", () => {
     await until(() => expect(seqs()).toEqual([6]));
   });
 
-  it("gives way to polling where the role may not read the log", async () => {
+  it("falls back to polling if the role cannot view events", async () => {
     controller.forbidden = true;
     const { live } = await setUp(controller);
     await until(() => expect(live.get().link).toBe("denied"));
@@ -314,16 +314,16 @@ describe("the stream", () => {
 });
 
 describe("the session", () => {
-  it("renews a refused token once for everyone who was refused, and repeats what they asked", async () => {
+  it("renews a rejected token once, and retries all waiting requests", async () => {
     const { session } = await setUp(controller);
     controller.valid.clear();
-    const answers = await Promise.all([1, 2, 3, 4].map(() => session.requestJson<{ id: string }>("GET", "/me")));
-    expect(answers.map(({ body }) => body.id)).toEqual(["u", "u", "u", "u"]);
+    const responses = await Promise.all([1, 2, 3, 4].map(() => session.requestJson<{ id: string }>("GET", "/me")));
+    expect(responses.map(({ body }) => body.id)).toEqual(["u", "u", "u", "u"]);
     expect(controller.refreshes).toBe(1);
     expect(session.session.get().state).toBe("in");
   });
 
-  it("ends where the refresh is refused", async () => {
+  it("ends if the refresh is rejected", async () => {
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
     vi.stubGlobal("fetch", (url: string, init: RequestInit) =>
@@ -336,7 +336,7 @@ describe("the session", () => {
     expect(session.session.get()).toMatchObject({ state: "out" });
   });
 
-  it("goes on with a new one after another password, and nobody who was refused meanwhile ends it", async () => {
+  it("survives a password change, despite requests that are rejected meanwhile", async () => {
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
     let refreshes = 0;
@@ -347,7 +347,7 @@ describe("the session", () => {
         return new Response("{}", { status: 401, headers: { "Content-Type": "application/json" } });
       }
       if (!url.endsWith("/me/password")) return fetch(url, init);
-      // The old session is over before its answer is here.
+      // The old session ends before the response arrives.
       controller.valid.clear();
       others = session.request("GET", "/me");
       await vi.advanceTimersByTimeAsync(20);
@@ -359,7 +359,7 @@ describe("the session", () => {
     expect(refreshes).toBe(0);
   });
 
-  it("ends where another password was set and nobody answers the login with it", async () => {
+  it("ends if the login after a password change gets no response", async () => {
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
     vi.stubGlobal("fetch", (url: string, init: RequestInit) => {
@@ -367,10 +367,13 @@ describe("the session", () => {
       return url.endsWith("/me/password") ? Promise.resolve(new Response(null, { status: 204 })) : fetch(url, init);
     });
     await session.passwordChange("secret", "another secret");
-    expect(session.session.get()).toMatchObject({ state: "out", why: expect.stringContaining("password is changed") });
+    expect(session.session.get()).toMatchObject({
+      state: "out",
+      why: expect.stringContaining("password has been changed"),
+    });
   });
 
-  it("stays as it is where the old password is wrong", async () => {
+  it("is unchanged if the old password is wrong", async () => {
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
     const problem = JSON.stringify({ code: "password_wrong", title: "Forbidden" });
@@ -384,7 +387,7 @@ describe("the session", () => {
     await expect(session.request("GET", "/me")).resolves.toMatchObject({ status: 200 });
   });
 
-  it("forgets what it has seen where the log was set back, and reads again", async () => {
+  it("drops its checkpoint and retries if the log was truncated", async () => {
     controller.seq = 41;
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
@@ -401,7 +404,7 @@ describe("the session", () => {
     expect(asked).toEqual([`${EPOCH}.41`, null]);
   });
 
-  it("asks reads for at least what was seen, and never writes", async () => {
+  it("sends the checkpoint with reads only", async () => {
     controller.seq = 41;
     const { session } = await setUp(controller);
     controller.seq = 42;
@@ -412,7 +415,7 @@ describe("the session", () => {
     expect(last("POST")?.get("Cvlan-Checkpoint")).toBeNull();
   });
 
-  it("makes nothing twice: the same input has the same key, and goes without one where there is no room", async () => {
+  it("reuses the idempotency key for the same input, and omits it if the controller's table is full", async () => {
     const { session } = await setUp(controller);
     const fetch = controller.fetch;
     const sent: (string | null)[] = [];

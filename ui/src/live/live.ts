@@ -18,17 +18,17 @@ import { storeCreate, useStore } from "../lib/store";
 import { directoryClear, directoryLearnEvent } from "./directory";
 import { EVENTS_MAX, eventsAppend, eventsPrepend, type Live } from "./events";
 import { eventSeq, type Folds } from "./fold";
-import { listsKeep, type Presence } from "./lists";
+import { type Presence, syncLists } from "./lists";
 import { type SseMessage, sseRead } from "./sse";
 
-/** Events to begin with, before the newest. */
+/** The number of past events loaded at the start. */
 export const EVENTS_BEFORE = 300;
 const OLDER_PAGE = 500;
 /** Pages to search for older events of a tenant among those of all tenants. */
 const OLDER_TRIES = 8;
 /** The controller sends a comment more often than this, even over a slow network. */
 const SILENCE_MS = 75_000;
-/** The controller ended a stream on purpose if it lasted so long. */
+/** A stream that lasted this long was closed normally. */
 const ORDERLY_MS = 5_000;
 const BACKOFF_MIN_MS = 300;
 const BACKOFF_MAX_MS = 8_000;
@@ -47,7 +47,6 @@ function reset(): void {
   directoryClear();
 }
 
-/** The events and the presence in the messages. */
 function messagesParse(messages: readonly SseMessage[]) {
   const events: LogEvent[] = [];
   const presence = new Map<string, Presence>();
@@ -61,13 +60,13 @@ function messagesParse(messages: readonly SseMessage[]) {
         if (nodeId) presence.set(nodeId, { online, faults });
       }
     } catch {
-      // A message that is no JSON is skipped: the next one may be fine.
+      // Skip invalid JSON; the next message may be valid.
     }
   }
   return { events, presence, states };
 }
 
-/** The first event to read: the one after the last, or at first one shortly before the newest. */
+/** Resumes after the last event, or starts EVENTS_BEFORE events back. */
 async function followFrom(signal: AbortSignal): Promise<number> {
   const last = live.get().events.at(-1);
   if (last) return eventSeq(last) + 1;
@@ -81,12 +80,12 @@ async function followFrom(signal: AbortSignal): Promise<number> {
 export function liveStart(client: QueryClient, folds: Folds): () => void {
   const stop = new AbortController();
   const { signal } = stop;
-  const lists = listsKeep(client, folds, () => live.get().events);
+  const lists = syncLists(client, folds, () => live.get().events);
   let log = checkpointLog();
   let backoff = BACKOFF_MIN_MS;
   let wake = () => {};
 
-  /** After a restore the answers come from another log. Then the page forgets everything that it has read. */
+  /** After a restore, responses come from a different log, and all cached data is invalid. */
   const otherLog = () => {
     if (log === checkpointLog()) return false;
     log = checkpointLog();
@@ -111,9 +110,9 @@ export function liveStart(client: QueryClient, folds: Folds): () => void {
       const { events, presence, states } = messagesParse(batch);
       for (const event of events) directoryLearnEvent(event);
       live.set(eventsAppend(live.get(), events));
-      lists.take(events, presence, states);
+      lists.apply(events, presence, states);
     }
-    // A stream ends with its access token. That is no problem to show.
+    // A stream ends when its access token expires, which is not an error.
     return Date.now() - since >= ORDERLY_MS;
   };
 
@@ -169,7 +168,7 @@ export async function olderLoad(): Promise<void> {
       .filter((line) => line.trim() !== "")
       .map((line) => JSON.parse(line) as LogEvent);
     const state = live.get();
-    // In between, the oldest events were dropped, or the log was replaced. Then these events no longer fit.
+    // Events were evicted or the log was replaced meanwhile, so these would leave a gap.
     if (state.from !== before) return;
     for (const event of older) directoryLearnEvent(event);
     const next = eventsPrepend(state, from, older);

@@ -9,7 +9,7 @@ export interface SseMessage {
   data: string;
 }
 
-/** Characters. No event is longer; after a longer message the page opens a new stream. */
+/** In characters. A longer message causes a reconnect. */
 export const SSE_MESSAGE_MAX = 1 << 20;
 
 export class SseParser {

@@ -6,7 +6,7 @@ import { type Machines, machinesNamed } from "./count";
 import { type Edit, editApply, editIsStale, faultOf, nameFree } from "./edit";
 import { endHref, endName, endOf, externalSelectors, prefixSelector } from "./external";
 import { selectorsKnown } from "./known";
-import { answerText, questionIsWhy, questionRead } from "./question";
+import { questionIsWhy, questionRead, verdictText } from "./question";
 import { differenceText, itemText, previewText, ruleText, termHref, testText } from "./words";
 
 const rule = (more: Partial<PolicyRule>): PolicyRule => ({
@@ -20,7 +20,7 @@ const POLICY: Policy = {
   ...{ subnets: { items: [PRINTER] }, routers: "separate" },
 };
 
-describe("a rule is a sentence", () => {
+describe("a rule is formatted as a sentence", () => {
   it.each([
     [{ to: ["same-cvlan"] }, "all machines may reach machines of the same network"],
     [{ from: ["tag:ci"] }, "tag ci may reach any destination"],
@@ -41,7 +41,7 @@ describe("a rule is a sentence", () => {
     expect(ruleText(rule(more))).toBe(text);
   });
 
-  it("and so is a test", () => {
+  it("a test is formatted as a sentence", () => {
     const test = { from: ["tag:ci"], to: ["tag:db"], ports: ["postgres"] };
     expect(testText({ ...test, expect: "deny" })).toBe("tag ci must not reach tag db on postgres");
     expect(testText({ ...test, expect: "allow" })).toBe("tag ci must reach tag db on postgres");
@@ -59,7 +59,7 @@ it.each([
   ["internet", "#/acme/~access?show=subnets&to=internet"],
   ["same-cvlan", undefined],
   ["10.0.0.0/8", undefined],
-])("%s leads to %s", (condition, href) => {
+])("%s links to %s", (condition, href) => {
   expect(termHref("acme", condition)).toBe(href);
 });
 
@@ -117,7 +117,7 @@ describe("a preview names who loses", () => {
     expect(previewText(losing, gaining)).toBe(text);
   });
 
-  it("never calls a change of external addresses no change", () => {
+  it("reports a change that affects only external addresses", () => {
     expect(previewText(0, 0, true)).toBe("access to or from external addresses changes.");
     expect(previewText(2, 0, true)).toBe("2 pairs of endpoints lose access.");
   });
@@ -150,7 +150,7 @@ describe("the number of machines behind a selector", () => {
     ["group:ops", 7],
     ["tag:app+cvlan:prod", 1],
     ["10.0.0.0/28", 1],
-    // A single machine, what depends on the other end, and what the page does not know.
+    // No count for a single machine, a relative selector or an unknown name.
     ["node:db", undefined],
     ["same-cvlan", undefined],
     ["subnet:10.0.0.0/28", undefined],
@@ -161,7 +161,7 @@ describe("the number of machines behind a selector", () => {
     expect(machinesNamed(selector, machines)).toBe(total);
   });
 
-  it("is not guessed if the page holds only a part of the machines", () => {
+  it("is unknown if only some machines are loaded", () => {
     const part = { ...machines, complete: false, total: 9_000 };
     expect(["any", "cvlan:lab", "tag:app"].map((each) => machinesNamed(each, part))).toEqual([9_000, 1, undefined]);
   });
@@ -191,7 +191,7 @@ describe("an edit", () => {
     expect(names({ list: "rules", before: second, after: undefined })).toEqual(["first"]);
   });
 
-  it("knows that somebody else has changed or deleted its rule", () => {
+  it("detects that another user changed or deleted its rule", () => {
     const edit = (before: PolicyRule): Edit => ({ list: "rules", before, after: third });
     expect(
       [first, rule({ name: "first", allow: ["tcp"] }), third].map((each) => editIsStale(policy, edit(each))),
@@ -241,7 +241,7 @@ describe("an edit", () => {
     [edited, 'rule 1 of 2, "first": until is in the past', "", 'rule 1 of 2, "first": until is in the past'],
     [service, 'service "web": "80" is no port; say', "ports", '"80" is no port; say'],
     [service, 'service "web": ports is empty; name', "ports", "ports is empty; name"],
-  ])("a fault stands beside its field: %#", (edit, detail, field, text) => {
+  ])("an error is assigned to its field: %#", (edit, detail, field, text) => {
     expect(faultOf(detail, policy, edit)).toEqual({ field, text });
   });
 });
@@ -282,11 +282,11 @@ describe("a question", () => {
       "Partly: on tcp/80. Rule web allows it and closed denies it.",
     ],
   ])("%#", (found, text) => {
-    expect(answerText(found)).toBe(text);
+    expect(verdictText(found)).toBe(text);
   });
 });
 
-describe("what the page knows of the rules is read again", () => {
+describe("the policy is refetched", () => {
   const changed = event(1, { policy: { changed: {} } });
   const renamed = event(1, { group: { updated: { groupId: "1", name: "dba" } } });
   const tagged = event(1, { node: { tagsChanged: { nodeId: "1", tags: ["db"] } } });
@@ -298,7 +298,7 @@ describe("what the page knows of the rules is read again", () => {
     // A new tag can make a rule name a router, and a new machine can break a test.
     ["policies", {}, [changed, renamed, routed, tagged], [joined, elsewhere]],
     ["policies", { routers: "separate", tests: [{}] }, [tagged, joined], [elsewhere]],
-    ["policy-answers", {}, [changed, renamed, routed, tagged, joined], [elsewhere]],
+    ["policy-evaluations", {}, [changed, renamed, routed, tagged, joined], [elsewhere]],
   ])("%s of %j", (list, policy, news, others) => {
     const items = [policy];
     const isRead = (each: typeof changed) =>

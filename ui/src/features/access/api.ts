@@ -28,17 +28,16 @@ const EXPLANATION: PolicyExplanation = { asked: "", verdict: "", open: "", rules
 
 const path = (tenantId: string) => `/tenants/${segment(tenantId)}/policy`;
 
-/** An answer as a list of one: the events after it say when to read it again. */
-export async function answerRead<T>(from: string, defaults: T, signal: AbortSignal): Promise<Snapshot<T>> {
+/** Wraps one response as a snapshot, so that events can invalidate it. */
+export async function readSnapshot<T>(from: string, defaults: T, signal: AbortSignal): Promise<Snapshot<T>> {
   const { body, seq } = await requestJson<T>("GET", from, { signal });
   return { seq, items: [filled(defaults, body as Wire<T>)], complete: true };
 }
 
-/** The access rules of a tenant; "" asks for none. */
 export const usePolicy = (tenantId: string) =>
   useQuery({
     queryKey: ["policies", tenantId],
-    queryFn: ({ signal }) => answerRead(path(tenantId), POLICY, signal),
+    queryFn: ({ signal }) => readSnapshot(path(tenantId), POLICY, signal),
     enabled: tenantId !== "",
     refetchInterval: usePolling(),
   });
@@ -47,28 +46,28 @@ export const usePolicy = (tenantId: string) =>
 export const useDeletedNames = (tenantId: string) =>
   useQuery({
     queryKey: ["policies", tenantId, "deleted"],
-    queryFn: ({ signal }) => answerRead<DeletedNameList>(`${path(tenantId)}/deleted`, { items: [] }, signal),
+    queryFn: ({ signal }) => readSnapshot<DeletedNameList>(`${path(tenantId)}/deleted`, { items: [] }, signal),
     refetchInterval: usePolling(),
   });
 
-/** Whether the tests hold, and what keeps rules from having an effect. */
+/** The test results, and warnings about ineffective rules. */
 export const useCheck = (tenantId: string) =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "check"],
-    queryFn: ({ signal }) => answerRead(`${path(tenantId)}/check`, CHECK, signal),
+    queryKey: ["policy-evaluations", tenantId, "check"],
+    queryFn: ({ signal }) => readSnapshot(`${path(tenantId)}/check`, CHECK, signal),
     refetchInterval: usePolling(),
   });
 
-/** `from`: the machines that this one may reach. `to`: those that may reach it. */
+/** `from`: outbound access of a machine. `to`: inbound access. */
 export type Direction = "from" | "to";
 
 /** The first machines at the other end, by name. `end` is a machine or external addresses. */
 export const useReach = (tenantId: string, direction: Direction, end: string, most: number) =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "who", direction, end, String(most)],
+    queryKey: ["policy-evaluations", tenantId, "who", direction, end, String(most)],
     queryFn: ({ signal }) => {
       const query = new URLSearchParams({ [direction]: end, limit: String(most) });
-      return answerRead(`${path(tenantId)}/who?${query}`, REACH, signal);
+      return readSnapshot(`${path(tenantId)}/who?${query}`, REACH, signal);
     },
     placeholderData: keepPreviousData,
     refetchInterval: usePolling(),
@@ -81,28 +80,27 @@ export interface Question {
   port: string;
 }
 
-/** Whether one machine may reach another, and by which rules. */
 export async function explain(tenantId: string, { from, to, port }: Question, signal: AbortSignal) {
   const query = new URLSearchParams({ from, to, ...(port && { port }) });
-  return answerRead(`${path(tenantId)}/explain?${query}`, EXPLANATION, signal);
+  return readSnapshot(`${path(tenantId)}/explain?${query}`, EXPLANATION, signal);
 }
 
 /** As `explain`, kept up to date. */
 export const useExplanation = (tenantId: string, from: string, to: string, port = "") =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "explain", from, to, port],
+    queryKey: ["policy-evaluations", tenantId, "explain", from, to, port],
     queryFn: ({ signal }) => explain(tenantId, { from, to, port }, signal),
     refetchInterval: usePolling(),
   });
 
-/** Who would gain and who would lose by an edit, given as JSON. Nothing is changed. */
+/** A dry run of an edit, which is passed as JSON. */
 export const usePreview = (tenantId: string, policy: Policy, edit: string) =>
   useQuery({
     queryKey: ["policy-preview", tenantId, policy.revision, edit],
     queryFn: async ({ signal }) => {
       const body = editApply(policy, JSON.parse(edit) as Edit);
-      const answer = await requestJson<PolicyPreview>("POST", `${path(tenantId)}/preview`, { body, signal });
-      return filled(PREVIEW, answer.body);
+      const reply = await requestJson<PolicyPreview>("POST", `${path(tenantId)}/preview`, { body, signal });
+      return filled(PREVIEW, reply.body);
     },
     gcTime: 0,
   });
@@ -124,10 +122,12 @@ export const useSeparation = (tenantId: string, revision: string) =>
 function usePolicyRefresh(tenantId: string): () => Promise<unknown> {
   const client = useQueryClient();
   return () =>
-    Promise.all(["policies", "policy-answers"].map((noun) => client.invalidateQueries({ queryKey: [noun, tenantId] })));
+    Promise.all(
+      ["policies", "policy-evaluations"].map((noun) => client.invalidateQueries({ queryKey: [noun, tenantId] })),
+    );
 }
 
-/** The last change stays, or the earlier rules come back. `revision` is that of the policy that the user sees. */
+/** Confirms or rolls back the pending change. `revision` is that of the displayed policy. */
 export function usePolicyConfirm(tenantId: string) {
   const refresh = usePolicyRefresh(tenantId);
   return async (takeBack: boolean, revision: string) => {

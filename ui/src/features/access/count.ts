@@ -1,4 +1,4 @@
-/** How many machines a selector names, as far as the page can tell. */
+/** Counts the machines that match a selector, from the loaded lists. */
 import type { Cvlan, Node } from "../../api/types";
 import type { DeletedName } from "../../gen/cvlan/v1/consequence";
 import type { Group } from "../../gen/cvlan/v1/group";
@@ -8,7 +8,7 @@ import { conditions } from "./words";
 
 export interface Machines {
   nodes: readonly Pick<Node, "name" | "cvlanId" | "tags" | "ipv4" | "ipv6">[];
-  /** The page does not hold every machine of a large tenant. */
+  /** False if a large tenant is only partly loaded. */
   complete: boolean;
   total: number;
   cvlans: readonly Pick<Cvlan, "id" | "name" | "nodeCount">[];
@@ -18,7 +18,7 @@ export interface Machines {
 
 type Holds = (node: Machines["nodes"][number]) => boolean;
 
-/** Whether a machine meets a condition; undefined if the page cannot tell. */
+/** Returns undefined if the condition cannot be evaluated locally. */
 function holdsOf(condition: string, { cvlans }: Machines): Holds | undefined {
   if (condition === "any") return () => true;
   if (/^[\d.]+\/\d+$|^[\da-f:.]+:[\da-f:.]*\/\d+$/.test(condition)) {
@@ -31,14 +31,14 @@ function holdsOf(condition: string, { cvlans }: Machines): Holds | undefined {
   return id === undefined ? undefined : ({ cvlanId }) => cvlanId === id;
 }
 
-/** Rules name the same tags again and again. */
+/** Cached, because many rules use the same tags. */
 const byTag = remember(({ nodes }: Pick<Machines, "nodes">) => {
   const counts = new Map<string, number>();
   for (const { tags } of nodes) for (const tag of tags) counts.set(tag, (counts.get(tag) ?? 0) + 1);
   return counts;
 });
 
-/** Undefined where a number says nothing, as for a single machine, or where the page does not know it. */
+/** Returns undefined if the count is unknown or meaningless, as for a single machine. */
 export function machinesNamed(selector: string, machines: Machines): number | undefined {
   const all = conditions(selector);
   const [only = ""] = all;

@@ -30,7 +30,7 @@ const itemsOf = (policy: Policy, list: keyof Lists): readonly Item[] =>
 
 const keyOf = (item: Item): string => ("name" in item ? item.name : JSON.stringify(item));
 
-/** The place of a thing in a policy that may have changed since; -1 if it is gone. */
+/** The item's index in the current policy, or -1 if it was deleted. */
 export const editIndex = (policy: Policy, { list, before }: Edit): number =>
   before ? itemsOf(policy, list).findIndex((item) => keyOf(item) === keyOf(before)) : -1;
 
@@ -68,33 +68,33 @@ export function nameFree(rules: readonly PolicyRule[]): string {
   return `rule-${number}`;
 }
 
-/** What the controller refuses, and the field that it is about. */
+/** A validation error from the controller. */
 export interface Fault {
-  /** Empty: it is about the whole. */
+  /** Empty if the error concerns no single field. */
   field: string;
   text: string;
 }
 
 /** Names are quoted, with escapes. */
-const PLACE = /^(rule \d+ of \d+, "(\\.|[^"\\])*": |test \d+ of \d+: |(service|subnet) "(\\.|[^"\\])*": )/;
+const LOCATION = /^(rule \d+ of \d+, "(\\.|[^"\\])*": |test \d+ of \d+: |(service|subnet) "(\\.|[^"\\])*": )/;
 const FIELDS = /^(from|except|to|toExcept|allow|deny|ports|until|expect)\b:? /;
 
 /**
- * The controller writes `rule 2 of 3, "dba": from: "x" is no selector; …`. The user edits a single thing, so its place
- * says nothing new, unless another thing is meant.
+ * Parses an error such as `rule 2 of 3, "dba": from: "x" is no selector; …`. The location is removed if it refers to
+ * the edited item.
  */
 export function faultOf(detail: string, policy: Policy, edit: Edit): Fault {
-  const [place = ""] = PLACE.exec(detail) ?? [];
+  const [location = ""] = LOCATION.exec(detail) ?? [];
   const at = editIndex(policy, edit);
   const number = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
   const name = edit.after && "name" in edit.after ? edit.after.name : "";
   const isNamed = edit.list === "services" || edit.list === "subnets";
-  const isOwn = place.startsWith(`${edit.list.slice(0, -1)} ${isNamed ? JSON.stringify(name) : `${number} of`}`);
+  const isOwn = location.startsWith(`${edit.list.slice(0, -1)} ${isNamed ? JSON.stringify(name) : `${number} of`}`);
   if (!isOwn || !edit.after) return { field: "", text: detail };
-  const text = detail.slice(place.length);
+  const text = detail.slice(location.length);
   if (edit.list === "subnets") return { field: /^(another subnet|subnet) /.test(text) ? "name" : "prefixes", text };
   const [whole = "", field = ""] = FIELDS.exec(text) ?? [];
-  // A service has its faults without the name of a field.
+  // Errors about a service have no field name.
   if (!field) return { field: text.includes("is no port; ") ? "ports" : "name", text };
   const isPort = field === "allow" || field === "deny";
   return { field: isPort ? "ports" : field, text: whole.includes(":") ? text.slice(whole.length) : text };

@@ -39,6 +39,5 @@ export function whoHref(tenant: string, selector: string, cvlan = ""): string {
   return routeHref(tenant, ROUTE_ACCESS, "", { show: "subnets", to });
 }
 
-/** The page of a machine, or of external addresses. */
 export const endHref = (tenant: string, { name, cvlan, external }: PolicyNode): string =>
   external ? whoHref(tenant, external, cvlan) : routeHref(tenant, cvlan, name);

@@ -1,4 +1,3 @@
-/** What a tenant has that rules can name: for the fields, and for the numbers beside the selectors. */
 import type { Tenant } from "../../api/types";
 import { remember } from "../../lib/remember";
 import { useCvlans } from "../cvlan/api";
@@ -8,12 +7,12 @@ import { useDeletedNames } from "./api";
 import type { Machines } from "./count";
 
 const NONE: readonly never[] = [];
-/** The same object as long as nothing has changed: what is made of many machines is made once. */
-const machinesKept = remember((machines: Machines) => machines);
+/** Returns the same object while nothing changes, so that derived values are computed once. */
+const cachedMachines = remember((machines: Machines) => machines);
 
 export function useMachinesNamed(tenant: Tenant): Machines {
   const nodes = useNodes(tenant.id).data;
-  return machinesKept({
+  return cachedMachines({
     nodes: nodes?.items ?? NONE,
     complete: nodes?.complete ?? false,
     total: tenant.nodeCount,
@@ -23,10 +22,10 @@ export function useMachinesNamed(tenant: Tenant): Machines {
   });
 }
 
-/** Words that a field for selectors offers. Machines come last, because a field shows only the first matches. */
+/** Suggestions for a selector field. Machines come last, because the field shows only the first matches. */
 export function selectorsKnown({ nodes, cvlans, groups }: Machines, external: readonly string[] = []): string[] {
   const tags = new Set(nodes.flatMap((node) => node.tags));
-  // A name that several networks have needs its network.
+  // A name that occurs in several networks must be qualified.
   const names = new Map<string, number>();
   for (const { name } of nodes) names.set(name, (names.get(name) ?? 0) + 1);
   const networkOf = new Map(cvlans.map(({ id, name }) => [id, name]));

@@ -1,4 +1,3 @@
-/** What a change of the rules does, asked of the controller while the user edits, and the buttons below it. */
 import { type FormEvent, type KeyboardEvent, type ReactNode, useEffect, useRef, useState } from "react";
 import { Problem, problemOf } from "../../api/problem";
 import type { Policy, PolicyDifference, PolicyPreview, PolicyTestResult } from "../../gen/cvlan/v1/policy";
@@ -7,45 +6,45 @@ import { Icon, type IconName } from "../../kit/icon";
 import { ProblemBox } from "../../kit/problem";
 import { useFocusBack } from "../../lib/focus";
 import { count, plural } from "../../lib/format";
-import { useSettled, useShortcut } from "../../lib/hooks";
+import { useDebounced, useShortcut } from "../../lib/hooks";
 import { usePolicySave, usePreview } from "./api";
+import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
-import { TRIAL_S } from "./trial";
 import { Warnings } from "./warnings";
 import { differenceText, itemText, previewText, testText } from "./words";
 
-/** A pause in typing: only then is the controller asked. */
-const PAUSE_MS = 250;
-/** Lines of those who lose, and of those who gain. */
+/** Debounce interval. */
+const DEBOUNCE_MS = 250;
+/** Maximum number of listed losses, and of listed gains. */
 const LINES = 6;
 
-/** The code of a draft that the controller cannot read. Its faults stand beside the fields. */
+/** The error code for an invalid draft. These errors appear beside the fields. */
 const INVALID = "policy_invalid";
 
 interface EditBoxProps {
   tenantId: string;
   policy: Policy;
   edit: Edit;
-  /** What the user still has to fill in; then there is nothing to preview or save. */
+  /** Describes missing input, which disables the preview and saving. */
   missing?: string;
   action: string;
   danger?: boolean;
   onClose: () => void;
-  /** The fields. `fault` says what is wrong with one of them. */
+  /** Renders the fields. `fault` returns a field's validation error. */
   children: (fault: (field: string) => string | undefined) => ReactNode;
 }
 
-/** A form in the place of the thing that it changes. Ctrl Enter saves, and Escape gives up. */
+/** An inline form with a live preview. Ctrl+Enter saves, and Escape cancels. */
 export function EditBox(props: EditBoxProps) {
   const { tenantId, policy, edit, missing = "", action, danger = false, onClose, children } = props;
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
-  // Tests open and close nothing.
-  const mayTry = edit.list !== "tests";
-  const [isTried, setTried] = useState(mayTry);
+  // Tests do not affect traffic, so they need no rollback.
+  const mayRollBack = edit.list !== "tests";
+  const [rollsBack, setRollsBack] = useState(mayRollBack);
   const save = usePolicySave(tenantId);
   const draft = JSON.stringify(edit);
-  const settled = useSettled(draft, PAUSE_MS);
+  const settled = useDebounced(draft, DEBOUNCE_MS);
   const preview = usePreview(tenantId, policy, settled);
   const problem = preview.error ? problemOf(preview.error) : undefined;
   const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem.detail, policy, edit) : undefined;
@@ -61,7 +60,7 @@ export function EditBox(props: EditBoxProps) {
     setBusy(true);
     setError(undefined);
     try {
-      await save(editApply(policy, edit, isTried ? TRIAL_S : 0), policy.revision);
+      await save(editApply(policy, edit, rollsBack ? CONFIRM_TIMEOUT_S : 0), policy.revision);
       onClose();
     } catch (failed) {
       setError(changedOr(failed));
@@ -70,17 +69,17 @@ export function EditBox(props: EditBoxProps) {
   };
   const form = useRef<HTMLFormElement>(null);
   useFocusBack();
-  // The first field, or the button that changes nothing.
+  // Focus the first field, or else Cancel.
   useEffect(() => {
     const find = (selector: string) => form.current?.querySelector<HTMLElement>(selector);
     (find("input:not([type=radio], [type=checkbox])") ?? find("button"))?.focus();
   }, []);
-  // A button that is switched off while it saves loses the focus to the page.
+  // While saving, the disabled button loses the focus, so the form no longer gets key events.
   useShortcut("Escape", () => !busy && onClose());
   const press = (event: KeyboardEvent) => {
     if (event.key === "Escape" && !busy) onClose();
     else if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) void submit();
-    // Enter alone adds a word to its field, and saves nothing by accident.
+    // Enter only completes a word; it must not save by accident.
     else if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement)) return;
     event.preventDefault();
     event.stopPropagation();
@@ -123,13 +122,13 @@ export function EditBox(props: EditBoxProps) {
           </div>
         )}
         <div className="flex flex-wrap items-center justify-end gap-2 border-t bg-ground px-4 py-2.5">
-          {mayTry && <RollbackChoice value={isTried} onChange={setTried} />}
-          <Button look="quiet" aria-keyshortcuts="Escape" onClick={onClose} disabled={busy}>
+          {mayRollBack && <RollbackChoice value={rollsBack} onChange={setRollsBack} />}
+          <Button variant="quiet" aria-keyshortcuts="Escape" onClick={onClose} disabled={busy}>
             Cancel
           </Button>
           <Button
             type="submit"
-            look={danger ? "danger" : "solid"}
+            variant={danger ? "danger" : "solid"}
             aria-keyshortcuts="Control+Enter"
             disabled={!isReady}
           >
@@ -146,7 +145,7 @@ const CHANGED = new Problem(
   "Your input was kept. Review the updated preview, then save again.",
 );
 
-/** Replaces the error for a stale revision with one that says how to go on. */
+/** Replaces a revision conflict with an error that explains the next step. */
 export const changedOr = (error: unknown): unknown => (problemOf(error).status === 412 ? CHANGED : error);
 
 interface CheckboxProps {
@@ -169,7 +168,7 @@ function Checkbox({ value, onChange, children }: CheckboxProps & { children: Rea
 }
 
 export function RollbackChoice(props: CheckboxProps) {
-  return <Checkbox {...props}>Roll back after {TRIAL_S / 60} minutes unless I confirm</Checkbox>;
+  return <Checkbox {...props}>Roll back after {CONFIRM_TIMEOUT_S / 60} minutes unless I confirm</Checkbox>;
 }
 
 export function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: string }) {

@@ -1,4 +1,4 @@
-/** "can web reach db on tcp/5432?" and "why can web not reach db?", asked in the field at the top. */
+/** Parses search queries such as "can web reach db on tcp/5432?" and "why can web not reach db?". */
 import type { PolicyExplanation } from "../../gen/cvlan/v1/policy";
 import type { Question } from "./api";
 import { either, openText } from "./words";
@@ -16,7 +16,7 @@ export function questionRead(text: string): Question | undefined {
 export const questionIsWhy = (text: string): boolean => /^\s*why\s/i.test(text);
 
 /** Yes or no first, then the rules that decide. */
-export function answerText({ asked, verdict, open, rules }: PolicyExplanation): string {
+export function verdictText({ asked, verdict, open, rules }: PolicyExplanation): string {
   const deciding = rules.map(({ name, effect }) => `${name} ${effect === "deny" ? "denies" : "allows"} it`);
   const why = deciding.length > 0 ? `Rule ${either(deciding, "and")}.` : "No rule allows it.";
   if (verdict === "allow") return `Yes, ${openText(asked)}. ${why}`;

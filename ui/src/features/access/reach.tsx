@@ -3,7 +3,7 @@ import { useState } from "react";
 import type { Node, Tenant } from "../../api/types";
 import type { PolicyExplanation, PolicyReach } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { type Direction, useExplanation, useReach } from "./api";
 import { endHref, endOf } from "./external";
@@ -11,7 +11,7 @@ import { RuleLinks } from "./rule-links";
 import { Warnings } from "./warnings";
 import { either, openText, wordsOf } from "./words";
 
-/** Machines to begin with: each asks for its rule. */
+/** Initial number of rows. Each row makes a request for its rule. */
 const FIRST = 6;
 const MORE = 30;
 
@@ -39,7 +39,6 @@ export function NodeAccess({ tenant, node }: AccessProps) {
 
 interface EndProps {
   tenant: Tenant;
-  /** The id of a machine, or external addresses. */
   end: string;
   direction: Direction;
 }
@@ -59,7 +58,7 @@ export function Reach({ tenant, end, direction, title, none }: ReachProps) {
     <section aria-label={title} className="min-w-0">
       <h2 className="label border-b pb-1.5 wrap-anywhere">{title}</h2>
       <Warnings all={list?.warnings} />
-      {!list && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {!list && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {list && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">
         {lines.map((reach) => (
@@ -71,7 +70,7 @@ export function Reach({ tenant, end, direction, title, none }: ReachProps) {
         ))}
       </ul>
       {(list?.nextCursor || external.length > most) && (
-        <Button look="quiet" className="-ml-2.5" onClick={() => setMost(most + MORE)}>
+        <Button variant="quiet" className="-ml-2.5" onClick={() => setMost(most + MORE)}>
           Show more
         </Button>
       )}

@@ -6,12 +6,12 @@ import type { Policy, PolicySeparation } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count } from "../../lib/format";
 import { usePolicy, useSeparateRouters, useSeparation } from "./api";
+import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { changedOr, Preview, RollbackChoice } from "./preview";
-import { TRIAL_S } from "./trial";
 import { routersNamedText, ruleText } from "./words";
 
 /** Maximum number of changed rules that the dialog lists. */
@@ -45,7 +45,7 @@ export function RoutersMode({ tenant, policy, mayWrite }: ModeProps) {
         {isSuggested && <p>{routersNamedText(named)} Separate routers to control each subnet individually.</p>}
       </div>
       {mayWrite && !isSeparate && (
-        <Button look={isSuggested ? "plain" : "quiet"} onClick={separate}>
+        <Button variant={isSuggested ? "plain" : "quiet"} onClick={separate}>
           Separate routers…
         </Button>
       )}
@@ -68,7 +68,9 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       onClose={onClose}
       onSubmit={async () => {
         const force = Boolean(data?.preview?.losses.length);
-        await separate(rollsBack ? TRIAL_S : 0, revision, force).catch((failed) => Promise.reject(changedOr(failed)));
+        await separate(rollsBack ? CONFIRM_TIMEOUT_S : 0, revision, force).catch((failed) =>
+          Promise.reject(changedOr(failed)),
+        );
         onClose();
       }}
     >
@@ -76,7 +78,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
         After this change, a rule for a subnet router or exit node covers only that machine. The controller adds subnet:
         and internet selectors to preserve current access. You can then narrow them.
       </p>
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={3} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={3} />)}
       {data && <ChangedRules separation={data} before={policy} />}
       {data && (
         <div className="overflow-hidden rounded-lg border">

@@ -8,18 +8,15 @@ import { isDeny, portsOf } from "./words";
 
 export const wordsStart = (chosen: readonly string[]): Words => ({ chosen, typed: "" });
 
-/** What the fields of a form may name. */
 export interface KnownWords {
   selectors: readonly string[];
   ports: readonly string[];
-  /** Of routes. */
   prefixes: readonly string[];
 }
 
 const PORT_WORDS = ["all", "tcp", "udp"];
 export const portsKnown = ({ services }: Policy): string[] => [...services.map(({ name }) => name), ...PORT_WORDS];
 
-/** Selectors and ports, each with its own field. */
 type Field = "from" | "except" | "to" | "toExcept" | "ports";
 
 const FIELDS: readonly { field: Field; label: string; placeholder?: string }[] = [
@@ -34,7 +31,7 @@ const FIELDS: readonly { field: Field; label: string; placeholder?: string }[] =
   { field: "toExcept", label: "Excluded destinations" },
 ];
 
-/** As a field for a date and a time has it: local time, to the minute. */
+/** Formats a time for a `datetime-local` input. */
 export function untilText(until: string | undefined): string {
   if (!until) return "";
   const time = new Date(until);
@@ -67,9 +64,9 @@ export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormPro
   }));
   const all = (field: Field) => wordsAll(words[field]);
   const isMissing = (["from", "to", "ports"] as const).some((field) => all(field).length === 0);
-  // The controller refuses an empty list. A default in its place lets it check the fields that the user has filled in.
+  // The controller rejects empty lists. Placeholders let it validate the other fields.
   const [from, to, ports] = [all("from"), all("to"), all("ports")].map((list) => (list.length > 0 ? list : undefined));
-  // A field shows no seconds. A time that the user left alone stays as it was.
+  // The input has no seconds, so an untouched time keeps its stored value.
   const isTimeKept = until === untilText(before?.until);
   const ends = isTimeKept ? before?.until : until && new Date(until).toISOString();
   // The controller skips expired rules in a whole policy, so saving would silently delete the rule.
@@ -140,7 +137,6 @@ interface SmallProps {
   maxLength?: number;
 }
 
-/** A field with its fault below, as high as those for words. */
 export function Small({ label, onChange, fault, ...rest }: SmallProps) {
   const id = useId();
   return (

@@ -1,10 +1,10 @@
 import type { PolicyMatch } from "../../gen/cvlan/v1/policy";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 
-/** The address at which the page Access marks a rule. */
+/** The URL that highlights a rule on the Access rules page. */
 export const ruleHref = (tenant: string, name: string) => routeHref(tenant, ROUTE_ACCESS, "", { rule: name });
 
-/** The rules that decide, with links: by rule dba, and db-closed denies. */
+/** Links to the matching rules. */
 export function RuleLinks({ tenant, rules }: { tenant: string; rules: readonly PolicyMatch[] }) {
   return (
     <>
@@ -21,7 +21,6 @@ export function RuleLinks({ tenant, rules }: { tenant: string; rules: readonly P
   );
 }
 
-/** Leads from a subnet or a route to the machines that can reach it. */
 export function WhoLink({ href, name }: { href: string; name: string }) {
   return (
     <a

@@ -20,18 +20,18 @@ export interface ListProps {
   machines: Machines;
   known: KnownWords;
   mayWrite: boolean;
-  /** The rule that a link has led to. */
+  /** The name of the highlighted rule. */
   marked: string;
   open: Open;
   onOpen: (open: Open) => void;
 }
 
-/** A longer list has a field to search it. */
+/** A longer list has a search field. */
 const FIND_ABOVE = 15;
-/** Rules drawn. A search finds the others. */
+/** Maximum number of rendered rules. */
 const SHOWN = 200;
 
-/** Rules as sentences. Denies come first, for they win; otherwise the order means nothing. */
+/** Deny rules come first because they take precedence. The order is otherwise irrelevant. */
 export function RuleList(props: ListProps) {
   const { tenant, policy, known, marked, open, onOpen } = props;
   const [text, setText] = useState("");
@@ -139,7 +139,7 @@ interface DeleteProps {
   onClose: () => void;
 }
 
-/** Says what the loss of a thing does, before it is deleted. */
+/** Previews the effect of a deletion. */
 export function DeleteBox({ tenant, policy, list, name, onClose, ...props }: DeleteProps) {
   // The version that the user chose to delete, so that a newer one counts as a conflict.
   const [before] = useState(props.before);

@@ -7,7 +7,6 @@ import { Small, wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps } from "./rules";
 import { either } from "./words";
 
-/** Names for ports. Rules and tests use them. */
 export function ServiceList(props: ListProps) {
   const { tenant, policy, mayWrite, open, onOpen } = props;
   const close = () => onOpen(undefined);

@@ -9,10 +9,9 @@ import { WhoLink } from "./rule-links";
 import { DeleteBox, type ListProps } from "./rules";
 import { prefixesText } from "./words";
 
-/** Maximum number of subnets drawn. A search finds the others. */
+/** Maximum number of rendered subnets. */
 const SHOWN = 200;
 
-/** Names for prefixes. Rules and tests refer to them as `subnet:NAME`. */
 export function SubnetList(props: ListProps) {
   const { tenant, policy, mayWrite, open, onOpen } = props;
   const [text, setText] = useState("");

@@ -13,7 +13,6 @@ interface TestsProps extends ListProps {
   results: readonly PolicyTestResult[];
 }
 
-/** Sentences that have to stay true, whatever changes. */
 export function TestList({ results, ...props }: TestsProps) {
   const { tenant, policy, machines, mayWrite, open, onOpen } = props;
   const close = () => onOpen(undefined);

@@ -2,7 +2,7 @@ import { useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
-import { PageHead, Waiting } from "../../kit/panel";
+import { PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { count } from "../../lib/format";
@@ -26,7 +26,6 @@ import { WhoReaches } from "./who";
 const TABS = { rules: "Rules", groups: "Groups", services: "Services", subnets: "Subnets", tests: "Tests" } as const;
 type Tab = keyof typeof TABS;
 
-/** What the button of a tab makes. */
 const NEW: Readonly<Record<Tab, string>> = {
   rules: "Rule",
   groups: "Group",
@@ -49,7 +48,6 @@ interface ViewProps {
   route: Route;
 }
 
-/** Who may reach what, in sentences that are edited in place. */
 export function AccessView({ user, tenant, route }: ViewProps) {
   const tab = tabOf(route);
   const policy = usePolicy(tenant.id);
@@ -87,7 +85,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         more="Access control list (ACL). Traffic that no rule allows is denied."
         actions={
           added && (
-            <Button look="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
+            <Button variant="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
               {added}
             </Button>
           )
@@ -116,7 +114,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         {tab !== "groups" && tenant.nodeCount > 0 && <Warnings all={check?.warnings} className="border-b" />}
         {showsMode && rules && <RoutersMode {...{ tenant, mayWrite }} policy={rules} />}
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
-        {tab !== "groups" && !lists && (policy.error ? <Failed {...policy} /> : <Waiting rows={6} />)}
+        {tab !== "groups" && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
         {tab === "services" && lists && <ServiceList {...lists} />}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}

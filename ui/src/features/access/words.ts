@@ -1,4 +1,3 @@
-/** Access rules in words. */
 import type { PolicyDifference, PolicyMachines, PolicyRule, PolicyTest } from "../../gen/cvlan/v1/policy";
 import { count, plural, timeFull } from "../../lib/format";
 import { ROUTE_ACCESS, ROUTE_ANY, routeHref } from "../../lib/route";
@@ -18,7 +17,7 @@ const PLAIN: Readonly<Record<string, string>> = {
   internet: "the internet",
 };
 
-/** The page says network for a CVLAN. A machine and a range of addresses need no word before them. */
+/** Labels of selector kinds. Machines and prefixes need none. */
 const KINDS: Readonly<Record<string, string>> = { cvlan: "network", node: "" };
 
 const split = (text: string): [string, string] => {
@@ -31,7 +30,7 @@ export const termOf = (text: string): Term => {
   return kind ? { kind: KINDS[kind] ?? kind, name } : { kind: "", name: PLAIN[text] ?? text };
 };
 
-/** The conditions of a selector, of which a machine has to meet all. */
+/** A machine must meet all conditions of a selector. */
 export const conditions = (selector: string): string[] => selector.split("+").map((text) => text.trim());
 
 /** As a destination, `any` also matches every subnet and the internet, which "all machines" would hide. */
@@ -47,7 +46,7 @@ export const wordsOf = (selector: string): string =>
 export const either = (items: readonly string[], word = "or"): string =>
   items.length > 1 ? `${items.slice(0, -1).join(", ")} ${word} ${items.at(-1)}` : (items[0] ?? "");
 
-/** Where the page shows the machines that meet a condition; undefined if it has no such place. */
+/** Links to the machines that meet a condition; undefined if no page lists them. */
 export function termHref(tenant: string, text: string): string | undefined {
   if (isExternal(text)) return whoHref(tenant, text);
   const [kind, name] = split(text);
@@ -92,7 +91,6 @@ function listed(items: readonly string[], total = items.length): string {
 
 export const prefixesText = (prefixes: readonly string[]): string => listed(prefixes);
 
-/** A rule, service, subnet or test as a sentence. */
 export function itemText(item: Item): string {
   if ("expect" in item) return testText(item);
   if ("from" in item) return `${ruleText(item)}${item.until ? `, until ${timeFull(item.until)}` : ""}`;
@@ -107,13 +105,13 @@ export const routersNamedText = (rules: readonly string[]): string =>
     ? `Rule ${rules[0]} names a router, so it also allows access to its subnets.`
     : `Rules ${listed(rules)} name routers, so they also allow access to their subnets.`;
 
-/** What is open, as the controller says it, in a sentence: on all ports but tcp/22. */
+/** Formats the controller's port list: on all ports but tcp/22. */
 export function openText(open: string): string {
   if (open === "nothing") return "on no port";
   return `on ${open.replace(/^all\b/, "all ports")}`;
 }
 
-/** The names of a few machines; of many, their number and what they have in common. */
+/** Lists a few machines by name. Summarizes many by their number and common selectors. */
 export function machinesText({ count: total, names, selectors, external }: PolicyMachines): string {
   if (external) return listed(names.map(wordsOf), total);
   if (total <= names.length) return either(names, "and");

@@ -5,10 +5,10 @@ import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
 import { API_KEY } from "./model";
 
-/** The controller's limit for a tenant. */
+/** The controller's limit per tenant. */
 const API_KEYS_MAX = 1_000;
 
-/** "" stands for the keys of the whole cluster. */
+/** An empty tenant id selects the cluster-wide keys. */
 const keysPath = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/api-keys` : "/api-keys");
 export const apiKeyPath = ({ tenantId, id }: ApiKey) => `${keysPath(tenantId)}/${segment(id)}`;
 

@@ -16,16 +16,16 @@ const LIFETIMES = [
   ["31536000", "1 year"],
 ] as const;
 
-/** Without a tenant it creates a key for the whole cluster. */
+/** Without a tenant, creates a cluster-wide key. */
 export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose: () => void }) {
   const tenantId = tenant?.id ?? "";
   const [name, setName] = useState("");
   const [role, setRole] = useState(tenant ? "readonly" : "auditor");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("7776000");
-  const [made, setMade] = useState<Wire<ApiKeyCreateResponse>>();
+  const [created, setCreated] = useState<Wire<ApiKeyCreateResponse>>();
   const [keys] = useState(keysCreate);
   const refresh = useApiKeysRefresh(tenantId);
-  if (made) return <ApiKeySecret made={made} onClose={onClose} />;
+  if (created) return <ApiKeySecret created={created} onClose={onClose} />;
   return (
     <FormDialog
       title={tenant ? `New API key in ${tenant.slug}` : "New cluster-wide API key"}
@@ -33,7 +33,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setMade(await apiKeyCreate(tenantId, { name, role, expiresInSeconds: lifetime }, keys));
+        setCreated(await apiKeyCreate(tenantId, { name, role, expiresInSeconds: lifetime }, keys));
         await refresh();
       }}
     >
@@ -53,8 +53,8 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
   );
 }
 
-function ApiKeySecret({ made, onClose }: { made: Wire<ApiKeyCreateResponse>; onClose: () => void }) {
-  const { apiKey, secret = "", shownOnce } = made;
+function ApiKeySecret({ created, onClose }: { created: Wire<ApiKeyCreateResponse>; onClose: () => void }) {
+  const { apiKey, secret = "", shownOnce } = created;
   const title = `API key ${apiKey?.name}`;
   if (shownOnce) return <SecretLost what="key" title={title} todo={`Delete ${title}`} onClose={onClose} />;
   return (

@@ -16,7 +16,7 @@ export function apiKeyExpiry({ expiresAt = "", status }: Pick<ApiKey, "expiresAt
   return { tone: days < EXPIRY_WARNING_DAYS ? "warn" : "quiet", text: `${left} left` } as const;
 }
 
-/** Scope: [tenant id]; "" stands for the whole cluster. The creator and the last use come from the controller. */
+/** Scope: [tenant id], which is empty for cluster-wide keys. Events lack the creator and the last use. */
 export const apiKeyFold: Fold<ApiKey> = (items, { tenantId = "", apiKey, user }, { args: [scope] }) => {
   if (user?.deleted && items.some(({ createdBy }) => createdBy?.id === user.deleted?.userId)) return undefined;
   if (tenantId !== scope || !apiKey) return items;

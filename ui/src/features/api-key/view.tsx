@@ -3,11 +3,11 @@ import type { Tenant, User } from "../../api/types";
 import type { ApiKey } from "../../gen/cvlan/v1/api_key";
 import { Button, IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Pill, Waiting } from "../../kit/panel";
+import { Empty, PageHead, Pill, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
-import { mayManagePeople, mayReadPeople } from "../user/model";
+import { mayManageUsers, mayReadUsers } from "../user/model";
 import { useApiKeys } from "./api";
 import { ApiKeyCreateDialog } from "./create";
 import { ApiKeyDeleteDialog } from "./delete";
@@ -18,13 +18,12 @@ const SEARCH_ABOVE = 10;
 
 interface ViewProps {
   user: User;
-  /** Undefined: the keys of the whole cluster. */
+  /** Undefined for cluster-wide keys. */
   tenant?: Tenant;
 }
 
-/** The API keys of a tenant, and those of the whole cluster for users who may see them. */
 export function ApiKeysView({ user, tenant }: ViewProps) {
-  const mayRead = mayReadPeople(user, tenant?.id ?? "");
+  const mayRead = mayReadUsers(user, tenant?.id ?? "");
   return (
     <>
       <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." lined />
@@ -36,7 +35,7 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
       <div className="min-h-0 flex-1 overflow-auto">
         <div className="grid max-w-2xl grid-cols-1 gap-7 px-4 py-4">
           {tenant && mayRead && <KeyList {...{ user, tenant }} />}
-          {mayReadPeople(user, "") && <KeyList user={user} />}
+          {mayReadUsers(user, "") && <KeyList user={user} />}
         </div>
       </div>
     </>
@@ -45,7 +44,7 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
 
 function KeyList({ user, tenant }: ViewProps) {
   const tenantId = tenant?.id ?? "";
-  const mayWrite = mayManagePeople(user, tenantId);
+  const mayWrite = mayManageUsers(user, tenantId);
   const { data, error, refetch } = useApiKeys(tenantId);
   const [text, setText] = useState("");
   const all = data?.items ?? [];
@@ -62,12 +61,12 @@ function KeyList({ user, tenant }: ViewProps) {
         <h2 className="label">{title}</h2>
         <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
         {mayWrite && (
-          <Button look="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
+          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
             New API key
           </Button>
         )}
       </div>
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={2} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
           No API keys yet. Give each script its own key, so that you can revoke keys individually.

@@ -3,25 +3,24 @@ import type { Cvlan, Node } from "../../api/types";
 import type { Chain } from "../../gen/cvlan/v1/policy";
 import type { Pickable } from "../../kit/picker";
 import { segment } from "../../live/list";
-import { answerRead, type Question } from "../access/api";
+import { type Question, readSnapshot } from "../access/api";
 import { nodeRead, nodesFind } from "../node/api";
 
-/** The log does not tell whether machines are connected and reach each other, so the chain is read again. */
+/** Presence and paths have no events, so the check is polled. */
 const CHAIN_MS = 5_000;
-/** Machines that the field shows for a text. */
+/** Maximum number of suggested machines. */
 const FOUND_MAX = 50;
 
 const CHAIN: Chain = { asked: "", passes: false, summary: "", links: [] };
 
 export function chainRead(tenantId: string, { from, to, port }: Question, signal: AbortSignal) {
   const query = new URLSearchParams({ from, to, ...(port && { port }) });
-  return answerRead(`/tenants/${segment(tenantId)}/chain?${query}`, CHAIN, signal);
+  return readSnapshot(`/tenants/${segment(tenantId)}/chain?${query}`, CHAIN, signal);
 }
 
-/** All that a connection goes through; without both machines it asks for nothing. */
 export const useChain = (tenantId: string, question: Question) =>
   useQuery({
-    queryKey: ["policy-answers", tenantId, "chain", question.from, question.to, question.port],
+    queryKey: ["policy-evaluations", tenantId, "chain", question.from, question.to, question.port],
     queryFn: ({ signal }) => chainRead(tenantId, question, signal),
     enabled: question.from !== "" && question.to !== "",
     placeholderData: keepPreviousData,
@@ -36,7 +35,7 @@ export function externalFind(known: readonly string[], text: string, offersTyped
   return [...typed, ...found].map((name) => ({ id: name, name, cvlan: "", more: "" }));
 }
 
-/** The machines that may be at the other end of a chain from or to `node`: those with just this name first. */
+/** Suggests peers for a connectivity check of `node`. Exact name matches come first. */
 export async function othersFind(
   node: Node,
   cvlans: readonly Cvlan[],
@@ -44,7 +43,7 @@ export async function othersFind(
   signal: AbortSignal,
 ): Promise<(Pickable & { cvlan: string })[]> {
   const found = await nodesFind(node.tenantId, text, FOUND_MAX, signal);
-  // The one with just this name may be behind many others that contain it.
+  // The exact match may be beyond the first page of substring matches.
   const isCut = found.length >= FOUND_MAX && text !== "" && !found.some(({ name }) => name === text);
   const exact = isCut
     ? await nodeRead(node.tenantId, text, signal).then(

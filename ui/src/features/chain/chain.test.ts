@@ -1,9 +1,9 @@
 import { describe, expect, it } from "vitest";
 import type { Chain, ChainLink } from "../../gen/cvlan/v1/policy";
 import { routeParse } from "../../lib/route";
-import { type Asked, chainAsked, chainHref, nameIn } from "./address";
 import { externalFind } from "./api";
-import { chainText, commandsSplit, lookOf, nameOfLink, wiresOf } from "./model";
+import { chainText, commandsSplit, nameOfLink, styleOf, wiresOf } from "./model";
+import { type ChainParams, chainHref, chainParams, nameIn } from "./params";
 import { chainTarget } from "./target";
 
 const link = (kind: string, state: string, more: Partial<ChainLink> = {}): ChainLink => ({
@@ -16,15 +16,15 @@ const chain = (links: ChainLink[], more: Partial<Chain> = {}): Chain => ({
   ...more,
 });
 
-describe("the question in the address of a machine", () => {
+describe("the check's parameters in the URL", () => {
   const db = { name: "db", cvlan: "prod" };
-  it.each<[Asked, string]>([
+  it.each<[ChainParams, string]>([
     [{ end: "from", other: "web", port: "" }, "#/acme/prod/db?from=web"],
     [{ end: "to", other: "web.lab", port: "tcp/22" }, "#/acme/prod/db?to=web.lab&port=tcp%2F22"],
     [{ end: "from", other: "", port: "" }, "#/acme/prod/db"],
   ])("%j", (asked, href) => {
     expect(chainHref("acme", db, asked)).toBe(href);
-    expect(chainAsked(routeParse(href))).toEqual(asked);
+    expect(chainParams(routeParse(href))).toEqual(asked);
   });
 
   it("names the network of a machine that is in another one", () => {
@@ -54,8 +54,8 @@ describe("the line between the links", () => {
     expect(wiresOf(states.map((state) => link("way", state)))).toEqual(wires);
   });
 
-  it("shows a state that only a newer controller knows as not known", () => {
-    expect(lookOf(link("way", "slow"))).toEqual(lookOf(link("way", "unknown")));
+  it("shows an unrecognized state as unknown", () => {
+    expect(styleOf(link("way", "slow"))).toEqual(styleOf(link("way", "unknown")));
   });
 
   it("has the names of the machines at its ends", () => {
@@ -64,16 +64,16 @@ describe("the line between the links", () => {
   });
 });
 
-describe("the chain in the field at the top", () => {
+describe("the check in the search dialog", () => {
   const stops = chain([
     link("sender", "ok"),
     link("rules", "broken", { text: "no rule opens it", remedy: "`open it`" }),
   ]);
 
-  it("says where packets stop, and leads to the picture", () => {
+  it("reports where packets stop, and links to the diagram", () => {
     expect(chainTarget("acme", stops, "tcp/22")).toEqual({
       kind: "connectivity",
-      name: "web does not reach db: no rule allows it.",
+      name: "web does not reach db: no rule opens it.",
       more: "open it",
       href: "#/acme/prod/db?from=web&port=tcp%2F22",
     });
@@ -84,7 +84,7 @@ describe("the chain in the field at the top", () => {
     expect(chainTarget("acme", chain([], { to }), "").href).toBe("#/acme/prod/web?to=subnet%3Aprinter");
   });
 
-  it("says that nothing is known to stop them", () => {
+  it("reports that no link is known to fail", () => {
     const passes = chain([link("sender", "ok")], { passes: true, summary: "nothing keeps web from db" });
     expect(chainText(passes)).toBe("nothing keeps web from db.");
   });

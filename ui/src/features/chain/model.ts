@@ -1,20 +1,19 @@
-/** The chain between two machines, as the page draws and says it. Pure. */
 import type { Chain, ChainLink, PolicyNode } from "../../gen/cvlan/v1/policy";
 import type { Tone } from "../../kit/state";
 import { endName } from "../access/external";
 
-interface Look {
+interface Style {
   tone: Tone;
   word: string;
 }
 
-const UNKNOWN: Look = { tone: "none", word: "Unknown" };
-const LOOKS: Readonly<Record<string, Look>> = {
+const UNKNOWN: Style = { tone: "none", word: "Unknown" };
+const STYLES: Readonly<Record<string, Style>> = {
   ok: { tone: "ok", word: "OK" },
   broken: { tone: "bad", word: "Failed" },
 };
 
-export const lookOf = ({ state }: ChainLink): Look => LOOKS[state] ?? UNKNOWN;
+export const styleOf = ({ state }: ChainLink): Style => STYLES[state] ?? UNKNOWN;
 
 const NAMES: Readonly<Record<string, string>> = {
   rules: "Rules",
@@ -36,8 +35,8 @@ export function nameOfLink({ from, to }: Chain, { kind }: ChainLink): string {
 }
 
 /**
- * What leads from a link to the next one. `whole`: packets pass. `unsure`: nothing reports it. `cut`: they stop at this
- * link. `idle`: they stopped before it.
+ * The segment from a link to the next. `whole`: packets pass. `unsure`: unknown. `cut`: they stop at this link. `idle`:
+ * they stopped earlier.
  */
 export type Wire = "whole" | "unsure" | "cut" | "idle";
 
@@ -49,7 +48,6 @@ export function wiresOf(links: readonly ChainLink[]): Wire[] {
   });
 }
 
-/** The link at which packets stop. */
 export const stopOf = ({ links }: Chain): ChainLink | undefined => links.find(({ state }) => state === "broken");
 
 /** Ci does not reach db on tcp/22: closed, by rule no-ssh. */
@@ -66,7 +64,7 @@ export interface Part {
 /** The controller writes commands between backticks. */
 export function commandsSplit(text: string): Part[] {
   const parts = text.split("`").map((part, at) => ({ text: part, isCommand: at % 2 === 1 }));
-  // An odd backtick begins no command.
+  // An unpaired backtick is plain text.
   if (parts.length % 2 === 0) return [{ text, isCommand: false }];
   return parts.filter((part) => part.text !== "");
 }

@@ -1,4 +1,4 @@
-/** The question above the chain, as a sentence with fields in it: can [web] reach it on [tcp/5432]? */
+/** The inputs of a connectivity check: Can [web] reach this machine on [tcp/5432]? */
 import { useId } from "react";
 import type { Cvlan, Node, Tenant } from "../../api/types";
 import type { PolicyNode } from "../../gen/cvlan/v1/policy";
@@ -11,26 +11,25 @@ import { externalSelectors } from "../access/external";
 import { useCvlans } from "../cvlan/api";
 import { useNodes } from "../node/api";
 import { useRoutes } from "../route";
-import { type Asked, chainAsked, chainHref, nameIn } from "./address";
 import { externalFind, othersFind } from "./api";
+import { type ChainParams, chainHref, chainParams, nameIn } from "./params";
 
 interface QuestionProps {
   tenant: Tenant;
   cvlan: Cvlan;
   node: Node;
-  /** The other machine, once the controller has found it. */
   other: PolicyNode | undefined;
 }
 
 export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
   const route = useRoute();
-  const asked = chainAsked(route);
+  const asked = chainParams(route);
   const cvlans = useCvlans(tenant.id).data?.items ?? [];
   const held = useNodes(tenant.id).data?.items ?? [];
   const here = { name: node.name, cvlan: cvlan.name };
-  const write = (next: Asked) => routeGo(chainHref(tenant.slug, here, next), true);
+  const write = (next: ChainParams) => routeGo(chainHref(tenant.slug, here, next), true);
   const [port, setPort] = useTyped(route, asked.port, (text) => write({ ...asked, port: text.trim() }));
-  const go = (next: Partial<Asked>) => write({ ...asked, port: port.trim(), ...next });
+  const go = (next: Partial<ChainParams>) => write({ ...asked, port: port.trim(), ...next });
   const isSender = asked.end === "from";
   const policy = usePolicy(tenant.id).data?.items[0];
   const routes = useRoutes(tenant.id).data?.items.filter(({ cvlanId }) => cvlanId === cvlan.id) ?? [];
@@ -45,7 +44,7 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
       value={other ? nameIn(cvlan.name, other) : asked.other}
       find={find}
       onPick={(thing) => {
-        // Several networks may have this name, and the page tells them apart only if it holds the machine.
+        // The name may occur in several networks, and can be resolved locally only if the machine is loaded.
         const isHeld = held.some(({ id }) => id === thing.id);
         const other = isHeld ? nameIn(cvlan.name, thing) : thing.id;
         // External addresses are nearly always the destination. "Swap direction" asks about an inbound route.
@@ -65,7 +64,7 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
         <PortField tenantId={asked.other && tenant.id} value={port} onChange={setPort} />?
       </span>
       {asked.other && (
-        <Button look="quiet" icon="turn" onClick={() => go({ end: isSender ? "to" : "from" })}>
+        <Button variant="quiet" icon="turn" onClick={() => go({ end: isSender ? "to" : "from" })}>
           <span className="phone:sr-only">Swap direction</span>
         </Button>
       )}
@@ -74,7 +73,7 @@ export function ChainQuestion({ tenant, cvlan, node, other }: QuestionProps) {
 }
 
 interface PortProps {
-  /** Its services are offered; "" for none. */
+  /** The tenant whose services are suggested, or "". */
   tenantId: string;
   value: string;
   onChange: (value: string) => void;

@@ -1,8 +1,8 @@
 import type { Chain, PolicyNode } from "../../gen/cvlan/v1/policy";
 import { endHref, endName } from "../access/external";
 import type { Target } from "../find";
-import { chainHref, nameIn } from "./address";
 import { chainText, commandsSplit, stopOf } from "./model";
+import { chainHref, nameIn } from "./params";
 
 const NO_END: PolicyNode = { id: "", name: "", cvlan: "" };
 
@@ -12,7 +12,6 @@ function hrefOf(tenant: string, { from = NO_END, to = NO_END }: Chain, port: str
   return from.external ? endHref(tenant, to) : chainHref(tenant, from, { end: "to", other: endName(to), port });
 }
 
-/** A line of the field at the top that leads to the chain. */
 export function chainTarget(tenant: string, chain: Chain, port: string): Target {
   const href = hrefOf(tenant, chain, port);
   const remedy = commandsSplit(stopOf(chain)?.remedy ?? "").map(({ text }) => text);

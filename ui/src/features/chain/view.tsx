@@ -1,15 +1,14 @@
-/** On the page of a machine: why another one does not reach it, or the other way round. */
 import type { Cvlan, Node, Tenant } from "../../api/types";
 import type { Chain } from "../../gen/cvlan/v1/policy";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { useRoute } from "../../lib/route";
 import { useCvlans } from "../cvlan/api";
 import { useNodes } from "../node/api";
-import { chainAsked } from "./address";
 import { useChain } from "./api";
-import { ChainPicture } from "./picture";
+import { ChainDiagram } from "./diagram";
+import { chainParams } from "./params";
 import { ChainQuestion } from "./question";
 
 interface ChainProps {
@@ -18,7 +17,7 @@ interface ChainProps {
   node: Node;
 }
 
-/** The id of the machine that the address names. A name that the page does not hold is left to the controller. */
+/** Resolves the peer in the URL to an id. The controller resolves names that are not loaded. */
 function useOther({ tenant, cvlan }: ChainProps, other: string): string {
   const nodes = useNodes(tenant.id).data?.items ?? [];
   const cvlans = useCvlans(tenant.id).data?.items ?? [];
@@ -29,25 +28,25 @@ function useOther({ tenant, cvlan }: ChainProps, other: string): string {
 
 export function NodeChain(props: ChainProps) {
   const { tenant, node } = props;
-  const asked = chainAsked(useRoute());
+  const asked = chainParams(useRoute());
   const other = useOther(props, asked.other);
   const [from, to] = asked.end === "from" ? [other, node.id] : [node.id, other];
   const { data, error, refetch, isPlaceholderData } = useChain(tenant.id, { from, to, port: asked.port });
   const chain = data?.items[0];
-  // An old answer would look like a new one.
+  // A stale result would look current.
   const shown = asked.other && !error ? chain : undefined;
   return (
     <section aria-label="Connectivity check" className="@container border-b px-4 py-3">
       <ChainQuestion {...props} other={isPlaceholderData ? undefined : chain?.[asked.end]} />
-      {asked.other && !chain && !error && <Waiting rows={2} />}
+      {asked.other && !chain && !error && <Skeleton rows={2} />}
       {error && (
         <div className="mt-3 max-w-xl">
           <ProblemBox error={error} onRetry={() => void refetch()} />
         </div>
       )}
-      {/* Screen readers tell of changes in what was there before. */}
+      {/* A live region must exist before its content changes. */}
       <div role="status">{shown && <Verdict chain={shown} />}</div>
-      {shown && <ChainPicture tenant={tenant} chain={shown} port={asked.port} here={node.id} />}
+      {shown && <ChainDiagram tenant={tenant} chain={shown} port={asked.port} here={node.id} />}
     </section>
   );
 }

@@ -32,7 +32,10 @@ function ignoreMissing(error: unknown): void {
   if (problemOf(error).status !== 404) throw error;
 }
 
-/** Reads again after each round, because a user may create keys meanwhile. One refusal does not spare the other items. */
+/**
+ * Refetches after each round, because a user may create keys meanwhile. One failure does not stop the other
+ * revocations.
+ */
 async function revokeCreated(path: string, reason: string): Promise<void> {
   for (let round = 0; round < ROUNDS_MAX; round += 1) {
     const left = revocable((await consequencesRead(path)).items);
@@ -63,7 +66,7 @@ async function revokeCreated(path: string, reason: string): Promise<void> {
 
 /** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. Can be repeated. */
 export async function deleteWithCreated(path: string, reason: string): Promise<void> {
-  // A view that is down must not keep a leaked credential alive.
+  // An unavailable SQL view must not block the revocation of a leaked credential.
   const { isCaller } = await consequencesRead(path).catch(() => EMPTY);
   // A caller can revoke nothing after its own deletion.
   if (isCaller) await revokeCreated(path, reason);

@@ -13,7 +13,7 @@ export const cvlansOf = (tenantId: string) => ({
     listRead(`/tenants/${segment(tenantId)}/cvlans`, {}, CVLAN, CVLANS_MAX, signal),
 });
 
-/** The CVLANs of a tenant; "" asks for none. */
+/** An empty tenant id disables the query. */
 export const useCvlans = (tenantId: string) =>
   useQuery({
     ...cvlansOf(tenantId),

@@ -28,7 +28,7 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
       onSubmit={async () => {
         const range = { none: "", auto: "auto", own: ipv6Cidr.trim() }[ipv6];
         const cvlan = await cvlanCreate(tenant.id, { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range }, keys);
-        // Without events, as for some roles, the page would not know the new CVLAN yet.
+        // Roles without the event stream would not see the new CVLAN yet.
         await client.invalidateQueries({ queryKey: ["cvlans", tenant.id] });
         onClose();
         routeGo(routeHref(tenant.slug, cvlan.name || name));

@@ -13,7 +13,7 @@ import { gatewaySet, gatewayUnset, useGateway } from "../gateway";
 import { mayManageNetworks, mayReadCluster } from "../user/model";
 import { useVrouters } from "../vrouter/api";
 
-/** Vrouters that play a gateway: the second takes over when the first fails. */
+/** The active vrouter and its standby. */
 const VROUTERS_MAX = 2;
 
 interface GatewayProps {
@@ -21,7 +21,7 @@ interface GatewayProps {
   user: User;
 }
 
-/** The gateway of a CVLAN, among its facts. The list of ways says how it is. */
+/** The gateway's settings. `PathList` shows its state. */
 export function GatewayFact({ cvlan, user }: GatewayProps) {
   const { data, error } = useGateway(cvlan);
   const mayWrite = mayManageNetworks(user);
@@ -65,7 +65,6 @@ export function GatewayFact({ cvlan, user }: GatewayProps) {
 }
 
 interface SetProps extends GatewayProps {
-  /** The gateway that the CVLAN has now. */
   gateway: Gateway | undefined;
   onClose: () => void;
 }

@@ -36,5 +36,5 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
   return items;
 };
 
-/** The largest first: it is what most people mean if they name none. */
+/** Largest first: it is the default choice in dialogs. */
 export const cvlansBySize = (cvlans: readonly Cvlan[]): Cvlan[] => cvlans.toSorted((a, b) => b.nodeCount - a.nodeCount);

@@ -3,28 +3,28 @@ import type { Cvlan, Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Commands } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
-import { Empty, Waiting } from "../../kit/panel";
-import { StateMark, TONE_TEXT, toneCalls } from "../../kit/state";
+import { Empty, Skeleton } from "../../kit/panel";
+import { StateMark, TONE_TEXT, toneNeedsAttention } from "../../kit/state";
 import { count, plural } from "../../lib/format";
 import { routeHref } from "../../lib/route";
-import { useWays } from "../network/api";
-import { type Ways, waysOfNetwork, waysWorst } from "../network/ways";
+import { usePaths } from "../network/api";
+import { type Paths, pathsOfNetwork, worstPath } from "../network/paths";
 import type { SectionProps } from "../noun";
 import { mayManageNetworks } from "../user/model";
 import { useCvlans } from "./api";
 import { CvlanCreateDialog } from "./dialogs";
 
-/** A longer list has a field to search it. */
+/** A longer list has a search field. */
 const FIND_ABOVE = 10;
-/** Lines drawn. A search finds the others. */
+/** Maximum number of rendered rows. */
 const SHOWN_MAX = 200;
 
-/** The networks of a tenant, each with the way that needs somebody most. */
+/** Lists the networks, each with its most severe path problem. */
 export function CvlanSection({ tenant }: SectionProps) {
   const { data } = useCvlans(tenant.id);
-  const ways = useWays(tenant.id);
+  const paths = usePaths(tenant.id);
   const [text, setText] = useState("");
-  if (!data) return <Waiting />;
+  if (!data) return <Skeleton />;
   const found = data.items
     .filter(({ name, ipv4Cidr, ipv6Cidr }) => `${name} ${ipv4Cidr} ${ipv6Cidr}`.includes(text.trim().toLowerCase()))
     .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
@@ -42,7 +42,7 @@ export function CvlanSection({ tenant }: SectionProps) {
       )}
       <ul className="divide-y divide-line/60">
         {found.slice(0, SHOWN_MAX).map((cvlan) => (
-          <NetworkLine key={cvlan.id} tenant={tenant.slug} cvlan={cvlan} ways={waysOfNetwork(ways, cvlan.id)} />
+          <NetworkLine key={cvlan.id} tenant={tenant.slug} cvlan={cvlan} paths={pathsOfNetwork(paths, cvlan.id)} />
         ))}
       </ul>
       {found.length > SHOWN_MAX && (
@@ -53,16 +53,16 @@ export function CvlanSection({ tenant }: SectionProps) {
   );
 }
 
-function NetworkLine({ tenant, cvlan, ways }: { tenant: string; cvlan: Cvlan; ways: Ways }) {
+function NetworkLine({ tenant, cvlan, paths }: { tenant: string; cvlan: Cvlan; paths: Paths }) {
   const { name, ipv4Cidr, ipv6Cidr, nodeCount } = cvlan;
-  const worst = waysWorst(ways);
-  // What works is worth a line only for the gateway, on which all devices depend.
-  const said = worst && toneCalls(worst.tone) ? worst : ways.ins[0];
-  const tone = said?.tone ?? "ok";
+  const worst = worstPath(paths);
+  // Without a problem, show the gateway, on which all devices depend.
+  const summary = worst && toneNeedsAttention(worst.tone) ? worst : paths.ingress[0];
+  const tone = summary?.tone ?? "ok";
   return (
     <li className="relative grid min-h-11 items-center gap-x-4 py-1.5 hover:bg-raised/60 @min-[48rem]:grid-cols-[minmax(8rem,16rem)_12rem_7rem_minmax(0,1fr)]">
       <span className="flex min-w-0 items-center gap-2.5">
-        {said ? <StateMark tone={tone} /> : <span className="w-3.5 shrink-0" />}
+        {summary ? <StateMark tone={tone} /> : <span className="w-3.5 shrink-0" />}
         <a href={routeHref(tenant, name)} className="min-w-0 font-medium wrap-anywhere after:absolute after:inset-0">
           {name}
         </a>
@@ -73,7 +73,7 @@ function NetworkLine({ tenant, cvlan, ways }: { tenant: string; cvlan: Cvlan; wa
       </span>
       <span className="num text-muted @max-[48rem]:pl-6">{plural(nodeCount, "machine")}</span>
       <span className={`min-w-0 @max-[48rem]:pl-6 ${TONE_TEXT[tone]}`}>
-        {said && `${said.name || said.place}: ${said.text}.`}
+        {summary && `${summary.name || summary.target}: ${summary.text}.`}
       </span>
     </li>
   );
@@ -82,11 +82,9 @@ function NetworkLine({ tenant, cvlan, ways }: { tenant: string; cvlan: Cvlan; wa
 interface NoneProps {
   user: User;
   tenant: Tenant;
-  /** As in `Empty`. */
   alone?: boolean;
 }
 
-/** Stands for the machines, and for the networks, of a tenant that has no network. */
 export function NetworkNone({ user, tenant, alone = false }: NoneProps) {
   return (
     <Empty alone={alone} title={`${tenant.slug} has no network yet`}>
@@ -109,7 +107,7 @@ export function NetworkNone({ user, tenant, alone = false }: NoneProps) {
 
 export const CvlanCreateButton = ({ tenant }: { tenant: Tenant }) => (
   <Button
-    look="solid"
+    variant="solid"
     icon="plus"
     onClick={() => dialogOpen((close) => <CvlanCreateDialog tenant={tenant} onClose={close} />)}
   >

@@ -1,7 +1,7 @@
 /** Displays the sentence that the controller sends with an event. */
 import type { LogEvent } from "../../api/types";
 import type { SentencePart } from "../../gen/cvlan/v1/sentence";
-import { thingHref } from "./place";
+import { thingHref } from "./links";
 
 /** Machines and the cluster act by themselves, so only users and API keys are shown as actors. */
 function actorOf({ sentence }: LogEvent): SentencePart | undefined {

@@ -10,13 +10,13 @@ import { EVENTS_MAX } from "../../live/events";
 import { eventSeq } from "../../live/fold";
 import { live, olderLoad } from "../../live/live";
 import { eventNoun } from "../registry";
-import { jsonPieces } from "./json";
-import { NEWS_MS } from "./news";
+import { RECENT_MS } from "./announcer";
+import { jsonTokens } from "./json";
 import { EventSentence, sentenceText } from "./sentence";
 
-/** Lines drawn at first, and per "older". */
+/** Rows shown at first, and added by each "Load older events". */
 const SHOWN_STEP = 200;
-/** Pixels. A reader who has scrolled further reads older events, and the list stays where it is. */
+/** Beyond this scroll offset, the list stops following new events. */
 const AT_TOP_PX = 24;
 
 interface Line {
@@ -48,11 +48,10 @@ function lineMatches({ event, seq }: Line, words: readonly string[]): boolean {
 interface TimelineProps {
   /** Only the events of this tenant. */
   tenant: Tenant | undefined;
-  /** Each event has these words. */
+  /** The filter: an event must contain every word. */
   text: string;
 }
 
-/** The events of the log as sentences, the newest first. */
 export function Timeline({ tenant, text }: TimelineProps) {
   const { events, from, link } = useStore(live, (value) => value);
   const names = useStore(directoryVersion, (version) => version);
@@ -74,18 +73,18 @@ export function Timeline({ tenant, text }: TimelineProps) {
     return found;
   }, [events, names, scope, asked, shown]);
 
-  const { scroller, following, news, toTop } = useFollow(events);
+  const { scroller, following, unseen, toTop } = useFollow(events);
   const toggle = useCallback((seq: number) => setOpen((before) => (before === seq ? undefined : seq)), []);
   return (
     <div className="relative min-h-0 flex-1">
-      {!following && news > 0 && (
+      {!following && unseen > 0 && (
         <Button
-          look="solid"
+          variant="solid"
           icon="up"
           className="absolute top-2 left-1/2 z-10 h-7 -translate-x-1/2 rounded-full text-xs shadow-lg"
           onClick={toTop}
         >
-          {plural(news, "new event")}
+          {plural(unseen, "new event")}
         </Button>
       )}
       <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Timeline, newest first">
@@ -128,12 +127,12 @@ function useFollow(events: readonly LogEvent[]) {
     element.addEventListener("scroll", moved, { passive: true });
     return () => element.removeEventListener("scroll", moved);
   }, [newest]);
-  // biome-ignore lint/correctness/useExhaustiveDependencies: to the top again with each new event
+  // biome-ignore lint/correctness/useExhaustiveDependencies: scrolls to the top on each new event
   useEffect(() => {
     if (leftAt === undefined) scroller.current?.scrollTo({ top: 0 });
   }, [newest, leftAt]);
-  const news = leftAt === undefined ? 0 : events.filter((event) => eventSeq(event) > leftAt).length;
-  return { scroller, following: leftAt === undefined, news, toTop: () => scroller.current?.scrollTo({ top: 0 }) };
+  const unseen = leftAt === undefined ? 0 : events.filter((event) => eventSeq(event) > leftAt).length;
+  return { scroller, following: leftAt === undefined, unseen, toTop: () => scroller.current?.scrollTo({ top: 0 }) };
 }
 
 interface LinesProps {
@@ -181,7 +180,7 @@ const EventLine = memo(function EventLine({ event, seq, open, onToggle, showTena
   const tone = event.sentence?.tone ?? "change";
   // Links and the tenant come from the directory.
   useStore(directoryVersion, (version) => version);
-  const fresh = event.time !== undefined && Date.now() - Date.parse(event.time) < NEWS_MS;
+  const fresh = event.time !== undefined && Date.now() - Date.parse(event.time) < RECENT_MS;
   const tenant = showTenant && event.tenantId ? nameOf(event.tenantId) : "";
   return (
     <article className={`border-b border-line/60 ${fresh ? "arrive" : ""}`}>
@@ -219,9 +218,8 @@ const EventLine = memo(function EventLine({ event, seq, open, onToggle, showTena
   );
 });
 
-const PIECES = { key: "text-accent", text: "text-ok", other: "text-warn", plain: "text-muted" } as const;
+const TOKEN_CLASSES = { key: "text-accent", text: "text-ok", other: "text-warn", plain: "text-muted" } as const;
 
-/** The event as the API gives it. */
 function EventJson({ event }: { event: LogEvent }) {
   const json = JSON.stringify(event, null, 2);
   return (
@@ -231,9 +229,9 @@ function EventJson({ event }: { event: LogEvent }) {
         tabIndex={0}
         className="mono max-h-80 overflow-auto p-2.5 text-xs leading-relaxed break-all whitespace-pre-wrap"
       >
-        {jsonPieces(json).map(({ kind, text }, at) => (
-          // biome-ignore lint/suspicious/noArrayIndexKey: pieces of a text that does not change
-          <bdi key={at} className={PIECES[kind]}>
+        {jsonTokens(json).map(({ kind, text }, at) => (
+          // biome-ignore lint/suspicious/noArrayIndexKey: the tokens never change
+          <bdi key={at} className={TOKEN_CLASSES[kind]}>
             {text}
           </bdi>
         ))}
@@ -256,7 +254,6 @@ interface TailProps {
   onMore: () => void;
 }
 
-/** The end of the list: older events, or the beginning of the log. */
 function Tail({ empty, asked, begun, hidden, full, onMore }: TailProps) {
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
@@ -278,7 +275,7 @@ function Tail({ empty, asked, begun, hidden, full, onMore }: TailProps) {
       {empty && <p>{asked ? "No loaded event matches." : begun ? NOTHING : "No events in the loaded range."}</p>}
       <ProblemBox error={error} />
       {hidden || !end ? (
-        <Button look="quiet" className="text-xs" disabled={busy} onClick={() => void more()}>
+        <Button variant="quiet" className="text-xs" disabled={busy} onClick={() => void more()}>
           {busy ? "Loading…" : "Load older events"}
         </Button>
       ) : (

@@ -9,13 +9,13 @@ import { Timeline } from "./timeline";
 
 interface ViewProps {
   user: User;
-  /** Undefined: the changes of the whole cluster. */
+  /** Undefined for the events of all tenants. */
   tenant?: Tenant;
   route: Route;
 }
 
-/** What happened, as sentences. The words that filter them stand in the address. */
-export function ChangesView({ user, tenant, route }: ViewProps) {
+/** The filter is stored in the URL. */
+export function EventsView({ user, tenant, route }: ViewProps) {
   const [first, second] = tenant ? [tenant.slug, ROUTE_EVENTS] : [ROUTE_EVENTS, ""];
   const write = (q: string) => routeGo(routeHref(first, second, "", { q }), true);
   const [text, setText] = useTyped(route, new URLSearchParams(route.query).get("q") ?? "", write);
@@ -44,7 +44,6 @@ export function ChangesView({ user, tenant, route }: ViewProps) {
   );
 }
 
-/** The changes of the tenant lead to those of the whole cluster, and the menu leads back. */
 const Scope = () => (
   <a href={routeHref(ROUTE_EVENTS)} className="font-medium text-accent hover:underline touch:py-2.5">
     Events of all tenants

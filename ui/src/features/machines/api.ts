@@ -12,33 +12,33 @@ import { useRoutes } from "../route";
 import { useTokens } from "../token/api";
 import { useRefusals } from "../token/refusals";
 import { useUsers } from "../user/api";
-import { mayReadPeople } from "../user/model";
+import { mayReadUsers } from "../user/model";
 import { type Machine, machinesOf, type Sources, versionNewest } from "./model";
 
-/** How often routes are read on pages that do not list them. */
+/** Poll interval on pages that do not list routes. */
 export const ROUTES_MS = 30_000;
 
-/** Which nodes to read, of a tenant with more than the page holds. */
-export interface Asked {
+/** The server-side filter for a tenant that is too large to load completely. */
+export interface ServerFilter {
   cvlanId: string;
   text: string;
 }
-const ALL: Asked = { cvlanId: "", text: "" };
+const ALL: ServerFilter = { cvlanId: "", text: "" };
 const NONE: readonly never[] = [];
 
-/** `names` is the version of the directory: owners are known by it. */
-const machinesKept = remember(
+/** `names` is the directory's version, so that owner names are refreshed. */
+const cachedMachines = remember(
   ({ nowMs, names: _, ...sources }: Sources & { nowMs: number; names: number }, last: Machine[] | undefined) =>
     machinesOf(sources, (id) => (nounOf(id) ? nameOf(id) : ""), nowMs, last),
 );
 
-/** The machines of all networks of a tenant, for the menu and for the page. */
-export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Asked = ALL) {
+/** The machines of all networks of a tenant. */
+export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: ServerFilter = ALL) {
   const id = tenant?.id ?? "";
   const query = useNodes(id, cvlanId, text);
   const session = useSession();
-  // The directory learns the names of the owners from them.
-  useUsers(id, id !== "" && session.state === "in" && mayReadPeople(session.user, id));
+  // Loads the owners' names into the directory.
+  useUsers(id, id !== "" && session.state === "in" && mayReadUsers(session.user, id));
   const sources = {
     cvlans: useCvlans(id).data?.items ?? NONE,
     tokens: useTokens(id).data?.items ?? NONE,
@@ -49,10 +49,10 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Asked
     nowMs: useMinute(),
   };
   const nodes = query.data?.items;
-  return { query, machines: nodes && machinesKept({ nodes, ...sources }) };
+  return { query, machines: nodes && cachedMachines({ nodes, ...sources }) };
 }
 
-/** The newest version, if one of these machines runs an older one. */
+/** The newest version, or "" if no machine is outdated. */
 export function useVersionNewest(machines: readonly Machine[]): string {
   const controller = useStore(controllerVersion, (version) => version);
   return useMemo(() => versionNewest(machines, controller), [machines, controller]);

@@ -1,11 +1,11 @@
-/** A change of many machines: the controller changes all of them, or none. */
+/** Atomic bulk changes of machines. */
 import { request } from "../../api/session";
 import type { Node } from "../../api/types";
 import type { GroupUpdateRequest } from "../../gen/cvlan/v1/group";
 import type { NodeBulkChangeRequest } from "../../gen/cvlan/v1/node";
 import { segment } from "../../live/list";
 
-/** Machines that a change may have, and members that a group may have. */
+/** The controller's limit for one bulk change, and for the members of a group. */
 export const CHANGED_MAX = 10_000;
 /** New members of a group in one request. */
 export const GROUPED_MAX = 1_000;
@@ -18,7 +18,7 @@ export type Change =
   | { what: "delete" };
 
 interface ChangeRequest {
-  /** Below that of the tenant. */
+  /** Relative to the tenant's path. */
   path: string;
   body: Partial<NodeBulkChangeRequest> | Partial<GroupUpdateRequest>;
 }
@@ -28,7 +28,7 @@ function bodyOf(change: Exclude<Change, { what: "group" }>): Partial<NodeBulkCha
   return change.what === "status" ? { status: change.status } : { delete: true };
 }
 
-/** The requests that make a change, in their order. A single one, except for many new members of a group. */
+/** Returns a single request, except for group additions, which are batched. */
 export function changeRequests(change: Change, ids: readonly string[]): ChangeRequest[] {
   if (change.what !== "group") return [{ path: "nodes", body: { nodes: [...ids], ...bodyOf(change) } }];
   const path = `groups/${segment(change.groupId)}`;

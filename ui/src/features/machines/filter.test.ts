@@ -19,13 +19,13 @@ describe("a filter", () => {
     expect(filterParse(text).problem).toBe(problem);
   });
 
-  it("finds a machine that has gone since the page's clock moved", () => {
+  it("matches a machine that went offline after the last clock tick", () => {
     const facts = { ...(cases.machines.laptop as Facts), offSinceMs: cases.nowMs + 40_000 };
     expect(filterHolds(filterParse("off"), facts, cases.nowMs)).toBe(true);
     expect(filterHolds(filterParse("off 1 minute"), facts, cases.nowMs)).toBe(false);
   });
 
-  it("goes on with the words that it understands", () => {
+  it("applies the valid terms of an invalid filter", () => {
     expect(found("tag eu off 30")).toBe("web laptop");
   });
 });

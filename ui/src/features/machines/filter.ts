@@ -1,5 +1,5 @@
 /**
- * The words that filter machines, for people: `web not tag lab off 30 days`. All of them have to hold. Pure.
+ * The machine filter: `web not tag lab off 30 days`. All terms must match. Pure.
  * filter.cases.json has the examples; another program that takes these words should pass them, too.
  *
  *   filter  = { [ "not" ] term }
@@ -15,7 +15,7 @@
  * A word in quotation marks is a TEXT, also if it is one of the words above.
  */
 
-/** What a filter knows of a machine. Texts are in small letters. */
+/** The filterable fields of a machine, in lower case. */
 export interface Facts {
   /** The fields of which any part matches a plain word. */
   text: string;
@@ -27,7 +27,7 @@ export interface Facts {
   owner: string;
   system: string;
   state: string;
-  /** How it reaches others. */
+  /** Its paths to peers. */
   ways: readonly string[];
   version: string;
   /** It needs attention. */
@@ -37,7 +37,7 @@ export interface Facts {
 }
 
 export interface Term {
-  /** What it looks at; `text` for a plain word. */
+  /** The filtered field; `text` for a plain word. */
   field: string;
   value: string;
   not: boolean;
@@ -74,19 +74,19 @@ export function versionCompare(a: string, b: string): number {
   return 0;
 }
 
-/** 0.9 stands for 0.9.2, too. */
+/** 0.9 also matches 0.9.2. */
 const isVersion = (version: string, wanted: string) => numbersOf(wanted).every((n, at) => n === numbersOf(version)[at]);
 
 type Holds = Term["holds"];
 
 /** The words that are left to read. */
 interface Words {
-  /** In small letters. */
+  /** In lower case. */
   next(): string | undefined;
   take(): string;
 }
 
-/** What a field's words mean, or a sentence that says what is missing. */
+/** Parses a field's value. Returns a string for an error. */
 type Read = (words: Words) => { value: string; holds: Holds } | string;
 
 /** A field with names, of which one has to fit. */
@@ -114,7 +114,7 @@ const version: Read = (words) => {
 };
 
 const off: Read = (words) => {
-  // The page's clock moves once a minute, so a machine may have gone after `nowMs`.
+  // The clock ticks once a minute, so a machine may have gone offline after `nowMs`.
   const isOff = ({ offSinceMs }: Facts, nowMs: number, atLeastMs: number) =>
     offSinceMs !== undefined && Math.max(0, nowMs - offSinceMs) >= atLeastMs;
   const [, digits, joined] = /^(\d+)([a-z]*)$/.exec(words.next() ?? "") ?? [];

@@ -10,11 +10,10 @@ import { mayManageNetworks } from "../user/model";
 interface FirstProps {
   user: User;
   tenant: Tenant;
-  /** Networks without a machine; the first one is offered. */
+  /** The first network is the default. */
   cvlans: readonly Cvlan[];
 }
 
-/** Stands for an empty list of machines. */
 export function FirstMachine({ user, tenant, cvlans }: FirstProps) {
   const [cvlan] = cvlans;
   if (!cvlan) return null;
@@ -38,7 +37,7 @@ export function FirstMachine({ user, tenant, cvlans }: FirstProps) {
       />
       <div className="flex flex-wrap gap-2">
         <Button
-          look="solid"
+          variant="solid"
           icon="key"
           onClick={() =>
             dialogOpen((close) => <TokenCreateDialog tenant={tenant} cvlanId={cvlan.id} onClose={close} />)

@@ -3,7 +3,7 @@ import type { Node, Refusal } from "../../api/types";
 import { CVLAN } from "../cvlan/model";
 import { NODE } from "../node/model";
 import { REFUSAL, TOKEN } from "../token/model";
-import { groupsOf, rowPlace, rowsWithin, WIDE } from "./layout";
+import { groupsOf, rowBounds, rowsWithin, WIDE } from "./layout";
 import { machinesOf, machinesSort, machinesSplit, type Sources, sortParse, sortText, versionNewest } from "./model";
 
 const NOW = Date.parse("2026-12-22T12:00:00Z");
@@ -44,7 +44,7 @@ const machines = machinesOf(sources, (id) => `name of ${id}`, NOW);
 const names = (all: readonly { name: string }[]) => all.map(({ name }) => name).join(" ");
 
 describe("the list of machines", () => {
-  it("has refused machines, as long as they have not joined and it was today", () => {
+  it("lists machines that were refused today and have not joined since", () => {
     expect(names(machines)).toBe("late web-10 web-2 router printer");
     expect(machines[0]).toMatchObject({
       network: "office",
@@ -52,7 +52,7 @@ describe("the list of machines", () => {
     });
   });
 
-  it("has those that need somebody first, the worst first", () => {
+  it("lists machines that need attention first, by severity", () => {
     const { needs, others } = machinesSplit(machinesSort(machines, sortParse("")));
     expect([names(needs), names(others)]).toEqual(["router late", "printer web-2 web-10"]);
   });
@@ -80,20 +80,20 @@ describe("the list of machines", () => {
   });
 });
 
-describe("the rows in sight", () => {
+describe("the visible rows", () => {
   const [needs, others] = groupsOf(2, 5_000, WIDE);
-  it("are few of many, and each is at its place", () => {
+  it("are a small window with correct offsets", () => {
     expect(needs).toMatchObject({ index: 0, top: 60, rowHeight: 58 });
     expect(others).toMatchObject({ index: 2, top: 206, rowHeight: 34 });
     expect(rowsWithin(needs, { from: -340, to: 1_020 })).toEqual({ first: 0, last: 2 });
     expect(rowsWithin(others, { from: -340, to: 1_020 })).toEqual({ first: 0, last: 24 });
     expect(rowsWithin(others, { from: 3_606, to: 3_640 })).toEqual({ first: 100, last: 101 });
     expect(rowsWithin(needs, { from: 3_606, to: 3_640 })).toEqual({ first: 2, last: 2 });
-    expect(rowPlace([needs, others], 102)).toEqual({ top: 3_606, height: 34 });
-    expect(rowPlace([needs, others], 5_002)).toBeUndefined();
+    expect(rowBounds([needs, others], 102)).toEqual({ top: 3_606, height: 34 });
+    expect(rowBounds([needs, others], 5_002)).toBeUndefined();
   });
 
-  it("have no titles if nothing needs anybody", () => {
+  it("have no titles if nothing needs attention", () => {
     expect(groupsOf(0, 3, WIDE)[1]).toMatchObject({ index: 0, top: 30 });
   });
 });

@@ -6,7 +6,7 @@ import { toneCompare } from "../../kit/state";
 import { naturalCompare, versionShort } from "../../lib/format";
 import { inOrder } from "../../live/fold";
 import { nodeTextsLine } from "../node/fields";
-import { type Condition, isDevice, type Loss, nodeCondition, nodeWays } from "../node/state";
+import { type Condition, isDevice, type Loss, nodeCondition, nodePaths } from "../node/state";
 import { refusalsOf } from "../token/model";
 import { type Facts, versionCompare } from "./filter";
 
@@ -15,7 +15,6 @@ export interface Machine {
   name: string;
   /** Undefined for a machine that was refused. */
   node: Node | undefined;
-  /** The name of its CVLAN. */
   network: string;
   owner: string;
   address: string;
@@ -24,12 +23,11 @@ export interface Machine {
   /** When it was last connected, or refused. */
   seenAt: string | undefined;
   condition: Condition;
-  /** What others cannot reach while it is off. */
+  /** What is unreachable while it is offline. */
   losses: readonly Loss[] | undefined;
   facts: Facts;
 }
 
-/** What the rows are made of. */
 export interface Sources {
   nodes: readonly Node[];
   cvlans: readonly Cvlan[];
@@ -39,7 +37,7 @@ export interface Sources {
   gateways: readonly Gateway[];
 }
 
-/** A refused machine that does not come again is no trouble after a day. */
+/** A refused machine is listed for one day after its last attempt. */
 const REFUSED_MS = 24 * 60 * 60 * 1_000;
 
 function lossesOf({ routes, gateways }: Sources): Map<string, Loss[]> {
@@ -56,7 +54,7 @@ function lossesOf({ routes, gateways }: Sources): Map<string, Loss[]> {
 
 let lastParsed = { time: "", ms: 0 };
 
-/** Milliseconds since 1970. Neighbours in a long list often have the same time, and reading one is slow. */
+/** Date.parse is slow, and adjacent rows often have the same timestamp. */
 function timeMs(time: string): number {
   if (time !== lastParsed.time) lastParsed = { time, ms: Date.parse(time) };
   return lastParsed.ms;
@@ -69,7 +67,7 @@ function machineOf(node: Node, network: string, owner: string, losses: readonly 
   const written = `${hostname} ${nodeTextsLine(node)}`.toLowerCase();
   const text = `${name} ${ipv4} ${written}`;
   const since = state === "offline" ? (lastSeenAt ?? createdAt) : undefined;
-  // Without a spread, which would take most of the time.
+  // An object spread here would dominate the run time.
   return {
     id,
     name,
@@ -91,7 +89,7 @@ function machineOf(node: Node, network: string, owner: string, losses: readonly 
       owner,
       state,
       version: agentVersion,
-      ways: nodeWays(node),
+      ways: nodePaths(node),
       system: os.toLowerCase(),
       trouble: node.attention !== "",
       offSinceMs: since ? timeMs(since) : undefined,
@@ -115,7 +113,7 @@ function refusedOf(refusal: Refusal, network: string): Machine {
   };
 }
 
-/** Refusals of late, without machines that have joined since. */
+/** Recent refusals, except those of machines that have joined since. */
 function refusalsOpen({ refusals, nodes }: Sources, nowMs: number): Refusal[] {
   if (refusals.length === 0) return [];
   const joined = new Map<string, number>();
@@ -128,7 +126,7 @@ function refusalsOpen({ refusals, nodes }: Sources, nowMs: number): Refusal[] {
   });
 }
 
-/** `before` are the machines of an earlier state. Those that are as they were stay the same objects. */
+/** Unchanged machines keep their object from `before`. */
 export function machinesOf(
   sources: Sources,
   nameOf: (id: string) => string,
@@ -162,7 +160,7 @@ export interface Sort {
   descending: boolean;
 }
 
-/** As the address has it: `seen`, or `-seen` for descending. */
+/** Parses the URL parameter: `seen`, or `-seen` for descending. */
 export function sortParse(text: string): Sort {
   const key = SORT_KEYS.find((each) => each === text.replace("-", "")) ?? "name";
   return { key, descending: text.startsWith("-") };
@@ -177,13 +175,13 @@ const COMPARES: Readonly<Record<SortKey, (a: Machine, b: Machine) => number>> = 
   network: (a, b) => naturalCompare(a.network, b.network),
   address: (a, b) => naturalCompare(a.address, b.address),
   version: (a, b) => naturalCompare(a.version, b.version),
-  // The last to go first; those that are connected before all others.
+  // Online machines first, then the most recently seen.
   seen: (a, b) => textCompare(seenRank(b), seenRank(a)),
 };
 
 const textCompare = (a: string, b: string) => (a < b ? -1 : a > b ? 1 : 0);
 
-/** Sorts behind all times if it is connected, and before them if it never was. */
+/** Sorts after all timestamps if the machine is online, and before them if it was never seen. */
 const seenRank = ({ seenAt, node }: Machine) => seenAt ?? (node?.online ? "~" : "");
 
 function inLastOrder(machines: readonly Machine[], last: readonly Machine[]): Machine[] {
@@ -193,10 +191,7 @@ function inLastOrder(machines: readonly Machine[], last: readonly Machine[]): Ma
   return [...kept, ...others];
 }
 
-/**
- * Sorted, names breaking ties. `last` is how other machines were sorted: a long list of which few have changed is sorted
- * quickly if it begins in that order.
- */
+/** Breaks ties by name. Starting from the previous order, `last`, makes sorting a mostly unchanged list fast. */
 export function machinesSort(
   machines: readonly Machine[],
   { key, descending }: Sort,
@@ -207,21 +202,21 @@ export function machinesSort(
   return inLastOrder(machines, last).sort((a, b) => sign * compare(a, b) || naturalCompare(a.name, b.name));
 }
 
-/** Machines that need somebody, the worst first, and all others. */
+/** Separates the machines that need attention, and sorts them by severity. */
 export function machinesSplit(machines: readonly Machine[]): { needs: Machine[]; others: Machine[] } {
   const [needs, others]: [Machine[], Machine[]] = [[], []];
   for (const machine of machines) (machine.facts.trouble ? needs : others).push(machine);
   return { needs: needs.sort((a, b) => toneCompare(a.condition.tone, b.condition.tone)), others };
 }
 
-/** Without those that were refused. */
+/** Excludes refused machines. */
 export function machinesCount(machines: readonly Machine[]): number {
   let total = 0;
   for (const { node } of machines) if (node) total += 1;
   return total;
 }
 
-/** Of the machines that have an agent: how many there are, and how many of them reach others. */
+/** Counts the enabled agents, and those of them that pass traffic. */
 export function machinesWorking(machines: readonly Machine[]): { connected: number; working: number } {
   const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status !== "disabled");
   const working = connected.filter(({ condition: { tone } }) => tone === "ok" || tone === "warn");

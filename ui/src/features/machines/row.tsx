@@ -5,50 +5,48 @@ import { Tags } from "../../kit/tags";
 import { age, timeFull } from "../../lib/format";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { nodeTextsLine } from "../node/fields";
-import { conditionWords, wayWords } from "../node/state";
+import { conditionWords, pathText } from "../node/state";
 import { versionCompare } from "./filter";
 import type { Machine } from "./model";
 
-export type ColumnName = "name" | "state" | "owner" | "network" | "address" | "tags" | "way" | "system" | "seen";
+export type ColumnName = "name" | "state" | "owner" | "network" | "address" | "tags" | "path" | "system" | "seen";
 
-/** What may be missing in a column. */
+/** Columns that are hidden if no machine has a value. */
 const VALUES: Readonly<Partial<Record<ColumnName, (machine: Machine) => unknown>>> = {
   owner: ({ owner }) => owner,
   tags: ({ facts }) => facts.tags.length > 0,
-  way: ({ facts }) => facts.ways.length > 0,
+  path: ({ facts }) => facts.ways.length > 0,
   seen: ({ seenAt, node }) => seenAt ?? node?.online,
 };
 
-/** Columns in which none of these machines has anything. */
+/** Returns the columns that have no value in any row. */
 export const columnsEmpty = (machines: readonly Machine[]): ColumnName[] =>
   (Object.keys(VALUES) as ColumnName[]).filter((name) => !machines.some((machine) => VALUES[name]?.(machine)));
 
-/** Tags in a row. */
+/** Maximum number of tags in a row. */
 const TAGS_SHOWN = 2;
 
-/** What all rows have in common. */
-export interface Look {
+export interface RowContext {
   tenant: string;
   narrow: boolean;
   now: number;
-  /** Those that there is room for. */
+  /** The columns that fit. */
   columns: readonly ColumnName[];
   newest: string;
-  /** Undefined for a user who may change nothing. */
+  /** Undefined for a read-only user. */
   selected: ReadonlySet<string> | undefined;
 }
 
-/** For a cell over the whole width. A narrow list has two columns. */
-export const columnCount = ({ narrow, columns, selected }: Pick<Look, "narrow" | "columns" | "selected">) =>
+/** A narrow list has two columns. */
+export const columnCount = ({ narrow, columns, selected }: Pick<RowContext, "narrow" | "columns" | "selected">) =>
   narrow ? 2 : columns.length + (selected ? 1 : 0);
 
 interface RowProps {
   machine: Machine;
-  /** Counted over the whole list. */
   index: number;
-  look: Look;
-  /** The remedy stands below the row. */
-  needsHelp: boolean;
+  context: RowContext;
+  /** Shows the remedy below the row. */
+  needsAttention: boolean;
   focusable: boolean;
   isSelected: boolean;
   onSelect: (event: MouseEvent) => void;
@@ -57,23 +55,23 @@ interface RowProps {
 const CELL = "truncate border-b border-line/60 px-2.5 first:pl-3.5";
 
 export function MachineRow(props: RowProps) {
-  const { machine, look, needsHelp, index } = props;
+  const { machine, context, needsAttention, index } = props;
   const remedy = machine.condition.remedies.join("; ");
-  const edge = needsHelp ? "[&>td]:border-b-0" : "";
+  const edge = needsAttention ? "[&>td]:border-b-0" : "";
   return (
     <>
       <tr
         aria-rowindex={index + 1}
-        aria-selected={look.selected && props.isSelected}
-        className={`relative ${look.narrow ? "h-14" : "h-8.5"} ${edge} ${props.isSelected ? "bg-wash" : "hover:bg-raised/60"}`}
+        aria-selected={context.selected && props.isSelected}
+        className={`relative ${context.narrow ? "h-14" : "h-8.5"} ${edge} ${props.isSelected ? "bg-wash" : "hover:bg-raised/60"}`}
       >
-        {look.narrow ? <NarrowCells {...props} /> : <Cells {...props} />}
+        {context.narrow ? <NarrowCells {...props} /> : <Cells {...props} />}
       </tr>
-      {needsHelp && (
-        <tr className={`${look.narrow ? "h-10" : "h-6"} ${props.isSelected ? "bg-wash" : ""}`}>
-          <td colSpan={columnCount(look)} title={remedy} className="border-b border-line/60 px-3.5 pb-1 align-top">
+      {needsAttention && (
+        <tr className={`${context.narrow ? "h-10" : "h-6"} ${props.isSelected ? "bg-wash" : ""}`}>
+          <td colSpan={columnCount(context)} title={remedy} className="border-b border-line/60 px-3.5 pb-1 align-top">
             <bdi
-              className={`text-left text-xs text-muted ${look.narrow ? "line-clamp-2 pl-6" : `block truncate ${look.selected ? "pl-15" : "pl-6"}`}`}
+              className={`text-left text-xs text-muted ${context.narrow ? "line-clamp-2 pl-6" : `block truncate ${context.selected ? "pl-15" : "pl-6"}`}`}
             >
               {remedy}
             </bdi>
@@ -85,7 +83,7 @@ export function MachineRow(props: RowProps) {
 }
 
 /** The name, which opens the machine. A refused machine has no page. */
-function Name({ machine: { name, node, condition, network }, look, index, focusable }: RowProps) {
+function Name({ machine: { name, node, condition, network }, context, index, focusable }: RowProps) {
   const title = [name, node && nodeTextsLine(node)].filter(Boolean).join(": ");
   const shared = { "data-row": index, tabIndex: focusable ? 0 : -1, title };
   return (
@@ -94,7 +92,7 @@ function Name({ machine: { name, node, condition, network }, look, index, focusa
       {node ? (
         <a
           {...shared}
-          href={network ? routeHref(look.tenant, network, name) : routeHref(look.tenant, ROUTE_ANY, node.id)}
+          href={network ? routeHref(context.tenant, network, name) : routeHref(context.tenant, ROUTE_ANY, node.id)}
           aria-label={name}
           className="min-w-0 font-medium after:absolute after:inset-0"
         >
@@ -109,12 +107,12 @@ function Name({ machine: { name, node, condition, network }, look, index, focusa
   );
 }
 
-function Seen({ machine: { node, seenAt }, look: { now } }: RowProps) {
+function Seen({ machine: { node, seenAt }, context: { now } }: RowProps) {
   if (!seenAt) return node?.online ? "now" : "";
   return <span title={timeFull(seenAt)}>{age(seenAt, now)} ago</span>;
 }
 
-const words = ({ machine: { condition, node }, look: { now } }: RowProps): string =>
+const words = ({ machine: { condition, node }, context: { now } }: RowProps): string =>
   node ? conditionWords(condition, node, now) : condition.text;
 
 function NarrowCells(props: RowProps) {
@@ -143,16 +141,16 @@ const CELLS: Readonly<Record<ColumnName, (props: RowProps) => ReactNode>> = {
   network: ({ machine }) => machine.network,
   address: ({ machine }) => machine.address,
   tags: ({ machine }) => <Tags tags={machine.node?.tags ?? []} most={TAGS_SHOWN} />,
-  way: ({ machine }) => machine.node && wayWords(machine.node),
-  system: ({ machine: { system, version }, look }) => <System {...{ system, version, look }} />,
+  path: ({ machine }) => machine.node && pathText(machine.node),
+  system: ({ machine: { system, version }, context }) => <System {...{ system, version, context }} />,
   seen: (props) => <Seen {...props} />,
 };
 
-const LOOKS: Readonly<Partial<Record<ColumnName, string>>> = {
-  ...{ address: "mono", way: "text-muted", system: "text-muted", seen: "num text-right text-muted" },
+const STYLES: Readonly<Partial<Record<ColumnName, string>>> = {
+  ...{ address: "mono", path: "text-muted", system: "text-muted", seen: "num text-right text-muted" },
 };
 
-/** The whole text of a cell that may be cut. */
+/** The tooltip of a cell that may be truncated. */
 const titleOf = (column: ColumnName, props: RowProps): string | undefined => {
   const { network, address, system, node } = props.machine;
   const titles: Partial<Record<ColumnName, string>> = {
@@ -165,12 +163,12 @@ const titleOf = (column: ColumnName, props: RowProps): string | undefined => {
 };
 
 function Cells(props: RowProps) {
-  const { machine, look, isSelected, onSelect } = props;
+  const { machine, context, isSelected, onSelect } = props;
   const { tone } = machine.condition;
-  const looks = { ...LOOKS, state: tone === "ok" ? "text-muted" : `${TONE_TEXT[tone]} font-medium` };
+  const styles = { ...STYLES, state: tone === "ok" ? "text-muted" : `${TONE_TEXT[tone]} font-medium` };
   return (
     <>
-      {look.selected && (
+      {context.selected && (
         <td className={CELL}>
           {machine.node && (
             <input
@@ -185,8 +183,8 @@ function Cells(props: RowProps) {
           )}
         </td>
       )}
-      {look.columns.map((column) => (
-        <td key={column} className={`${CELL} ${looks[column] ?? ""}`} title={titleOf(column, props)}>
+      {context.columns.map((column) => (
+        <td key={column} className={`${CELL} ${styles[column] ?? ""}`} title={titleOf(column, props)}>
           {CELLS[column](props)}
         </td>
       ))}
@@ -194,10 +192,10 @@ function Cells(props: RowProps) {
   );
 }
 
-/** Linux 6.1.0 of Linux 6.1.0-18-amd64. */
+/** Shortens Linux 6.1.0-18-amd64 to Linux 6.1.0. */
 const systemShort = (system: string) => system.replace(/^(\S+ \d+(\.\d+)*)\S*/, "$1");
 
-function System({ system, version, look: { newest } }: { system: string; version: string; look: Look }) {
+function System({ system, version, context: { newest } }: { system: string; version: string; context: RowContext }) {
   const isOld = version !== "" && newest !== "" && versionCompare(version, newest) < 0;
   return (
     <span className="flex">

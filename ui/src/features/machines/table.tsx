@@ -3,37 +3,36 @@ import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { focusIsNowhere, useFocusLost } from "../../lib/focus";
 import { count } from "../../lib/format";
-import { useMinute, useShortcut, useSight, useSize } from "../../lib/hooks";
+import { useMinute, useShortcut, useSize, useVisibleRange } from "../../lib/hooks";
 import { NodeDeleteDialog } from "../node/delete";
-import { type Group, groupsOf, type Heights, NARROW, rowPlace, rowsWithin, WIDE } from "./layout";
+import { type Group, groupsOf, type Heights, NARROW, rowBounds, rowsWithin, WIDE } from "./layout";
 import { type Machine, machinesCount, type Sort, type SortKey, sortParse } from "./model";
-import { type ColumnName, columnCount, type Look, MachineRow } from "./row";
+import { type ColumnName, columnCount, MachineRow, type RowContext } from "./row";
 
 const NARROW_BELOW = 640;
 
 interface TableProps {
-  /** The tenant's slug. */
   tenant: string;
   needs: readonly Machine[];
   others: readonly Machine[];
-  /** As the address has it. */
+  /** As in the URL. */
   sort: string;
   onSort: (sort: Sort) => void;
-  /** Ids; undefined for a user who may change nothing. */
+  /** The selected ids; undefined for a read-only user. */
   selected: ReadonlySet<string> | undefined;
   onSelect: (ids: ReadonlySet<string>) => void;
   /** The newest version, if some machines run an older one. */
   newest: string;
-  /** Columns in which no machine of the tenant has anything. */
+  /** Columns that have no value in any row. */
   empty: readonly ColumnName[];
-  /** The words that were looked for; empty while there is no answer. */
-  sought: string;
+  /** The applied filter; empty while results are loading. */
+  appliedFilter: string;
 }
 
-/** Where the list was when a machine was opened, and which one had the focus: the way back leads there. */
+/** The scroll position and the focused row, restored on return from a machine's page. */
 let left = { href: "", top: 0, row: -1 };
 
-function useScrollKept(scroller: React.RefObject<HTMLElement | null>): void {
+function useScrollRestore(scroller: React.RefObject<HTMLElement | null>): void {
   useEffect(() => {
     const element = scroller.current;
     if (!element) return;
@@ -47,16 +46,21 @@ function useScrollKept(scroller: React.RefObject<HTMLElement | null>): void {
   }, [scroller]);
 }
 
-/** The keyboard's row. A step may lead to a row that is drawn only after the list has scrolled. */
-function useWalk(scroller: React.RefObject<HTMLElement | null>, groups: readonly Group[], head: number, width: number) {
+/** Keyboard navigation. The target row may be rendered only after the list has scrolled. */
+function useRowNavigation(
+  scroller: React.RefObject<HTMLElement | null>,
+  groups: readonly Group[],
+  head: number,
+  width: number,
+) {
   const isBack = left.row >= 0 && left.href === location.hash;
   const [at, setAt] = useState(isBack ? left.row : 0);
   const stepped = useRef(false);
-  /** The user comes back from a machine, and goes on at its row. */
+  /** True on return from a machine's page. */
   const returns = useRef(isBack);
   const total = groups.reduce((sum, group) => sum + group.count, 0);
   useEffect(() => {
-    // The rows are drawn anew once their width is known.
+    // The rows are rendered again once their width is known.
     if (!stepped.current && !(returns.current && width > 0)) return;
     const link = scroller.current?.querySelector<HTMLElement>(`[data-row="${at}"]`);
     if (!link) return;
@@ -66,7 +70,7 @@ function useWalk(scroller: React.RefObject<HTMLElement | null>, groups: readonly
   });
   const step = (by: number) => {
     const next = Math.min(total - 1, Math.max(0, at + by));
-    const [element, place] = [scroller.current, rowPlace(groups, next)];
+    const [element, place] = [scroller.current, rowBounds(groups, next)];
     if (!element || !place) return;
     const bottom = place.top + place.height - element.clientHeight;
     if (place.top - head < element.scrollTop) element.scrollTop = place.top - head;
@@ -74,7 +78,7 @@ function useWalk(scroller: React.RefObject<HTMLElement | null>, groups: readonly
     stepped.current = true;
     setAt(next);
   };
-  /** The row has the focus. */
+  /** Records that a row has the focus. */
   const reach = (row: number) => {
     left = { href: location.hash, top: scroller.current?.scrollTop ?? 0, row };
     setAt(row);
@@ -86,30 +90,30 @@ const STEPS: Readonly<Record<string, number>> = {
   ...{ ArrowDown: 1, ArrowUp: -1, PageDown: 10, PageUp: -10, Home: -Infinity, End: Infinity },
 };
 
-/** Leads the keyboard into the list: to the row where it was last. */
+/** Focuses the row that last had the focus. */
 export function rowFocus(within: Element | null | undefined): void {
   const row = within?.querySelector<HTMLElement>('[data-row][tabindex="0"]') ?? within?.querySelector("[data-row]");
   if (row instanceof HTMLElement) row.focus();
 }
 
-/** The machines. Arrow keys walk, x selects, Enter opens, Delete deletes. */
+/** Arrow keys move, x selects, Enter opens, and Delete deletes. */
 export const MachineTable = memo(function MachineTable(props: TableProps) {
-  const { needs, others, selected, onSelect, sought } = props;
+  const { needs, others, selected, onSelect, appliedFilter } = props;
   const scroller = useRef<HTMLDivElement>(null);
   const { width } = useSize(scroller);
   const narrow = width < NARROW_BELOW;
   const columns = columnsOf(width, props.empty);
   const heights = narrow ? NARROW : WIDE;
   const groups = groupsOf(needs.length, others.length, heights);
-  const { at, reach, step } = useWalk(scroller, groups, heights.head, width);
+  const { at, reach, step } = useRowNavigation(scroller, groups, heights.head, width);
   const last = useRef(0);
-  useScrollKept(scroller);
+  useScrollRestore(scroller);
   useShortcut("ArrowDown", () => rowFocus(scroller.current));
-  // The machine was deleted: the next one takes its place.
+  // After a deletion, focus the next row.
   useFocusLost(scroller, () => rowFocus(scroller.current));
 
   const machineAt = (index: number) => (index < needs.length ? needs[index] : others[index - needs.length]);
-  /** With the Shift key, all rows from the last one on. */
+  /** With Shift, toggles the range from the previously toggled row. */
   const toggle = (index: number, isRange = false) => {
     const machine = machineAt(index);
     if (!selected || !machine?.node) return;
@@ -151,9 +155,9 @@ export const MachineTable = memo(function MachineTable(props: TableProps) {
           <Rows {...{ ...props, narrow, columns, at, heights, scroller, toggle, groups }} />
         </tbody>
       </table>
-      {sought && needs.length + others.length === 0 && (
+      {appliedFilter && needs.length + others.length === 0 && (
         <p className="p-6 text-center text-muted" role="status">
-          No machine matches “{sought}”.
+          No machine matches “{appliedFilter}”.
         </p>
       )}
     </div>
@@ -177,12 +181,12 @@ interface RowsProps extends TableProps {
 }
 
 function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }: RowsProps) {
-  const sight = useSight(scroller);
+  const range = useVisibleRange(scroller);
   const now = useMinute();
-  const look: Look = { ...rest, now };
-  const span = columnCount(look);
+  const context: RowContext = { ...rest, now };
+  const span = columnCount(context);
   const part = (machines: readonly Machine[], group: Group) => {
-    const { first, last } = rowsWithin(group, sight);
+    const { first, last } = rowsWithin(group, range);
     return (
       <>
         <Spacer span={span} height={first * group.rowHeight} />
@@ -191,8 +195,8 @@ function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }:
           return (
             <MachineRow
               key={machine.id}
-              {...{ machine, index, look }}
-              needsHelp={group === groups[0]}
+              {...{ machine, index, context }}
+              needsAttention={group === groups[0]}
               focusable={index === at}
               isSelected={rest.selected?.has(machine.id) ?? false}
               onSelect={(event: MouseEvent) => toggle(index, event.shiftKey)}
@@ -225,7 +229,7 @@ const Title = ({ text, total, span }: { text: string; total: number; span: numbe
   </tr>
 );
 
-/** Takes the room of the rows that are not in sight. */
+/** Fills the height of the rows that are not rendered. */
 function Spacer({ height, span }: { height: number; span: number }) {
   if (height <= 0) return null;
   return (
@@ -238,11 +242,11 @@ function Spacer({ height, span }: { height: number; span: number }) {
 interface Column {
   name: ColumnName;
   label: string;
-  /** A class. */
+  /** A CSS class. */
   width: string;
-  /** The list has to be so wide, in pixels. */
+  /** Minimum table width, in pixels. */
   from?: number;
-  /** What a click on its name sorts by. */
+  /** Absent if the column is not sortable. */
   sort?: SortKey;
 }
 
@@ -254,12 +258,12 @@ const COLUMNS: readonly Column[] = [
   { name: "network", label: "Network", width: "w-24", sort: "network" },
   { name: "address", label: "Address", width: "w-28", sort: "address" },
   { name: "tags", label: "Tags", width: "w-34", from: 820 },
-  { name: "way", label: "Path", width: "w-28", from: 1_080 },
+  { name: "path", label: "Path", width: "w-28", from: 1_080 },
   { name: "system", label: "System", width: "w-39", from: 960, sort: "version" },
   { name: "seen", label: "Last seen", width: "w-24 text-right", sort: "seen" },
 ];
 
-/** The columns that there is room for, without those that say nothing. */
+/** The non-empty columns that fit. */
 const columnsOf = (width: number, empty: readonly ColumnName[]): ColumnName[] =>
   COLUMNS.filter(({ from = 0, name }) => width >= from && !empty.includes(name)).map(({ name }) => name);
 

@@ -24,7 +24,7 @@ interface Tab extends View {
   isOwn: boolean;
 }
 
-/** The views: those that every tenant has, then the user's own. */
+/** The built-in views, then the saved ones. */
 function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
   const newest = useVersionNewest(machines);
   const given = (name: string, filter: string, tone?: Tone): Tab => ({
@@ -44,7 +44,7 @@ const filterOf = ({ href }: View) => shownOf({ query: href.split("?").slice(1).j
 
 const NONE: readonly Machine[] = [];
 
-/** The list comes first: the views say how many machines they have once its rows are drawn. */
+/** The counts are deferred, so that the rows render first. */
 export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props }: TabsProps) {
   const machines = useDeferredValue(props.machines, NONE);
   const tabs = useTabs(tenant.slug, machines);
@@ -72,7 +72,7 @@ export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props 
         />
       ))}
       {!isKnown && (
-        <Button look="quiet" icon="bookmark" className="ml-auto phone:hidden" onClick={save}>
+        <Button variant="quiet" icon="bookmark" className="ml-auto phone:hidden" onClick={save}>
           Save view
         </Button>
       )}

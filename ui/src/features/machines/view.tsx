@@ -3,10 +3,10 @@ import type { Cvlan, Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { PageHead, Waiting } from "../../kit/panel";
+import { PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count } from "../../lib/format";
-import { keyHint, useMinute, useShortcut, useSteady } from "../../lib/hooks";
+import { keyHint, useMinute, useShortcut, useStableCallback } from "../../lib/hooks";
 import { remember } from "../../lib/remember";
 import { type Route, routeGo } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
@@ -17,10 +17,10 @@ import { NODES_MAX } from "../node/api";
 import { DeviceAddDialog } from "../node/device";
 import { TokenCreateDialog } from "../token/dialogs";
 import { mayManageNetworks } from "../user/model";
-import { type Asked, useMachines, useVersionNewest } from "./api";
+import { type ServerFilter, useMachines, useVersionNewest } from "./api";
+import { BulkBar } from "./bulk";
 import { type Filter, filterHolds, filterParse } from "./filter";
 import { FirstMachine } from "./first";
-import { ManyBar } from "./many";
 import {
   type Machine,
   machinesCount,
@@ -47,25 +47,25 @@ function useShown(tenant: string, route: Route) {
   const write = (filter: string) => routeGo(shownHref(tenant, { ...address, filter }), true);
   const [filter, setTyped] = useTyped(route, address.filter, write);
   const shown = { ...address, filter };
-  // biome-ignore lint/correctness/useExhaustiveDependencies: the address has changed
+  // biome-ignore lint/correctness/useExhaustiveDependencies: runs on every navigation
   useEffect(listSeen, [route]);
   const go = (next: Partial<Shown>) => routeGo(shownHref(tenant, { ...shown, ...next }), true);
   return { shown, go, setTyped };
 }
 
-/** Of more machines than the page holds, the controller finds those with the longest word, or of the network. */
-function askedOf({ terms }: Filter, cvlans: readonly Cvlan[]): Asked {
+/** For a partly loaded tenant, the controller filters by the longest word and by network. */
+function serverFilterOf({ terms }: Filter, cvlans: readonly Cvlan[]): ServerFilter {
   const wanted = (field: string) => terms.filter((term) => !term.not && term.field === field).map(({ value }) => value);
   const text = wanted("text").sort((a, b) => b.length - a.length)[0] ?? "";
   return { text, cvlanId: cvlans.find(({ name }) => name === wanted("network")[0])?.id ?? "" };
 }
 
-const sortedKept = remember(
+const cachedSorted = remember(
   ({ machines = [], sort }: { machines: readonly Machine[] | undefined; sort: string }, last: Machine[] | undefined) =>
     machinesSort(machines, sortParse(sort), last),
 );
 
-/** The machines of all networks of a tenant, those that need somebody first. */
+/** The machines of all networks of a tenant. */
 export function MachinesView({ user, tenant, route }: MachinesProps) {
   const { shown, go, setTyped } = useShown(tenant.slug, route);
   const cvlans = useCvlans(tenant.id);
@@ -73,10 +73,10 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   const isPartial = all.query.data?.complete === false;
   const text = useDeferredValue(shown.filter);
   const filter = useMemo(() => filterParse(text), [text]);
-  const found = useMachines(tenant, isPartial ? askedOf(filter, cvlans.data?.items ?? []) : undefined);
+  const found = useMachines(tenant, isPartial ? serverFilterOf(filter, cvlans.data?.items ?? []) : undefined);
   const nowMs = useMinute();
   const { machines } = found;
-  const sorted = sortedKept({ machines, sort: shown.sort });
+  const sorted = cachedSorted({ machines, sort: shown.sort });
   const rows = useMemo(
     () => machinesSplit(sorted.filter(({ facts }) => filterHolds(filter, facts, nowMs))),
     [sorted, filter, nowMs],
@@ -89,7 +89,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   const total = isPartial ? tenant.nodeCount : held;
   const { sort } = shown;
   const address = useMemo(() => ({ filter: text, sort }), [text, sort]);
-  const onSort = useSteady((next: Sort) => go({ sort: sortText(next) }));
+  const onSort = useStableCallback((next: Sort) => go({ sort: sortText(next) }));
 
   if (cvlans.data?.items.length === 0) return <NetworkNone alone {...{ user, tenant }} />;
   const failed = !all.machines && all.query.error;
@@ -101,7 +101,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
           <ProblemBox error={failed} onRetry={() => void all.query.refetch()} />
         </div>
       )}
-      {!failed && !all.machines && <Waiting rows={8} />}
+      {!failed && !all.machines && <Skeleton rows={8} />}
       {all.machines?.length === 0 && <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />}
       {all.machines && all.machines.length > 0 && (
         <>
@@ -126,9 +126,9 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
             onSelect={setSelected}
             newest={newest}
             empty={empty}
-            sought={found.query.isPlaceholderData ? "" : text}
+            appliedFilter={found.query.isPlaceholderData ? "" : text}
           />
-          <ManyBar {...{ tenant, selected }} machines={sorted} onSelect={setSelected} />
+          <BulkBar {...{ tenant, selected }} machines={sorted} onSelect={setSelected} />
         </>
       )}
     </div>
@@ -165,7 +165,7 @@ function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
             >
               <span className="phone:sr-only">Add device</span>
             </Button>
-            <Button look="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
+            <Button variant="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
               <span className="phone:sr-only">Add machine</span>
             </Button>
           </>
@@ -183,7 +183,6 @@ interface FilterFieldProps {
   onType: (text: string) => void;
 }
 
-/** The words, and what is wrong with them. */
 function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) {
   const field = useRef<HTMLInputElement>(null);
   useShortcut("/", () => field.current?.focus());

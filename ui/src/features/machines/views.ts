@@ -1,4 +1,4 @@
-/** Views: addresses of the list with a name. Those that a user saves are in this browser alone. */
+/** A view is a named URL of the machine list. Saved views are in this browser's local storage. */
 import { type Route, routeHref, routeParse } from "../../lib/route";
 import { storeCreate, useStore } from "../../lib/store";
 
@@ -11,7 +11,7 @@ const KEY = "cvlan.views";
 const VIEWS_MAX = 50;
 export const VIEW_NAME_MAX = 40;
 
-/** A browser may refuse to store anything, and its user may have changed what is there. */
+/** Local storage may be unavailable, or contain invalid data. */
 function read(): readonly View[] {
   try {
     const found: unknown = JSON.parse(localStorage.getItem(KEY) ?? "[]");
@@ -29,7 +29,7 @@ function write(views: readonly View[]): void {
   try {
     localStorage.setItem(KEY, JSON.stringify(views));
   } catch {
-    // The view lasts until the page is closed.
+    // The view then lasts until the tab is closed.
   }
 }
 
@@ -41,7 +41,7 @@ export function useViews(tenant: string): readonly View[] {
   return views.filter(({ href }) => routeParse(href).tenant === tenant);
 }
 
-/** The same name again replaces a view. */
+/** Replaces a view of the same name. */
 export function viewSave(view: View): void {
   const isOther = ({ name, href }: View) =>
     name !== view.name || routeParse(href).tenant !== routeParse(view.href).tenant;
@@ -51,7 +51,7 @@ export function viewSave(view: View): void {
 export const viewDelete = (view: View) =>
   write(all().filter(({ name, href }) => name !== view.name || href !== view.href));
 
-/** What the address says of the list. */
+/** The list's URL parameters. */
 export interface Shown {
   filter: string;
   sort: string;
@@ -67,7 +67,7 @@ export const shownHref = (tenant: string, { filter = "", sort = "" }: Partial<Sh
 
 let last = "";
 
-/** Remembers the list as it is: the way back from a machine leads there. */
+/** Records the list's URL for the link back from a machine. */
 export const listSeen = () => {
   last = location.hash;
 };

@@ -1,13 +1,13 @@
-/** Problems of the cluster that an operator should see, the worst first. Pure. */
+/** Cluster alerts, by severity. Pure. */
 import type { ClusterStatus, Member } from "../../api/types";
 import { millis, plural, remaining } from "../../lib/format";
 import {
   BEHIND_MAX,
   leaderOf,
-  memberAway,
   memberBehind,
-  memberHeard,
+  memberIsUnreachable,
   memberPart,
+  memberReachability,
   memberSkew,
   quorumOf,
   SKEW_MAX_MS,
@@ -18,14 +18,13 @@ import {
 export type AlertTone = "bad" | "warn" | "note";
 
 export interface Alert {
-  /** The same as long as the problem lasts. */
+  /** Stable while the problem lasts. */
   key: string;
   tone: AlertTone;
-  /** Without figures: a screen reader reads it whenever it changes. */
+  /** Has no numbers, because a screen reader announces every change. */
   title: string;
-  /** The figures, the meaning, and the remedy. */
+  /** The details and the remedy. */
   text: string;
-  /** The member that it is about. */
   memberId?: string;
 }
 
@@ -39,19 +38,20 @@ export function alertsOf(status: Status, now: number): Alert[] {
   const about = (member: Member, key: string, tone: AlertTone, title: string, text: string): Alert => {
     return { key: `${key}-${member.id}`, tone, title, text, memberId: member.id };
   };
-  const alerts = [...whole(status), ...votes(status, now), ...clocks(members, own, about)];
+  const alerts = [...servingMemberAlerts(status), ...votes(status, now), ...clocks(members, own, about)];
   for (const member of members) alerts.push(...presence(member, own, now, about));
   return alerts.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
 }
 
-/** The member that answers this page: whether it is a member, runs, and has the state of the others. */
-function whole({ members, memberId, role, divergedSeq, warnings = [] }: Status): Alert[] {
+/** Alerts about the serving member: divergence, shutdown, removal and warnings. */
+function servingMemberAlerts({ members, memberId, role, divergedSeq, warnings = [] }: Status): Alert[] {
   const alerts: Alert[] = [];
-  const say = (key: string, tone: AlertTone, title: string, text: string) => alerts.push({ key, tone, title, text });
+  const addAlert = (key: string, tone: AlertTone, title: string, text: string) =>
+    alerts.push({ key, tone, title, text });
   const own = members.find(({ id }) => id === memberId);
   const name = own?.name ?? `controller ${memberId}`;
   if (divergedSeq) {
-    say(
+    addAlert(
       "diverged",
       "bad",
       `The state of ${name} differs from the leader's`,
@@ -59,24 +59,24 @@ function whole({ members, memberId, role, divergedSeq, warnings = [] }: Status):
     );
   }
   if (role === "stopped")
-    say(
+    addAlert(
       "stopped",
       "bad",
       `${name} has stopped`,
       "Check its service log for the cause. This page shows its last known state.",
     );
   if (members.length > 0 && !own) {
-    say(
+    addAlert(
       "removed",
       "bad",
       `${name} is not a cluster member`,
       "It was removed from the cluster. Use another controller.",
     );
   }
-  for (const [at, text] of warnings.entries()) say(`warning-${at}`, "warn", `${name} has a warning`, text);
+  for (const [at, text] of warnings.entries()) addAlert(`warning-${at}`, "warn", `${name} has a warning`, text);
   const versions = [...new Set(members.map(({ version }) => version).filter(Boolean))].sort();
   if (versions.length > 1) {
-    say(
+    addAlert(
       "versions",
       "note",
       `Controllers run ${versions.join(" and ")}`,
@@ -86,25 +86,26 @@ function whole({ members, memberId, role, divergedSeq, warnings = [] }: Status):
   return alerts;
 }
 
-/** Whether a change is possible, and still would be after a failure. */
+/** Alerts about quorum and fault tolerance. */
 function votes({ members, memberId }: Status, now: number): Alert[] {
-  const { voters, there, spare } = quorumOf(members, memberId);
+  const { voters, reachable, spare } = quorumOf(members, memberId);
   const leader = leaderOf(members);
   const alerts: Alert[] = [];
-  const say = (key: string, tone: AlertTone, title: string, text: string) => alerts.push({ key, tone, title, text });
+  const addAlert = (key: string, tone: AlertTone, title: string, text: string) =>
+    alerts.push({ key, tone, title, text });
   if (spare < 0) {
-    say(
+    addAlert(
       "quorum",
       "bad",
       "The cluster has lost quorum",
       "Reads and VPN traffic continue, but writes fail. Restore the unreachable controllers. No data is lost.",
     );
-  } else if (!leader || memberAway(leader, memberId, now)) {
-    say("leader", "bad", "There is no leader", "Writes wait for an election, which takes about a second.");
+  } else if (!leader || memberIsUnreachable(leader, memberId, now)) {
+    addAlert("leader", "bad", "There is no leader", "Writes wait for an election, which takes about a second.");
   }
   if (voters > 1 && spare === 0) {
-    const even = there === voters;
-    say(
+    const even = reachable === voters;
+    addAlert(
       "margin",
       even ? "warn" : "bad",
       "The cluster cannot tolerate a voter failure",
@@ -115,14 +116,14 @@ function votes({ members, memberId }: Status, now: number): Alert[] {
   }
   if (voters > 2 && voters % 2 === 0) {
     const text = `${voters} voters tolerate no more failures than ${voters - 1}. Add or remove a controller.`;
-    say("even", "note", "The number of voters is even", text);
+    addAlert("even", "note", "The number of voters is even", text);
   }
   return alerts;
 }
 
 type About = (member: Member, key: string, tone: AlertTone, title: string, text: string) => Alert;
 
-/** Clocks are compared with that of the member that answers. If all others differ alike, its own clock is wrong. */
+/** Skew is relative to the serving member. If all others deviate in the same direction, its own clock is wrong. */
 function clocks(members: readonly Member[], own: string, about: About): Alert[] {
   const seen = members.flatMap((member) => {
     const skew = member.id === own ? undefined : memberSkew(member, own);
@@ -143,7 +144,7 @@ function clocks(members: readonly Member[], own: string, about: About): Alert[] 
   );
 }
 
-/** Whether a member answers, and has the newest log. */
+/** Alerts about a member's reachability and replication lag. */
 function presence(member: Member, own: string, now: number, about: About): Alert[] {
   const { name, heardMs, expiresAt, voter, address } = member;
   const part = memberPart(member, now);
@@ -155,13 +156,13 @@ function presence(member: Member, own: string, now: number, about: About): Alert
     const text = "Its join token has expired. Remove the controller, then add it again for a new token.";
     return [about(member, "admitted", "warn", `${name} was added but never joined`, text)];
   }
-  if (memberAway(member, own, now)) {
-    const lost = memberHeard(member, own) === "lost";
+  if (memberIsUnreachable(member, own, now)) {
+    const lost = memberReachability(member, own) === "lost";
     const since = lost
       ? `Last seen ${millis(Number(heardMs))} ago.`
       : "Not seen since the controller that serves this page started.";
-    const look = `Check that it is running and that the other controllers can reach ${address}. If it does not recover, replace it.`;
-    return [about(member, "lost", voter ? "bad" : "warn", `${name} is unreachable`, `${since} ${look}`)];
+    const remedy = `Check that it is running and that the other controllers can reach ${address}. If it does not recover, replace it.`;
+    return [about(member, "lost", voter ? "bad" : "warn", `${name} is unreachable`, `${since} ${remedy}`)];
   }
   const behind = memberBehind(member) ?? 0;
   if (behind <= BEHIND_MAX) return [];
@@ -172,26 +173,22 @@ function presence(member: Member, own: string, now: number, about: About): Alert
   return [about(member, "behind", "warn", `${name} is behind`, text)];
 }
 
-/** Titles in a sentence; a number stands for the others. */
-const TITLES_SAID = 3;
+/** Maximum number of titles in the banner. */
+const TITLES_MAX = 3;
 
-/**
- * The alerts that pages besides that of the cluster tell: the bad ones, and on the first page warnings too. A member
- * that is lost comes before what follows from its loss.
- */
-export const alertsUrgent = (status: Status, now: number, home: boolean): Alert[] =>
+/** The alerts for the banner on other pages. An unreachable member is listed before the consequences of its loss. */
+export const alertsUrgent = (status: Status, now: number, includeWarnings: boolean): Alert[] =>
   alertsOf(status, now)
-    .filter(({ tone }) => tone === "bad" || (home && tone === "warn"))
+    .filter(({ tone }) => tone === "bad" || (includeWarnings && tone === "warn"))
     .sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone) || Number(!a.memberId) - Number(!b.memberId));
 
 /** m3 is unreachable. The cluster cannot tolerate a voter failure. */
 export function alertsSentence(alerts: readonly Alert[]): string {
-  const said = alerts.slice(0, TITLES_SAID).map(({ title }) => `${title}.`);
-  const more = alerts.length - said.length;
-  return [...said, more > 0 && `${plural(more, "more alert")}.`].filter(Boolean).join(" ");
+  const titles = alerts.slice(0, TITLES_MAX).map(({ title }) => `${title}.`);
+  const more = alerts.length - titles.length;
+  return [...titles, more > 0 && `${plural(more, "more alert")}.`].filter(Boolean).join(" ");
 }
 
-/** The tone of the worst alert. */
 export const worstOf = (alerts: readonly Alert[]): AlertTone | undefined => alerts[0]?.tone;
 
 export const alertsCount = (alerts: readonly Alert[]) => (alerts.length === 0 ? "" : plural(alerts.length, "alert"));

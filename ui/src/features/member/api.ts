@@ -3,7 +3,7 @@ import { type Keys, request, requestJson } from "../../api/session";
 import type { MemberAddRequest, MemberAddResponse, Wire } from "../../api/types";
 import { segment } from "../../live/list";
 
-/** The log has no events for votes and leadership. After a change of them the members are read again. */
+/** Votes and leadership have no events, so the status must be refetched. */
 export function useClusterRefresh(): () => void {
   const client = useQueryClient();
   return () => void client.invalidateQueries({ queryKey: ["cluster"] });
@@ -21,7 +21,7 @@ export async function memberPromote(id: string): Promise<void> {
   await request("POST", `/cluster/members/${segment(id)}/promote`);
 }
 
-/** `to`: the id of a voter; "" stands for the voter with the newest log. */
+/** `to` is a voter's id, or "" for the most up-to-date voter. */
 export async function leaderTransfer(to: string): Promise<void> {
   await request("POST", "/cluster/transfer-leader", { body: { to } });
 }

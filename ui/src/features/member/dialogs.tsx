@@ -29,16 +29,16 @@ const LIFETIMES = [
   ["604800", "1 week"],
 ] as const;
 
-/** Asks for a name, then shows the join token, which the controller does not show again. */
+/** The join token is shown only once. */
 export function MemberAddDialog({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("3600");
-  const [made, setMade] = useState<Wire<MemberAddResponse>>();
+  const [created, setCreated] = useState<Wire<MemberAddResponse>>();
   const [keys] = useState(keysCreate);
   const refresh = useClusterRefresh();
-  if (made?.shownOnce)
+  if (created?.shownOnce)
     return <SecretLost title={`Start ${name}`} todo={`Remove controller ${name}`} onClose={onClose} />;
-  if (made) return <JoinToken made={made} name={name} onClose={onClose} />;
+  if (created) return <JoinToken created={created} name={name} onClose={onClose} />;
   return (
     <FormDialog
       title="Add a controller"
@@ -46,7 +46,7 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setMade(await memberAdd({ name, expiresInSeconds: lifetime }, keys));
+        setCreated(await memberAdd({ name, expiresInSeconds: lifetime }, keys));
         refresh();
       }}
     >
@@ -69,12 +69,12 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
 }
 
 interface JoinTokenProps {
-  made: Wire<MemberAddResponse>;
+  created: Wire<MemberAddResponse>;
   name: string;
   onClose: () => void;
 }
 
-function JoinToken({ made: { member, joinToken = "" }, name, onClose }: JoinTokenProps) {
+function JoinToken({ created: { member, joinToken = "" }, name, onClose }: JoinTokenProps) {
   const [address, setAddress] = useState("");
   return (
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
@@ -94,15 +94,14 @@ function JoinToken({ made: { member, joinToken = "" }, name, onClose }: JoinToke
           <p>Run this on its host, with an empty data directory:</p>
           <Commands label="Copy the command" tall lines={[joinCommand(joinToken, address)]} />
         </div>
-        <Arrival id={member?.id ?? ""} name={name} />
+        <JoinStatus id={member?.id ?? ""} name={name} />
       </div>
       <DialogDone onClose={onClose} />
     </Dialog>
   );
 }
 
-/** Says when the member has joined. */
-function Arrival({ id, name }: { id: string; name: string }) {
+function JoinStatus({ id, name }: { id: string; name: string }) {
   const now = useNow();
   const { data: cluster } = useCluster(true, CLUSTER_WATCH_MS);
   const member = cluster?.members.find((each) => each.id === id);
@@ -145,7 +144,7 @@ export function MemberPromoteDialog({ member, onClose }: { member: Member; onClo
 }
 
 interface TransferProps {
-  /** The member to choose at first. */
+  /** The preselected member. */
   member: Member | undefined;
   onClose: () => void;
 }

@@ -1,15 +1,15 @@
-/** Where the picture of a cluster puts the members around the leader. Pure. */
+/** Layout of the cluster diagram. Pure. */
 
-export interface Place {
+export interface Point {
   x: number;
   y: number;
 }
 
-/** Up to so many members have a name; more are dots. */
+/** Maximum number of labelled members. Larger clusters are drawn as dots. */
 export const NAMED_MAX = 8;
-/** Up to here with the figures on every line; above, where something is wrong. */
+/** In larger clusters, only members with an alert show their metrics. */
 export const FIGURES_MAX = 5;
-/** The picture may be so much wider than high, or higher than wide. */
+/** Maximum aspect ratio. */
 const STRETCH_MAX = 1.7;
 
 export interface Box {
@@ -20,7 +20,7 @@ export interface Box {
 }
 
 /** Around the leader, mirrored left and right: two below it, more on a ring that begins at its upper left. */
-function around(total: number): Place[] {
+function around(total: number): Point[] {
   const angles =
     total === 2
       ? [1.3 * Math.PI, 0.7 * Math.PI]
@@ -28,16 +28,16 @@ function around(total: number): Place[] {
   return angles.map((angle) => ({ x: Math.sin(angle), y: -Math.cos(angle) }));
 }
 
-/** A cluster is drawn with room for so many others: nothing moves while the first three come in. */
+/** Reserved positions, so that nothing moves while the first three members join. */
 const OTHERS_MIN = 2;
 
-/** The leader's place and those of `total` others, or of two, as large as the box allows and in its middle. */
-export function membersPlace(total: number, box: Box): { leader: Place; others: Place[] } {
+/** Positions the leader and at least two others, centred and scaled to fit the box. */
+export function layoutMembers(total: number, box: Box): { leader: Point; others: Point[] } {
   const units = [{ x: 0, y: 0 }, ...around(Math.max(total, OTHERS_MIN))];
   const [xs, ys] = [units.map(({ x }) => x), units.map(({ y }) => y)];
   const range = (values: number[]) => ({ low: Math.min(...values), high: Math.max(...values) });
   const [rangeX, rangeY] = [range(xs), range(ys)];
-  const scaleTo = (room: number, { low, high }: { low: number; high: number }) => Math.max(0, room) / (high - low);
+  const scaleTo = (space: number, { low, high }: { low: number; high: number }) => Math.max(0, space) / (high - low);
   const [fitX, fitY] = [scaleTo(box.right - box.left, rangeX), scaleTo(box.bottom - box.top, rangeY)];
   const scaleX = Math.min(fitX, fitY * STRETCH_MAX);
   const scaleY = Math.min(fitY, fitX * STRETCH_MAX);

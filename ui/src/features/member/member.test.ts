@@ -1,14 +1,14 @@
 import { describe, expect, it } from "vitest";
 import type { Member } from "../../api/types";
 import { alertsOf, alertsSentence, alertsUrgent } from "./alerts";
-import { type Box, membersPlace } from "./layout";
+import { type Box, layoutMembers } from "./layout";
 import {
   BEHIND_MAX,
   joinCommand,
   LOST_MS,
   MEMBER,
-  memberHeard,
   memberPart,
+  memberReachability,
   memberSkew,
   otherAddresses,
   promotionRefusal,
@@ -39,7 +39,7 @@ const admitted = (id: number, expiresAt: string): Member => ({
   ...{ id: String(id), name: `m${id}`, state: "admitted", expiresAt },
 });
 
-describe("what a member does", () => {
+describe("a member's role", () => {
   it.each<[string, Member]>([
     ["leader", leader()],
     ["voter", voter(2)],
@@ -54,15 +54,15 @@ describe("what a member does", () => {
     ["heard", { heardMs: String(LOST_MS) }],
     ["lost", { heardMs: String(LOST_MS + 1) }],
     ["never", { heardMs: undefined }],
-  ])("is %s", (heard, more) => expect(memberHeard(voter(2, more), "1")).toBe(heard));
+  ])("is %s", (heard, more) => expect(memberReachability(voter(2, more), "1")).toBe(heard));
 
-  it("has a skew only as long as it is heard", () => {
+  it("has a skew only while it is reachable", () => {
     expect(memberSkew(voter(2, { skewMs: "-7" }), "1")).toBe(-7);
     expect(memberSkew(voter(2, { skewMs: undefined }), "1")).toBeUndefined();
     expect(memberSkew({ ...lost(2), skewMs: "9000" }, "1")).toBeUndefined();
   });
 
-  it("differs from the leader, whichever member answers", () => {
+  it("has the same skew to the leader from every serving member", () => {
     const [first, other] = [leader({ heardMs: "90", skewMs: "40" }), voter(3, { skewMs: "-10" })];
     expect(skewToLeader(other, first, "2")).toBe(-50);
     expect(skewToLeader(voter(2, { skewMs: "0" }), first, "2")).toBe(-40);
@@ -75,7 +75,7 @@ describe("what a member does", () => {
   });
 });
 
-describe("what the cluster would refuse is said before it is asked for", () => {
+describe("predicted rejections", () => {
   it.each<[string, Member[], string, string | undefined]>([
     ["the only member", [leader()], "1", "only controller"],
     ["the only member that is in", [leader(), admitted(2, at(9))], "1", "only controller"],
@@ -96,7 +96,7 @@ describe("what the cluster would refuse is said before it is asked for", () => {
     ["in step", learner(2), undefined],
     ["far behind", learner(2, { behind: String(BEHIND_MAX + 1) }), "1,001 log entries"],
     ["not heard", { ...lost(2), role: "learner", voter: false }, "unreachable"],
-  ])("a vote for a member that is %s", (_, member, why) => {
+  ])("promotion of a member that is %s", (_, member, why) => {
     const refusal = promotionRefusal([leader(), member], member, "1");
     if (why) expect(refusal).toContain(why);
     else expect(refusal).toBeUndefined();
@@ -130,9 +130,9 @@ describe("alerts", () => {
   const ahead = String(SKEW_MAX_MS + 1);
   type More = { role?: string; divergedSeq?: string; warnings?: string[] };
   const expectAlerts = (members: Member[], wanted: string[], more: More = {}) => {
-    const said = alertsOf({ members, memberId: "1", role: "leader", ...more }, NOW);
-    expect(said.map(({ tone, title }) => `${tone}: ${title}`)).toEqual(wanted);
-    expect(new Set(said.map(({ key }) => key)).size).toBe(said.length);
+    const titles = alertsOf({ members, memberId: "1", role: "leader", ...more }, NOW);
+    expect(titles.map(({ tone, title }) => `${tone}: ${title}`)).toEqual(wanted);
+    expect(new Set(titles.map(({ key }) => key)).size).toBe(titles.length);
   };
 
   it.each<[string, Member[], string[]]>([
@@ -193,7 +193,7 @@ describe("alerts", () => {
     ],
   ])("%s", (_, members, wanted) => expectAlerts(members, wanted));
 
-  it("tell of a state that differs, and of a member that has stopped, first", () => {
+  it("list divergence and shutdown first", () => {
     expectAlerts(
       [...three, admitted(4, at(-1))],
       [
@@ -222,12 +222,12 @@ describe("alerts", () => {
       false,
       "m2 is unreachable. m3 is unreachable. m4 is unreachable. 2 more alerts.",
     ],
-  ])("that are urgent: %s", (_, members, home, said) => {
-    const urgent = alertsUrgent({ members, memberId: "1", role: "leader" }, NOW, home);
-    expect(alertsSentence(urgent)).toBe(said);
+  ])("that are urgent: %s", (_, members, includeWarnings, titles) => {
+    const urgent = alertsUrgent({ members, memberId: "1", role: "leader" }, NOW, includeWarnings);
+    expect(alertsSentence(urgent)).toBe(titles);
   });
 
-  it("name the figures", () => {
+  it("include the measurements", () => {
     const status = { memberId: "1", role: "leader", members: [leader(), voter(2), { ...lost(3), heardMs: "34000" }] };
     expect(alertsOf(status, NOW).at(-1)).toMatchObject({
       memberId: "3",
@@ -240,10 +240,10 @@ describe("alerts", () => {
   });
 });
 
-describe("the picture", () => {
+describe("the diagram", () => {
   const box: Box = { left: 60, right: 300, top: 60, bottom: 240 };
   it.each([0, 1, 2, 3, 5, 8, 20, 63])("has %s others in its box, apart from each other", (total) => {
-    const { leader: centre, others } = membersPlace(total, box);
+    const { leader: centre, others } = layoutMembers(total, box);
     expect(others).toHaveLength(Math.max(2, total));
     const spots = [centre, ...others];
     for (const [index, { x, y }] of spots.entries()) {
@@ -255,19 +255,19 @@ describe("the picture", () => {
     }
   });
 
-  it("keeps places while the first three come in", () => {
-    expect(membersPlace(0, box)).toEqual(membersPlace(2, box));
-    expect(membersPlace(1, box)).toEqual(membersPlace(2, box));
+  it("keeps positions while the first three members join", () => {
+    expect(layoutMembers(0, box)).toEqual(layoutMembers(2, box));
+    expect(layoutMembers(1, box)).toEqual(layoutMembers(2, box));
   });
 
-  it("is nothing before it has a size", () => {
-    const { leader: centre, others } = membersPlace(3, { left: 60, right: -60, top: 60, bottom: -60 });
+  it("is empty until it has a size", () => {
+    const { leader: centre, others } = layoutMembers(3, { left: 60, right: -60, top: 60, bottom: -60 });
     for (const { x, y } of [centre, ...others]) expect([x, y]).toEqual([0, 0]);
   });
 });
 
-describe("where to go", () => {
-  it("from a member that does not answer", () => {
+describe("addresses", () => {
+  it("of the alternatives to an unreachable member", () => {
     const members = [leader({ apiUrls: ["https://a"] }), voter(2, { apiUrls: ["https://b", "https://all"] }), voter(3)];
     const gone = { ...lost(4), apiUrls: ["https://d"] };
     expect(otherAddresses({ members: [...members, gone], memberId: "1" })).toEqual([{ name: "m2", url: "https://b" }]);

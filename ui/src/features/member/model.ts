@@ -16,16 +16,16 @@ export const MEMBER: Member = {
   waits: "",
 };
 
-/** A member counts as lost if its last answer is older. The controller's own bound: LOST_MS in raft/src/peer. */
+/** A member is unreachable if its last response is older. Matches LOST_MS in raft/src/peer. */
 export const LOST_MS = 2_500;
-/** A new member has so long to answer before it counts as lost. */
+/** Grace period for a new member's first response. */
 const FRESH_MS = 10_000;
-/** Entries of the log. A member that lacks more may neither vote nor lead: CAUGHT_UP in raft/src/membership.rs. */
+/** Maximum lag, in log entries, for promotion or leadership. Matches CAUGHT_UP in raft/src/membership.rs. */
 export const BEHIND_MAX = 1_000;
-/** Clocks that differ by more are an alarm: SKEW_ALARM_MS in raft/src/peer/ping.rs. */
+/** Maximum clock skew. Matches SKEW_ALARM_MS in raft/src/peer/ping.rs. */
 export const SKEW_MAX_MS = 5_000;
 
-/** `joining`: the log knows it, and Raft does not yet. */
+/** `joining`: recorded in the log, but not yet in Raft's configuration. */
 export type Part = "leader" | "voter" | "learner" | "joining" | "admitted" | "expired";
 
 export function memberPart({ role, state, expiresAt }: Member, now: number): Part {
@@ -48,24 +48,24 @@ export const PART_WORDS: Readonly<Record<Part, string>> = {
 /** False for a member that has a join token and never used it. */
 export const memberIsIn = ({ role, state }: Member) => role !== "" || state === "joined";
 
-/** `own` is the member that answers. */
-export type Heard = "own" | "heard" | "lost" | "never";
+/** `own` is the serving member. */
+export type Reachability = "own" | "heard" | "lost" | "never";
 
-export function memberHeard({ id, heardMs }: Member, own: string): Heard {
+export function memberReachability({ id, heardMs }: Member, own: string): Reachability {
   if (id === own) return "own";
   if (heardMs === undefined) return "never";
   return Number(heardMs) > LOST_MS ? "lost" : "heard";
 }
 
-/** True if Raft counts on it, and it does not answer. */
-export function memberAway(member: Member, own: string, now: number): boolean {
+/** Returns true if it is in Raft's configuration and unreachable. */
+export function memberIsUnreachable(member: Member, own: string, now: number): boolean {
   if (member.role === "") return false;
-  const heard = memberHeard(member, own);
+  const heard = memberReachability(member, own);
   const fresh = member.joinedAt !== undefined && now - Date.parse(member.joinedAt) < FRESH_MS;
   return heard === "lost" || (heard === "never" && !fresh);
 }
 
-const present = (member: Member, own: string) => ["own", "heard"].includes(memberHeard(member, own));
+const present = (member: Member, own: string) => ["own", "heard"].includes(memberReachability(member, own));
 
 /** Milliseconds; undefined if there is no recent measurement. */
 export function memberSkew(member: Member, own: string): number | undefined {
@@ -74,35 +74,35 @@ export function memberSkew(member: Member, own: string): number | undefined {
 
 export const memberBehind = ({ behind }: Member) => (behind === undefined ? undefined : Number(behind));
 
-/** The voters, as the member that answers this page sees them. */
+/** From the serving member's point of view. */
 export interface Quorum {
   /** Members that have joined. */
   total: number;
   voters: number;
-  /** Voters that answer. */
-  there: number;
-  /** Voters that a change needs. */
+  /** Reachable voters. */
+  reachable: number;
+  /** The quorum size. */
   needed: number;
-  /** Voters that may still fail; below zero no change is possible. */
+  /** Tolerable voter failures; negative without quorum. */
   spare: number;
 }
 
 export function quorumOf(members: readonly Member[], own: string): Quorum {
   const voting = members.filter(({ voter }) => voter);
   const voters = voting.length;
-  const there = voting.filter((member) => present(member, own)).length;
+  const reachable = voting.filter((member) => present(member, own)).length;
   const needed = Math.floor(voters / 2) + 1;
-  return { total: members.filter(memberIsIn).length, voters, there, needed, spare: there - needed };
+  return { total: members.filter(memberIsIn).length, voters, reachable, needed, spare: reachable - needed };
 }
 
-/** 3 of 3 members vote; 1 may fail. */
-export function quorumSentence({ total, voters, there, needed, spare }: Quorum): string {
+/** 3 of 3 controllers vote; tolerates 1 failure. */
+export function quorumSentence({ total, voters, reachable, needed, spare }: Quorum): string {
   const are = (count: number) => (count === 1 ? "is" : "are");
   if (spare < 0) {
-    return `Only ${there} of ${voters} voters ${are(there)} reachable; quorum requires ${needed}`;
+    return `Only ${reachable} of ${voters} voters ${are(reachable)} reachable; quorum requires ${needed}`;
   }
   if (total === 1 && voters === 1) return "Single controller, no high availability";
-  const missing = voters - there;
+  const missing = voters - reachable;
   const vote = `${voters} of ${total} controllers ${voters === 1 ? "votes" : "vote"}`;
   return `${vote}${missing > 0 ? `, ${missing} unreachable` : ""}; tolerates ${spare === 0 ? "no failure" : plural(spare, "failure")}`;
 }
@@ -114,7 +114,7 @@ export const quorumWithout = (members: readonly Member[], id: string, own: strin
     own,
   );
 
-/** Why the cluster would refuse to remove this member; undefined if it would agree. */
+/** Returns why the cluster would reject the removal, or undefined. */
 export function removalRefusal(members: readonly Member[], { id }: Member, own: string): string | undefined {
   const member = members.find((each) => each.id === id);
   if (!member || !memberIsIn(member)) return undefined;
@@ -122,14 +122,14 @@ export function removalRefusal(members: readonly Member[], { id }: Member, own: 
     return "It is the only controller. Add another one first, or stop cvlan-api on its host.";
   }
   if (!member.voter) return undefined;
-  const { voters, there, needed, spare } = quorumWithout(members, id, own);
+  const { voters, reachable, needed, spare } = quorumWithout(members, id, own);
   if (voters === 0) return "It is the only voter. Promote another controller first.";
   if (spare >= 0) return undefined;
-  const answer = there === 0 ? "none is" : there === 1 ? "only 1 is" : `only ${there} are`;
+  const answer = reachable === 0 ? "none is" : reachable === 1 ? "only 1 is" : `only ${reachable} are`;
   return `Of the ${voters} voters that would remain, ${answer} reachable, and quorum requires ${needed}. Restore a voter first.`;
 }
 
-/** Why the cluster would not let this member vote yet. */
+/** Returns why the cluster would reject the promotion, or undefined. */
 export function promotionRefusal(members: readonly Member[], { id }: Member, own: string): string | undefined {
   const member = members.find((each) => each.id === id);
   if (!member) return undefined;
@@ -151,11 +151,11 @@ export function skewToLeader(member: Member, leader: Member, own: string): numbe
 /** 7.2 s ahead. */
 export const skewWords = (ms: number) => `${millis(Math.abs(ms))} ${ms < 0 ? "behind" : "ahead"}`;
 
-/** Members that may lead: they vote, and are not the leader. */
+/** The candidates for a leadership transfer. */
 export const successors = (members: readonly Member[]) =>
   members.filter(({ role, voter }) => voter && role !== "leader");
 
-/** The addresses of the page at the other members: at those that are heard, or at all if none is. */
+/** The web UI URLs of the other reachable members, or of all others if none is reachable. */
 export function otherAddresses({ members, memberId }: Pick<ClusterStatus, "members" | "memberId">) {
   const others = members.filter(({ id, apiUrls }) => id !== memberId && apiUrls.length > 0);
   const heard = others.filter((member) => present(member, memberId));
@@ -165,7 +165,7 @@ export function otherAddresses({ members, memberId }: Pick<ClusterStatus, "membe
   }));
 }
 
-/** HOST:PORT from a typed host. A typed port is left out, and an IPv6 address gets brackets. */
+/** Extracts the host from user input. Removes the port, and brackets an IPv6 address. */
 export function hostOf(typed: string): string {
   const text = typed
     .trim()

@@ -5,8 +5,8 @@ import { Pill } from "../../kit/panel";
 import { count, millis, remaining, timeFull, versionShort } from "../../lib/format";
 import {
   BEHIND_MAX,
-  memberAway,
   memberBehind,
+  memberIsUnreachable,
   memberPart,
   memberSkew,
   PART_WORDS,
@@ -24,7 +24,6 @@ export interface MemberActions {
 interface TableProps {
   cluster: ClusterStatus;
   now: number;
-  /** Undefined: may not. */
   actions: MemberActions | undefined;
 }
 
@@ -39,12 +38,11 @@ const TONES: Readonly<Record<Part, "ok" | "warn" | "quiet">> = {
 
 const CELL = "border-b border-line/60 px-2";
 const HEAD = "sticky top-0 z-10 h-7.5 border-b bg-panel px-2 text-left label";
-/** Where there is room. */
+/** Hidden in narrow containers. */
 const WIDE = "hidden @min-[560px]:table-cell touch:@max-[640px]:hidden";
-/** On a phone they stand under the name. */
+/** On a phone these values appear below the name. */
 const FIGURE = "phone:hidden";
 
-/** The members with their figures. */
 export function MemberTable({ cluster, now, actions }: TableProps) {
   const { members, memberId } = cluster;
   return (
@@ -101,7 +99,7 @@ export function MemberTable({ cluster, now, actions }: TableProps) {
 
 interface RowProps {
   member: Member;
-  /** The id of the member that answers this page. */
+  /** The id of the serving member. */
   own: string;
   now: number;
   actions: MemberActions | undefined;
@@ -109,11 +107,11 @@ interface RowProps {
 
 function Row({ member, own, now, actions }: RowProps) {
   const part = memberPart(member, now);
-  const away = memberAway(member, own, now);
+  const isUnreachable = memberIsUnreachable(member, own, now);
   const behind = memberBehind(member);
   const since = member.joinedAt ?? member.admittedAt;
-  const heard = <HeardCell member={member} own={own} away={away} />;
-  const lacks = behind === undefined ? <None /> : <Loud loud={behind > BEHIND_MAX}>{count(behind)}</Loud>;
+  const heard = <LastSeenCell member={member} own={own} isUnreachable={isUnreachable} />;
+  const lag = behind === undefined ? <None /> : <Highlight isActive={behind > BEHIND_MAX}>{count(behind)}</Highlight>;
   const skew = <SkewCell skew={memberSkew(member, own)} />;
   return (
     <tr className="h-11 hover:bg-raised/60">
@@ -125,7 +123,7 @@ function Row({ member, own, now, actions }: RowProps) {
           >
             {member.name}
           </span>
-          <Pill tone={away ? "bad" : TONES[part]}>{PART_WORDS[part]}</Pill>
+          <Pill tone={isUnreachable ? "bad" : TONES[part]}>{PART_WORDS[part]}</Pill>
           {member.id === own && (
             <span className="shrink-0 text-2xs text-muted" title="This controller serves this page">
               {" "}
@@ -136,12 +134,12 @@ function Row({ member, own, now, actions }: RowProps) {
         <Where member={member} part={part} now={now} />
         {member.role !== "" && (
           <span className="num block truncate text-2xs text-muted not-phone:hidden">
-            last seen {heard} · behind {lacks} · skew {skew}
+            last seen {heard} · behind {lag} · skew {skew}
           </span>
         )}
       </th>
       <td className={`${CELL} ${FIGURE} num whitespace-nowrap`}>{heard}</td>
-      <td className={`${CELL} ${FIGURE} num whitespace-nowrap`}>{lacks}</td>
+      <td className={`${CELL} ${FIGURE} num whitespace-nowrap`}>{lag}</td>
       <td className={`${CELL} ${FIGURE} num whitespace-nowrap`}>{skew}</td>
       <td className={`${CELL} ${WIDE} num truncate text-muted`} title={member.version}>
         {versionShort(member.version) || "–"}
@@ -155,14 +153,14 @@ function Row({ member, own, now, actions }: RowProps) {
   );
 }
 
-/** The address; before the member has joined, the time that is left for it. */
+/** The address, or the join token's remaining lifetime. */
 function Where({ member, part, now }: { member: Member; part: Part; now: number }) {
-  const look = "block truncate text-2xs text-muted";
-  if (part === "expired") return <span className={look}>its join token has expired</span>;
+  const classes = "block truncate text-2xs text-muted";
+  if (part === "expired") return <span className={classes}>its join token has expired</span>;
   if (part === "admitted")
-    return <span className={look}>its join token is valid for {remaining(member.expiresAt, now)}</span>;
+    return <span className={classes}>its join token is valid for {remaining(member.expiresAt, now)}</span>;
   return (
-    <span className={`mono ${look}`} title={member.address}>
+    <span className={`mono ${classes}`} title={member.address}>
       {member.address || "–"}
     </span>
   );
@@ -170,26 +168,26 @@ function Where({ member, part, now }: { member: Member; part: Part; now: number 
 
 const None = () => <span className="text-muted">–</span>;
 
-function Loud({ loud, children }: { loud: boolean; children: ReactNode }) {
-  return <span className={loud ? "font-semibold text-warn" : ""}>{children}</span>;
+function Highlight({ isActive, children }: { isActive: boolean; children: ReactNode }) {
+  return <span className={isActive ? "font-semibold text-warn" : ""}>{children}</span>;
 }
 
-function HeardCell({ member, own, away }: { member: Member; own: string; away: boolean }) {
+function LastSeenCell({ member, own, isUnreachable }: { member: Member; own: string; isUnreachable: boolean }) {
   if (member.role === "" || member.id === own) return <None />;
   const text = member.heardMs === undefined ? "never" : millis(Number(member.heardMs));
-  return <span className={away ? "font-semibold text-bad" : ""}>{text}</span>;
+  return <span className={isUnreachable ? "font-semibold text-bad" : ""}>{text}</span>;
 }
 
 function SkewCell({ skew }: { skew: number | undefined }) {
   if (skew === undefined) return <None />;
   const sign = skew > 0 ? "+" : skew < 0 ? "−" : "";
   return (
-    <Loud loud={Math.abs(skew) > SKEW_MAX_MS}>
+    <Highlight isActive={Math.abs(skew) > SKEW_MAX_MS}>
       <span title={skew === 0 ? undefined : skewWords(skew)}>
         {sign}
         {millis(Math.abs(skew))}
       </span>
-    </Loud>
+    </Highlight>
   );
 }
 

@@ -3,7 +3,7 @@ import type { ClusterStatus, Member, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Waiting } from "../../kit/panel";
+import { Empty, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { clock, count } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
@@ -12,14 +12,14 @@ import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
 import { LogFacts } from "../system/log";
 import { mayManageCluster, mayReadCluster } from "../user/model";
 import { type Alert, type AlertTone, alertsCount, alertsOf, worstOf } from "./alerts";
+import { MemberDiagram } from "./diagram";
 import { LeaderTransferDialog, MemberAddDialog, MemberPromoteDialog, MemberRemoveDialog } from "./dialogs";
-import { Growth } from "./growth";
-import { leaderOf, memberAway, otherAddresses, quorumOf, quorumSentence, successors } from "./model";
-import { MemberPicture } from "./picture";
+import { HighAvailabilityGuide } from "./high-availability";
+import { leaderOf, memberIsUnreachable, otherAddresses, quorumOf, quorumSentence, successors } from "./model";
 import { type MemberActions, MemberTable } from "./table";
 
 const add = () => dialogOpen((close) => <MemberAddDialog onClose={close} />);
-/** Without a member the dialog asks for it. */
+/** Without a member, the dialog offers a choice. */
 const transfer = (member?: Member) => dialogOpen((close) => <LeaderTransferDialog member={member} onClose={close} />);
 const ACTIONS: MemberActions = {
   onPromote: (member) => dialogOpen((close) => <MemberPromoteDialog member={member} onClose={close} />),
@@ -27,7 +27,6 @@ const ACTIONS: MemberActions = {
   onRemove: (member) => dialogOpen((close) => <MemberRemoveDialog member={member} onClose={close} />),
 };
 
-/** The members of the cluster, the quorum, and the log. */
 export function ClusterView({ user }: { user: User }) {
   const [mayRead, mayWrite] = [mayReadCluster(user), mayManageCluster(user)];
   const cluster = useCluster(mayRead, CLUSTER_WATCH_MS);
@@ -46,7 +45,7 @@ export function ClusterView({ user }: { user: User }) {
               <Button icon="star" disabled={successors(cluster.data.members).length === 0} onClick={() => transfer()}>
                 <span className="phone:sr-only">Transfer leadership</span>
               </Button>
-              <Button look="solid" icon="plus" onClick={add}>
+              <Button variant="solid" icon="plus" onClick={add}>
                 <span className="phone:sr-only">Add controller</span>
               </Button>
             </>
@@ -58,7 +57,7 @@ export function ClusterView({ user }: { user: User }) {
           <p className="text-muted">Only superadmins and cluster-wide auditors can view them.</p>
         </Empty>
       )}
-      {mayRead && cluster.isPending && <Waiting rows={8} />}
+      {mayRead && cluster.isPending && <Skeleton rows={8} />}
       {mayRead && cluster.error && !cluster.data && (
         <div className="p-4">
           <ProblemBox error={cluster.error} onRetry={() => void cluster.refetch()} />
@@ -69,7 +68,7 @@ export function ClusterView({ user }: { user: User }) {
   );
 }
 
-/** The last answer is old: its time in milliseconds, and the reason. */
+/** The time of the last successful response, and the current error. */
 type Stale = { at: number; why: Problem } | undefined;
 
 interface MembersProps {
@@ -78,7 +77,6 @@ interface MembersProps {
   stale: Stale;
 }
 
-/** The alerts of the cluster, and that of a controller that does not answer. */
 function useAlerts(cluster: ClusterStatus, stale: Stale, now: number): Alert[] {
   const alerts = alertsOf(cluster, now);
   if (!stale) return alerts;
@@ -100,7 +98,7 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
       {/* Of a fixed height, so that nothing below it moves when members come and go. */}
       <div className="grid border-b @min-[700px]:h-82 @min-[700px]:[@media(max-height:760px)]:h-70 @min-[700px]:grid-cols-[minmax(20rem,44%)_minmax(0,1fr)]">
         <div className="h-70 min-h-0 min-w-0 @min-[700px]:h-auto @max-[700px]:[@media(max-height:760px)]:h-58">
-          <MemberPicture cluster={cluster} now={now} />
+          <MemberDiagram cluster={cluster} now={now} />
         </div>
         <div className="min-h-0 min-w-0 @max-[700px]:border-t @min-[700px]:border-l">
           <MemberTable cluster={cluster} now={now} actions={mayWrite ? ACTIONS : undefined} />
@@ -109,7 +107,7 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
       <div className="grid grid-cols-1 gap-x-6 gap-y-5 px-4 py-4 @min-[700px]:grid-cols-[minmax(0,44fr)_minmax(0,56fr)]">
         <Alerts alerts={alerts} addresses={otherAddresses(cluster)} />
         <div className="grid min-w-0 grid-cols-1 content-start gap-6">
-          <Growth cluster={cluster} mayWrite={mayWrite} onAdd={add} />
+          <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
           <Addresses cluster={cluster} now={now} />
           <LogFacts cluster={cluster} />
         </div>
@@ -125,12 +123,11 @@ const BANDS: Readonly<Record<AlertTone | "ok", string>> = {
   bad: "bg-bad-wash text-bad",
 };
 
-/** The quorum in a sentence, in the colour of the worst alert. */
 function Verdict({ cluster, alerts, now }: { cluster: ClusterStatus; alerts: readonly Alert[]; now: number }) {
   const { members, memberId, term } = cluster;
   const quorum = quorumOf(members, memberId);
   const leader = leaderOf(members);
-  const gone = leader && memberAway(leader, memberId, now);
+  const gone = leader && memberIsUnreachable(leader, memberId, now);
   const leads = leader ? `${leader.name} ${gone ? "was" : "is"} the leader` : "There is no leader";
   const tone = worstOf(alerts) ?? "ok";
   const good = tone === "ok" || tone === "note";
@@ -159,8 +156,8 @@ const BOXES: Readonly<Record<AlertTone, string>> = {
   note: "",
 };
 const TITLES: Readonly<Record<AlertTone, string>> = { bad: "text-bad", warn: "text-warn", note: "" };
-/** Alerts about the member that answers: they come with links to the others. */
-const ELSEWHERE = new Set(["stale", "diverged", "stopped", "removed"]);
+/** Alerts about the serving member, which link to the other members. */
+const SERVING_MEMBER_ALERTS = new Set(["stale", "diverged", "stopped", "removed"]);
 
 interface AlertsProps {
   alerts: readonly Alert[];
@@ -184,7 +181,7 @@ function Alerts({ alerts, addresses }: AlertsProps) {
           <li key={key} className={`rounded-lg border px-3 py-2 ${BOXES[tone]}`}>
             <p className={`font-semibold ${TITLES[tone]}`}>{title}</p>
             <p className="mt-0.5">
-              {text} {ELSEWHERE.has(key) && <Others addresses={addresses} />}
+              {text} {SERVING_MEMBER_ALERTS.has(key) && <Others addresses={addresses} />}
             </p>
           </li>
         ))}
@@ -208,7 +205,6 @@ function Others({ addresses }: { addresses: AlertsProps["addresses"] }) {
 
 const bare = (url: string) => url.replace(/^https:\/\//, "");
 
-/** The addresses of each member for people and for machines. */
 function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
   const { members, memberId } = cluster;
   const own = members.find(({ id }) => id === memberId);
@@ -216,7 +212,7 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
   const shown = members.filter(({ apiUrls, nodeUrls }) => apiUrls.length + nodeUrls.length > 0);
   return (
     <section aria-label="Addresses" className="grid max-w-3xl gap-2">
-      {own && leader && leader !== own && !memberAway(leader, memberId, now) && (
+      {own && leader && leader !== own && !memberIsUnreachable(leader, memberId, now) && (
         <p className="text-muted">
           {own.name} serves this page. Only the leader, {leader.name}, knows the replication lag.
         </p>

@@ -1,13 +1,13 @@
-/** The boxes of a network's picture. Those of vrouters and machines lead to what happens if they fail. */
+/** The boxes of the network diagram. Vrouters and machines link to the simulation of their failure. */
 import type { ReactNode } from "react";
 import type { Cvlan } from "../../api/types";
 import { StateShape, type Tone } from "../../kit/state";
 import { cutMiddle, isolate, plural } from "../../lib/format";
-import { type Carrier, carrierSummary, DUTY_TONES } from "./carriers";
-import { BOX_HEIGHT, carriersAll, type Layout, NETWORK_HEIGHT, type Spot } from "./layout";
-import type { Way } from "./way";
+import { HOP_TONES, type Hop, summarizeHop } from "./hops";
+import { BOX_HEIGHT, distinctHops, type Layout, NETWORK_HEIGHT, type Spot } from "./layout";
+import type { Path } from "./path";
 
-/** Pixels of a letter, a little more than most have. */
+/** A generous estimate of a character's width, in pixels. */
 const TITLE_LETTER = 7.4;
 const TEXT_LETTER = 6;
 const PADDING = 13;
@@ -18,7 +18,7 @@ interface BoxProps {
   width: number;
   title: string;
   text: string;
-  /** A mark says it beside the words. */
+  /** Adds a state mark. */
   tone?: Tone | undefined;
 }
 
@@ -26,7 +26,7 @@ const cutEnd = (text: string, most: number) => (text.length > most ? `${text.sli
 
 function Box({ spot, width, title, text, tone }: BoxProps) {
   const left = PADDING + (tone ? MARK : 0);
-  const room = width - left - PADDING / 2;
+  const space = width - left - PADDING / 2;
   const isBad = tone === "bad";
   return (
     <g transform={`translate(${spot.x} ${spot.y - BOX_HEIGHT / 2})`}>
@@ -42,91 +42,87 @@ function Box({ spot, width, title, text, tone }: BoxProps) {
           <StateShape tone={tone} />
         </g>
       )}
-      {/* A picture in the picture: it cuts off what is wider than its letters promise. */}
-      <svg x={left} width={room} height={BOX_HEIGHT} aria-hidden="true">
+      {/* A nested SVG clips text that is wider than estimated. */}
+      <svg x={left} width={space} height={BOX_HEIGHT} aria-hidden="true">
         <text y={text ? 20 : 27} className="fill-text text-sm font-semibold">
-          {isolate(cutMiddle(title, Math.floor(room / TITLE_LETTER)))}
+          {isolate(cutMiddle(title, Math.floor(space / TITLE_LETTER)))}
         </text>
         <text y="36" className={`text-xs ${isBad ? "fill-bad" : "fill-muted"}`}>
-          {isolate(cutEnd(text, Math.floor(room / TEXT_LETTER)))}
+          {isolate(cutEnd(text, Math.floor(space / TEXT_LETTER)))}
         </text>
       </svg>
     </g>
   );
 }
 
-/** At the end of a way: the devices, or a network elsewhere. */
-function End({ way, spot, width }: { way: Way; spot: Spot; width: number }) {
-  const { tone, end, place, offer } = way;
+/** The far end of a path: the devices, or a remote subnet. */
+function End({ path, spot, width }: { path: Path; spot: Spot; width: number }) {
+  const { tone, end, target, offer } = path;
   const states: Readonly<Partial<Record<Tone, string>>> = {
     ...{ bad: "unreachable", off: "disabled", wait: offer ? "awaiting approval" : "not connected yet" },
   };
-  const text = states[tone] ?? (place === end ? "" : place);
+  const text = states[tone] ?? (target === end ? "" : target);
   return <Box {...{ spot, width, text }} title={end} tone={states[tone] ? tone : undefined} />;
 }
 
 interface BoxesProps {
   cvlan: Cvlan;
   layout: Layout;
-  ins: readonly Way[];
-  outs: readonly Way[];
-  /** All ways out, also those that the picture leaves out. */
-  all: readonly Way[];
-  asked: string;
+  ingress: readonly Path[];
+  egress: readonly Path[];
+  /** All egress paths, including those that the diagram omits. */
+  all: readonly Path[];
+  failedKey: string;
   hrefOf: (key: string) => string;
 }
 
-export function Boxes({ cvlan, layout, ins, outs, all, asked, hrefOf }: BoxesProps): ReactNode {
-  const { boxWidth: width, devices, vrouters, network, routers, places } = layout;
-  const ends = (ways: readonly Way[], spots: readonly Spot[]) =>
-    ways.map((way) => {
-      const spot = spots.find(({ key }) => key === way.key);
-      return spot && <End key={way.key} {...{ way, spot, width }} />;
+export function Boxes({ cvlan, layout, ingress, egress, all, failedKey, hrefOf }: BoxesProps): ReactNode {
+  const { boxWidth: width, devices, vrouters, network, routers, targets } = layout;
+  const ends = (paths: readonly Path[], spots: readonly Spot[]) =>
+    paths.map((path) => {
+      const spot = spots.find(({ key }) => key === path.key);
+      return spot && <End key={path.key} {...{ path, spot, width }} />;
     });
-  const links = (ways: readonly Way[], spots: readonly Spot[], of: readonly Way[]) =>
-    carriersAll(ways).map((carrier) => {
-      const spot = spots.find(({ key }) => key === carrier.key);
-      const parts = of.flatMap(({ carriers }) => carriers).filter(({ key }) => key === carrier.key);
-      const isAsked = carrier.key === asked;
-      return (
-        spot && (
-          <CarrierLink key={carrier.key} {...{ carrier, parts, spot, width, isAsked }} href={hrefOf(carrier.key)} />
-        )
-      );
+  const links = (paths: readonly Path[], spots: readonly Spot[], of: readonly Path[]) =>
+    distinctHops(paths).map((hop) => {
+      const spot = spots.find(({ key }) => key === hop.key);
+      const parts = of.flatMap(({ hops }) => hops).filter(({ key }) => key === hop.key);
+      const isSelected = hop.key === failedKey;
+      return spot && <HopLink key={hop.key} {...{ hop, parts, spot, width, isSelected }} href={hrefOf(hop.key)} />;
     });
   return (
     <>
-      {ends(ins, devices)}
-      {links(ins, vrouters, ins)}
+      {ends(ingress, devices)}
+      {links(ingress, vrouters, ingress)}
       {network.map((spot) => (
         <Network key="network" {...{ cvlan, spot, width }} />
       ))}
-      {links(outs, routers, all)}
-      {ends(outs, places)}
+      {links(egress, routers, all)}
+      {ends(egress, targets)}
     </>
   );
 }
 
 interface LinkProps {
-  carrier: Carrier;
-  /** What it does for each of its ways. */
-  parts: readonly Carrier[];
+  hop: Hop;
+  /** The hop's entry in each of its paths. */
+  parts: readonly Hop[];
   spot: Spot;
   width: number;
-  isAsked: boolean;
+  isSelected: boolean;
   href: string;
 }
 
-function CarrierLink({ carrier, parts, spot, width, isAsked, href }: LinkProps) {
-  const { duty, text } = carrierSummary(parts) ?? carrier;
+function HopLink({ hop, parts, spot, width, isSelected, href }: LinkProps) {
+  const { hopState, text } = summarizeHop(parts) ?? hop;
   return (
     <a
       href={href}
       className="group outline-none"
-      aria-label={`${carrier.name} ${text}: simulate a failure`}
-      aria-current={isAsked || undefined}
+      aria-label={`${hop.name} ${text}: simulate a failure`}
+      aria-current={isSelected || undefined}
     >
-      {isAsked && (
+      {isSelected && (
         <rect
           x={spot.x - 4}
           y={spot.y - BOX_HEIGHT / 2 - 4}
@@ -138,7 +134,7 @@ function CarrierLink({ carrier, parts, spot, width, isAsked, href }: LinkProps) 
           strokeWidth="2"
         />
       )}
-      <Box {...{ spot, width, text }} title={carrier.name} tone={DUTY_TONES[duty]} />
+      <Box {...{ spot, width, text }} title={hop.name} tone={HOP_TONES[hopState]} />
     </a>
   );
 }

@@ -2,26 +2,30 @@ import { describe, expect, it } from "vitest";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
 import { VROUTER } from "../vrouter/model";
-import { carrierFind, effectsOf, wayWithout } from "./failure";
+import { effectsOf, findHop, pathWithout } from "./failure";
 import { FAULT as fault, gateway, NOTHING, route, TWO as two } from "./fixtures";
-import { waysOf } from "./ways";
+import { pathsOf } from "./paths";
 
 describe("if a vrouter fails", () => {
-  const elsewhere = ["one:51820", "two:51820"].map((endpoint, at) => ({ ...VROUTER, name: `edge${at + 1}`, endpoint }));
+  const otherNetworks = ["one:51820", "two:51820"].map((endpoint, at) => ({
+    ...VROUTER,
+    name: `edge${at + 1}`,
+    endpoint,
+  }));
   it.each<[string, string, Partial<Gateway>, object?]>([
     ["edge1", "ok: edge2 takes over", two],
-    ["edge1", "warn: edge2 takes over; devices behind NAT depend on edge1", two, { vrouters: elsewhere }],
+    ["edge1", "warn: edge2 takes over; devices behind NAT depend on edge1", two, { vrouters: otherNetworks }],
     ["edge1", "bad: 3 devices lose connectivity (switch it on)", { ...two, standbyFault: fault }],
     ["edge1", "bad: 3 devices lose connectivity", {}],
     ["edge2", "warn: edge1 stays active, with no standby left", two],
     ["edge2", "off: No effect: edge2 is not ready for failover", { ...two, standbyFault: fault }],
     ["edge1", "off: No effect: edge1 is not forwarding", { ...two, fault }],
   ])("%s: %s", (name, words, more, known) => {
-    const ways = waysOf({ ...NOTHING, ...known, gateways: [gateway(more)] });
-    const said = effectsOf(ways, `vrouter.${name}`).map(
+    const paths = pathsOf({ ...NOTHING, ...known, gateways: [gateway(more)] });
+    const summary = effectsOf(paths, `vrouter.${name}`).map(
       ({ tone, text, remedy }) => `${tone}: ${text}${remedy && ` (${remedy})`}`,
     );
-    expect(said).toEqual([words]);
+    expect(summary).toEqual([words]);
   });
 });
 
@@ -44,30 +48,27 @@ describe("if a machine fails", () => {
       [route("nas-2", "active"), route("nas", "standby"), route("nas-3", "standby")],
     ],
   ])("%s", (_, lines, all) => {
-    const effects = effectsOf(waysOf({ ...NOTHING, routes: all }), "nas");
+    const effects = effectsOf(pathsOf({ ...NOTHING, routes: all }), "nas");
     expect(
-      effects.map(({ tone, text, ways }) => `${tone}: ${text}: ${ways.map(({ place }) => place).join(" ")}`),
+      effects.map(({ tone, text, paths }) => `${tone}: ${text}: ${paths.map(({ target }) => target).join(" ")}`),
     ).toEqual(lines);
   });
 
-  it("the picture shows who takes over, and what is cut off", () => {
+  it("the diagram shows the failover and the unreachable subnets", () => {
     const drawn = (all: Route[]) =>
-      waysOf({ ...NOTHING, routes: all }).outs.map((way) => {
-        const { tone, carriers } = wayWithout(way, "nas");
-        return `${tone}: ${carriers.map(({ name, duty }) => `${name} ${duty}`).join(", ")}`;
+      pathsOf({ ...NOTHING, routes: all }).egress.map((path) => {
+        const { tone, hops } = pathWithout(path, "nas");
+        return `${tone}: ${hops.map(({ name, hopState }) => `${name} ${hopState}`).join(", ")}`;
       });
-    expect(drawn([...routes("192.168.1.0/24"), route("nas-2", "standby")])).toEqual(["ok: nas broken, nas-2 carries"]);
+    expect(drawn([...routes("192.168.1.0/24"), route("nas-2", "standby")])).toEqual(["ok: nas broken, nas-2 active"]);
     expect(drawn(routes("192.168.1.0/24"))).toEqual(["bad: nas broken"]);
-    expect(drawn([route("other", "active")])).toEqual(["ok: other carries"]);
+    expect(drawn([route("other", "active")])).toEqual(["ok: other active"]);
   });
 
-  it("a machine is none of the vrouters, even if it has the name of one", () => {
-    const ways = waysOf({ ...NOTHING, gateways: [gateway()], routes: [route("edge1", "active")] });
-    expect([carrierFind(ways, "edge1")?.nodeId, carrierFind(ways, "vrouter.edge1")?.nodeId]).toEqual([
-      "edge1",
-      undefined,
-    ]);
-    expect(carrierFind(ways, "")).toBeUndefined();
-    expect(effectsOf(ways, "edge1").map(({ text }) => text)).toEqual(["The subnet becomes unreachable"]);
+  it("a machine is distinct from a vrouter of the same name", () => {
+    const paths = pathsOf({ ...NOTHING, gateways: [gateway()], routes: [route("edge1", "active")] });
+    expect([findHop(paths, "edge1")?.nodeId, findHop(paths, "vrouter.edge1")?.nodeId]).toEqual(["edge1", undefined]);
+    expect(findHop(paths, "")).toBeUndefined();
+    expect(effectsOf(paths, "edge1").map(({ text }) => text)).toEqual(["The subnet becomes unreachable"]);
   });
 });

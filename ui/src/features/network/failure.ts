@@ -1,70 +1,70 @@
-/** What happens to the ways of a network if one of the vrouters or machines fails that carry them. Pure. */
+/** Simulates the failure of a vrouter or a subnet router. Pure. */
 import { type Tone, toneCompare } from "../../kit/state";
-import type { Carrier } from "./carriers";
-import type { Way } from "./way";
-import type { Ways } from "./ways";
+import type { Hop } from "./hops";
+import type { Path } from "./path";
+import type { Paths } from "./paths";
 
 export interface Effect {
   tone: Tone;
   text: string;
-  /** What to do now, so that it does not happen. */
+  /** How to prevent the effect. */
   remedy: string;
-  ways: readonly Way[];
+  paths: readonly Path[];
 }
 
-export const carrierOf = ({ carriers }: Way, key: string) => carriers.find((carrier) => carrier.key === key);
-const others = ({ carriers }: Way, key: string) => carriers.filter((carrier) => carrier.key !== key);
+export const hopOf = ({ hops }: Path, key: string) => hops.find((hop) => hop.key === key);
+const others = ({ hops }: Path, key: string) => hops.filter((hop) => hop.key !== key);
 
-/** The carrier that takes over; undefined if the way ends. */
-const nextOf = (way: Way, key: string) =>
-  way.isExit ? undefined : others(way, key).find(({ duty }) => duty === "ready");
+/** The hop that takes over, if any. */
+const nextOf = (path: Path, key: string) =>
+  path.isExit ? undefined : others(path, key).find(({ hopState }) => hopState === "standby");
 
-/** The carrier of this name, as it is now. */
-export const carrierFind = ({ ins, outs }: Ways, key: string): Carrier | undefined =>
-  [...ins, ...outs].map((way) => carrierOf(way, key)).find(Boolean);
+/** Finds a hop in its current state. */
+export const findHop = ({ ingress, egress }: Paths, key: string): Hop | undefined =>
+  [...ingress, ...egress].map((path) => hopOf(path, key)).find(Boolean);
 
-/** The way without this carrier. */
-export function wayWithout(way: Way, key: string): Way {
-  const failed = carrierOf(way, key);
-  if (!failed) return way;
-  const next = failed.duty === "carries" ? nextOf(way, key) : undefined;
-  const carriers = way.carriers.map((carrier): Carrier => {
-    if (carrier === failed) return { ...carrier, duty: "broken", text: "fails" };
-    return carrier === next ? { ...carrier, duty: "carries", text: "takes over" } : carrier;
+/** The path after this hop has failed. */
+export function pathWithout(path: Path, key: string): Path {
+  const failed = hopOf(path, key);
+  if (!failed) return path;
+  const next = failed.hopState === "active" ? nextOf(path, key) : undefined;
+  const hops = path.hops.map((hop): Hop => {
+    if (hop === failed) return { ...hop, hopState: "broken", text: "fails" };
+    return hop === next ? { ...hop, hopState: "active", text: "takes over" } : hop;
   });
-  const ends = failed.duty === "carries" && !next;
-  return { ...way, carriers, ...(ends && { tone: "bad", text: way.loss }) };
+  const ends = failed.hopState === "active" && !next;
+  return { ...path, hops, ...(ends && { tone: "bad", text: path.loss }) };
 }
 
 const sentence = (text: string) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 
-function effectOf(way: Way, failed: Carrier): Omit<Effect, "ways"> {
-  const { key, name, duty, text } = failed;
-  const next = nextOf(way, key);
-  if (duty === "carries") {
+function effectOf(path: Path, failed: Hop): Omit<Effect, "paths"> {
+  const { key, name, hopState, text } = failed;
+  const next = nextOf(path, key);
+  if (hopState === "active") {
     if (next) {
-      const left = way.left && `; ${way.left}`;
+      const left = path.left && `; ${path.left}`;
       return { tone: left ? "warn" : "ok", text: `${next.name} takes over${left}`, remedy: "" };
     }
-    const unable = others(way, key).find((carrier) => carrier.duty === "unable");
-    return { tone: "bad", text: sentence(way.loss), remedy: unable?.remedy ?? "" };
+    const unable = others(path, key).find((hop) => hop.hopState === "unready");
+    return { tone: "bad", text: sentence(path.loss), remedy: unable?.remedy ?? "" };
   }
-  const carrying = others(way, key).find((carrier) => carrier.duty === "carries");
-  if (duty !== "ready" || !carrying) return { tone: "off", text: `No effect: ${name} ${text}`, remedy: "" };
+  const carrying = others(path, key).find((hop) => hop.hopState === "active");
+  if (hopState !== "standby" || !carrying) return { tone: "off", text: `No effect: ${name} ${text}`, remedy: "" };
   return next
     ? { tone: "ok", text: `${carrying.name} stays active, and ${next.name} is on standby`, remedy: "" }
     : { tone: "warn", text: `${carrying.name} stays active, with no standby left`, remedy: "" };
 }
 
-/** The worst first. Ways with the same effect are together. */
-export function effectsOf({ ins, outs }: Ways, key: string): Effect[] {
+/** Groups the paths by effect, most severe first. */
+export function effectsOf({ ingress, egress }: Paths, key: string): Effect[] {
   const effects = new Map<string, Effect>();
-  for (const way of [...ins, ...outs]) {
-    const failed = carrierOf(way, key);
+  for (const path of [...ingress, ...egress]) {
+    const failed = hopOf(path, key);
     if (!failed) continue;
-    const effect = effectOf(way, failed);
+    const effect = effectOf(path, failed);
     const same = `${effect.text} ${effect.remedy}`;
-    effects.set(same, { ...effect, ways: [...(effects.get(same)?.ways ?? []), way] });
+    effects.set(same, { ...effect, paths: [...(effects.get(same)?.paths ?? []), path] });
   }
   return [...effects.values()].sort((a, b) => toneCompare(a.tone, b.tone));
 }

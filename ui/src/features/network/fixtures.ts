@@ -1,14 +1,14 @@
-/** Ways for tests, from answers as the controller gives them. */
+/** Gateways and routes for tests, as the API returns them. */
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
 import { GATEWAY } from "../gateway";
-import type { Known } from "./carriers";
+import type { Known } from "./hops";
 
 export const KNOWN: Known = { vrouters: [], offline: new Set() };
 export const NOTHING = { ...KNOWN, gateways: [], routes: [], sites: [] };
 export const FAULT = { code: "node_offline", detail: "switch it on", networks: [] };
 
-/** A gateway for 3 devices, which only edge1 plays. */
+/** A gateway with 3 devices, on edge1 only. */
 export const gateway = (more: Partial<Gateway> = {}): Gateway => ({
   ...{ ...GATEWAY, cvlanId: "c", nodeId: "gw", active: "edge1", vrouters: ["edge1"], deviceCount: 3 },
   ...more,

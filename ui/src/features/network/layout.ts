@@ -1,19 +1,19 @@
 /**
- * Where the picture of a network puts its boxes. Pure.
+ * Layout of the network diagram. Pure.
  *
- *   devices ── vrouters ── network ── routers ── places
+ *   devices ── vrouters ── network ── routers ── targets
  */
-import type { Carrier } from "./carriers";
-import type { Way } from "./way";
+import type { Hop } from "./hops";
+import type { Path } from "./path";
 
 export const BOX_HEIGHT = 46;
 export const NETWORK_HEIGHT = 92;
-/** From the middle of a box to that of the next one below it. */
+/** The vertical distance between box centres. */
 export const ROW = 58;
 const BOX_MAX = 188;
 const GAP_MIN = 34;
 const GAP_MAX = 96;
-/** A narrower box has no room for a name. */
+/** Minimum width for a legible name. */
 const BOX_MIN = 104;
 
 export interface Spot {
@@ -29,15 +29,14 @@ export interface Layout {
   height: number;
   devices: Spot[];
   vrouters: Spot[];
-  /** One. */
   network: Spot[];
   routers: Spot[];
-  places: Spot[];
+  targets: Spot[];
 }
 
-/** Values as near as possible to the wanted ones, in the same order, each at least `gap` after the one before it. */
+/** Moves the values as little as possible so that they are at least `gap` apart. Preserves their order. */
 export function spread(wanted: readonly number[], gap: number): number[] {
-  // Neighbours that are too close become one block around the mean of what they want.
+  // Merges neighbours that are too close into a block centred on their mean.
   const blocks: { sum: number; size: number }[] = [];
   const mean = ({ sum, size }: { sum: number; size: number }) => sum / size;
   for (const [at, value] of wanted.entries()) {
@@ -55,56 +54,55 @@ export function spread(wanted: readonly number[], gap: number): number[] {
 
 const average = (values: readonly number[]) => values.reduce((sum, value) => sum + value, 0) / values.length;
 
-/** Each carrier once, in the order of the ways. */
-export function carriersAll(ways: readonly Way[]): Carrier[] {
-  const all = new Map<string, Carrier>();
-  for (const carrier of ways.flatMap(({ carriers }) => carriers))
-    if (!all.has(carrier.key)) all.set(carrier.key, carrier);
+/** The distinct hops, in path order. */
+export function distinctHops(paths: readonly Path[]): Hop[] {
+  const all = new Map<string, Hop>();
+  for (const hop of paths.flatMap(({ hops }) => hops)) if (!all.has(hop.key)) all.set(hop.key, hop);
   return [...all.values()];
 }
 
-/** The routers and the places behind them. Each box is near the boxes that it has a line to, so that few lines cross. */
-function outsPlace(outs: readonly Way[]) {
-  const routers = carriersAll(outs).map(({ key }) => key);
-  const near = outs
-    .map(({ key, carriers }) => ({ key, at: average(carriers.map((carrier) => routers.indexOf(carrier.key))) * ROW }))
+/** Places each router and destination near its neighbours, to minimize line crossings. */
+function layoutEgress(egress: readonly Path[]) {
+  const routers = distinctHops(egress).map(({ key }) => key);
+  const near = egress
+    .map(({ key, hops }) => ({ key, at: average(hops.map((hop) => routers.indexOf(hop.key))) * ROW }))
     .sort((a, b) => a.at - b.at);
   const ends = spread(
     near.map(({ at }) => at),
     ROW,
   );
-  const placeOf = new Map(near.map(({ key }, at) => [key, ends[at] ?? 0]));
+  const positionOf = new Map(near.map(({ key }, at) => [key, ends[at] ?? 0]));
   const wanted = routers.map((router) =>
     average(
-      outs.filter(({ carriers }) => carriers.some(({ key }) => key === router)).map(({ key }) => placeOf.get(key) ?? 0),
+      egress.filter(({ hops }) => hops.some(({ key }) => key === router)).map(({ key }) => positionOf.get(key) ?? 0),
     ),
   );
   const middles = spread(wanted, ROW);
   return {
     routers: routers.map((key, at) => ({ key, y: middles[at] ?? 0 })),
-    places: [...placeOf].map(([key, y]) => ({ key, y })),
+    targets: [...positionOf].map(([key, y]) => ({ key, y })),
   };
 }
 
 type Row = Omit<Spot, "x">;
 
-/** The middle between the first and the last row, and half of the way between them. */
+/** The midpoint of the rows, and half of their span. */
 function extent(rows: readonly Row[]) {
   const ys = rows.map(({ y }) => y);
   const [low, high] = ys.length > 0 ? [Math.min(...ys), Math.max(...ys)] : [0, 0];
   return { middle: (low + high) / 2, half: (high - low) / 2 };
 }
 
-/** Undefined if there is no room for boxes that can be read. */
-export function networkLayout(ins: readonly Way[], outs: readonly Way[], width: number): Layout | undefined {
-  const { routers, places } = outsPlace(outs);
-  const vrouters = carriersAll(ins).map(({ key }, at): Row => ({ key, y: at * ROW }));
-  const devices = ins.map(({ key }): Row => ({ key, y: 0 }));
-  // Routers and places keep their heights to each other.
-  const [left, right] = [extent(vrouters), extent([...routers, ...places])];
+/** Returns undefined if legible boxes do not fit. */
+export function networkLayout(ingress: readonly Path[], egress: readonly Path[], width: number): Layout | undefined {
+  const { routers, targets } = layoutEgress(egress);
+  const vrouters = distinctHops(ingress).map(({ key }, at): Row => ({ key, y: at * ROW }));
+  const devices = ingress.map(({ key }): Row => ({ key, y: 0 }));
+  // Routers and destinations keep their relative heights.
+  const [left, right] = [extent(vrouters), extent([...routers, ...targets])];
   const height = Math.max(NETWORK_HEIGHT, 2 * Math.max(left.half, right.half) + BOX_HEIGHT);
 
-  const total = 1 + [devices, vrouters, routers, places].filter(({ length }) => length > 0).length;
+  const total = 1 + [devices, vrouters, routers, targets].filter(({ length }) => length > 0).length;
   const boxWidth = Math.min(BOX_MAX, (width - (total - 1) * GAP_MIN) / total);
   if (boxWidth < BOX_MIN) return undefined;
   const gap = total > 1 ? Math.min(GAP_MAX, (width - total * boxWidth) / (total - 1)) : 0;
@@ -120,6 +118,6 @@ export function networkLayout(ins: readonly Way[], outs: readonly Way[], width: 
     vrouters: column(vrouters, left.middle),
     network: column([{ key: "network", y: 0 }], 0),
     routers: column(routers, right.middle),
-    places: column(places, right.middle),
+    targets: column(targets, right.middle),
   };
 }

@@ -1,95 +1,98 @@
-/** The lines of a network's picture. Each state has a pattern of its own, and a cross where packets do not pass. */
+/** The lines of the network diagram. Each state has its own pattern, and a cross marks a failure. */
 import type { ReactNode } from "react";
-import type { Carrier, Duty } from "./carriers";
-import { carriersAll, type Layout, type Spot } from "./layout";
-import type { Way } from "./way";
+import type { Hop, HopState } from "./hops";
+import { distinctHops, type Layout, type Spot } from "./layout";
+import type { Path } from "./path";
 
-interface Look {
+interface Style {
   className: string;
   strokeWidth: number;
   strokeDasharray?: string;
 }
 
-const CARRIES: Look = { className: "stroke-glow", strokeWidth: 2.5 };
-const WAITS: Look = { className: "stroke-accent", strokeWidth: 1.75, strokeDasharray: "1 5" };
-const STANDS_BY: Look = { ...WAITS, className: "stroke-edge" };
-const BROKEN: Look = { className: "stroke-bad", strokeWidth: 2, strokeDasharray: "7 5" };
+const ACTIVE: Style = { className: "stroke-glow", strokeWidth: 2.5 };
+const PENDING: Style = { className: "stroke-accent", strokeWidth: 1.75, strokeDasharray: "1 5" };
+const STANDBY: Style = { ...PENDING, className: "stroke-edge" };
+const BROKEN: Style = { className: "stroke-bad", strokeWidth: 2, strokeDasharray: "7 5" };
 
-const LOOKS: Readonly<Record<Duty, Look>> = {
+const STYLES: Readonly<Record<HopState, Style>> = {
   ...{
-    carries: CARRIES,
-    ready: STANDS_BY,
-    off: STANDS_BY,
-    waits: WAITS,
-    offers: WAITS,
+    active: ACTIVE,
+    standby: STANDBY,
+    off: STANDBY,
+    pending: PENDING,
+    advertised: PENDING,
     broken: BROKEN,
-    unable: BROKEN,
+    unready: BROKEN,
   },
 };
 
-const isCut = (duty: Duty) => LOOKS[duty] === BROKEN;
+const isCut = (hopState: HopState) => STYLES[hopState] === BROKEN;
 const CROSS = "M-4-4 4 4M4-4-4 4";
 
 interface Line {
   key: string;
   from: Spot | undefined;
   to: Spot | undefined;
-  duty: Duty;
+  hopState: HopState;
 }
 
 interface LinesProps {
   layout: Layout;
-  ins: readonly Way[];
-  outs: readonly Way[];
-  /** All ways out, also those that the picture leaves out. */
-  all: readonly Way[];
+  ingress: readonly Path[];
+  egress: readonly Path[];
+  /** All egress paths, including those that the diagram omits. */
+  all: readonly Path[];
 }
 
-/** The line to a machine with several ways shows the best of them: packets go there if it carries any. */
-const isBetter = (one: Duty, other: Duty) => one === "carries" || (isCut(one) && other !== "carries");
+/** The line to a hop with several paths shows the best state. */
+const isBetter = (one: HopState, other: HopState) => one === "active" || (isCut(one) && other !== "active");
 
-function linesOf({ layout, ins, outs, all }: LinesProps): Line[] {
-  const { devices, vrouters, network, routers, places } = layout;
+function linesOf({ layout, ingress, egress, all }: LinesProps): Line[] {
+  const { devices, vrouters, network, routers, targets } = layout;
   const at = (spots: readonly Spot[], key: string) => spots.find((spot) => spot.key === key);
-  const into = ins.flatMap((way) =>
-    way.carriers.flatMap(({ key, duty }): Line[] => [
-      { key: `in ${key}`, from: at(devices, way.key), to: at(vrouters, key), duty },
-      { key: `on ${key}`, from: at(vrouters, key), to: network[0], duty },
+  const into = ingress.flatMap((path) =>
+    path.hops.flatMap(({ key, hopState }): Line[] => [
+      { key: `in ${key}`, from: at(devices, path.key), to: at(vrouters, key), hopState },
+      { key: `on ${key}`, from: at(vrouters, key), to: network[0], hopState },
     ]),
   );
-  const parts = all.flatMap(({ carriers }) => carriers);
-  const dutyOf = ({ key, duty }: Carrier) =>
+  const parts = all.flatMap(({ hops }) => hops);
+  const hopStateOf = ({ key, hopState }: Hop) =>
     parts
       .filter((each) => each.key === key)
-      .reduce((best, each) => (isBetter(each.duty, best) ? each.duty : best), duty);
+      .reduce((best, each) => (isBetter(each.hopState, best) ? each.hopState : best), hopState);
   return [
     ...into,
-    ...carriersAll(outs).map((carrier): Line => {
-      return { key: `to ${carrier.key}`, from: network[0], to: at(routers, carrier.key), duty: dutyOf(carrier) };
+    ...distinctHops(egress).map((hop): Line => {
+      return { key: `to ${hop.key}`, from: network[0], to: at(routers, hop.key), hopState: hopStateOf(hop) };
     }),
-    ...outs.flatMap((way) =>
-      way.carriers.map(({ key, duty }): Line => {
-        return { key: `${key} ${way.key}`, from: at(routers, key), to: at(places, way.key), duty };
+    ...egress.flatMap((path) =>
+      path.hops.map(({ key, hopState }): Line => {
+        return { key: `${key} ${path.key}`, from: at(routers, key), to: at(targets, path.key), hopState };
       }),
     ),
   ];
 }
 
-/** Lines along which packets go are above the others. */
+/** Active lines are drawn on top. */
 export function Lines(props: LinesProps): ReactNode {
   const { boxWidth } = props.layout;
-  const rank = ({ duty }: Line) => (duty === "carries" ? 2 : Number(isCut(duty)));
+  const rank = ({ hopState }: Line) => (hopState === "active" ? 2 : Number(isCut(hopState)));
   const lines = linesOf(props).sort((a, b) => rank(a) - rank(b));
   return (
     <g fill="none" strokeLinecap="round">
-      {lines.map(({ key, from, to, duty }) => {
+      {lines.map(({ key, from, to, hopState }) => {
         if (!from || !to) return null;
         const [start, end] = [from.x + boxWidth, to.x];
         const middle = (start + end) / 2;
         return (
           <g key={key}>
-            <path d={`M${start} ${from.y}C${middle} ${from.y} ${middle} ${to.y} ${end} ${to.y}`} {...LOOKS[duty]} />
-            {isCut(duty) && <Cross x={middle} y={(from.y + to.y) / 2} />}
+            <path
+              d={`M${start} ${from.y}C${middle} ${from.y} ${middle} ${to.y} ${end} ${to.y}`}
+              {...STYLES[hopState]}
+            />
+            {isCut(hopState) && <Cross x={middle} y={(from.y + to.y) / 2} />}
           </g>
         );
       })}
@@ -97,7 +100,7 @@ export function Lines(props: LinesProps): ReactNode {
   );
 }
 
-/** Its rim keeps the line away. */
+/** The outline separates the cross from the line. */
 const Cross = ({ x, y }: { x: number; y: number }) => (
   <g transform={`translate(${x} ${y})`} strokeLinecap="round">
     <path d={CROSS} className="stroke-panel" strokeWidth="7" />
@@ -105,12 +108,11 @@ const Cross = ({ x, y }: { x: number; y: number }) => (
   </g>
 );
 
-/** A line of the legend. */
-export const LineKey = ({ duty, children }: { duty: Duty; children: ReactNode }) => (
+export const LineKey = ({ hopState, children }: { hopState: HopState; children: ReactNode }) => (
   <span className="flex items-center gap-2">
     <svg viewBox="0 0 32 10" className="h-2.5 w-8" fill="none" aria-hidden="true">
-      <path d="M1 5h30" strokeLinecap="round" {...LOOKS[duty]} />
-      {isCut(duty) && <Cross x={16} y={5} />}
+      <path d="M1 5h30" strokeLinecap="round" {...STYLES[hopState]} />
+      {isCut(hopState) && <Cross x={16} y={5} />}
     </svg>
     {children}
   </span>

@@ -7,28 +7,27 @@ import { prefixSelector, whoHref } from "../access/external";
 import { WhoLink } from "../access/rule-links";
 import { RouteAddDialog, RouteApproveDialog } from "../route";
 import { mayManageNetworks } from "../user/model";
-import type { Carrier } from "./carriers";
-import type { Way } from "./way";
-import type { Ways } from "./ways";
+import type { Hop } from "./hops";
+import type { Path } from "./path";
+import type { Paths } from "./paths";
 
 interface ListProps {
   user: User;
   tenant: Tenant;
-  ways: Ways;
+  paths: Paths;
 }
 
-/** The ways in and out, in words. */
-export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
+export function PathList({ user, tenant, paths: { ingress, egress } }: ListProps) {
   const mayWrite = mayManageNetworks(user);
   const add = () => dialogOpen((close) => <RouteAddDialog {...{ user, tenant }} onClose={close} />);
   return (
     <>
-      {ins.length > 0 && (
+      {ingress.length > 0 && (
         <section aria-label="Gateway" className="@container">
           <h2 className="border-b bg-ground px-4 py-1.5 text-xs font-semibold">Gateway</h2>
           <ul>
-            {ins.map((way) => (
-              <WayLine key={way.key} {...{ way, mayWrite }} tenant={tenant.slug} />
+            {ingress.map((path) => (
+              <PathLine key={path.key} {...{ path, mayWrite }} tenant={tenant.slug} />
             ))}
           </ul>
         </section>
@@ -47,10 +46,10 @@ export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
           )}
         </div>
         <ul>
-          {outs.map((way) => (
-            <WayLine key={way.key} {...{ way, mayWrite }} tenant={tenant.slug} />
+          {egress.map((path) => (
+            <PathLine key={path.key} {...{ path, mayWrite }} tenant={tenant.slug} />
           ))}
-          {outs.length === 0 && (
+          {egress.length === 0 && (
             <li className="px-4 py-2.5 text-muted">
               No routes. Add one to reach a subnet through a subnet router, or the internet through an exit node.
             </li>
@@ -63,32 +62,32 @@ export function WayList({ user, tenant, ways: { ins, outs } }: ListProps) {
 
 interface LineProps {
   tenant: string;
-  way: Way;
+  path: Path;
   mayWrite: boolean;
 }
 
-function WayLine({ tenant, way, mayWrite }: LineProps) {
-  const { name, place, tone, text, remedy, carriers, offer, route } = way;
+function PathLine({ tenant, path, mayWrite }: LineProps) {
+  const { name, target, tone, text, remedy, hops, offer, route } = path;
   return (
     <li className="grid items-start gap-x-4 gap-y-0.5 border-b border-line/60 px-4 py-2.5 @min-[50rem]:grid-cols-[minmax(0,15rem)_minmax(0,2fr)_minmax(0,1fr)_5.5rem]">
       <span className="flex min-w-0 items-start gap-2.5">
         <StateMark tone={tone} className="mt-0.75" />
         <span className="min-w-0 wrap-anywhere">
           {name && <bdi className="font-medium">{name} </bdi>}
-          <span className="mono text-muted">{place}</span>
+          <span className="mono text-muted">{target}</span>
         </span>
       </span>
       <span className={`min-w-0 @max-[50rem]:pl-6 ${tone === "ok" ? "" : `font-medium ${TONE_TEXT[tone]}`}`}>
         {text}.{remedy && <bdi className="block text-left text-xs font-normal text-muted">{remedy}.</bdi>}
       </span>
       <ul className="text-muted @max-[50rem]:pl-6">
-        {carriers.map((carrier) => (
-          <CarrierLine key={carrier.nodeId ?? carrier.name} {...{ carrier, tenant }} />
+        {hops.map((hop) => (
+          <HopLine key={hop.nodeId ?? hop.name} {...{ hop, tenant }} />
         ))}
       </ul>
       {offer && mayWrite ? (
         <Button
-          look="solid"
+          variant="solid"
           className="justify-self-end @max-[50rem]:ml-6 @max-[50rem]:justify-self-start"
           onClick={() => dialogOpen((close) => <RouteApproveDialog route={offer} onClose={close} />)}
         >
@@ -96,7 +95,7 @@ function WayLine({ tenant, way, mayWrite }: LineProps) {
         </Button>
       ) : route && !offer ? (
         <span className="flex justify-end @max-[50rem]:ml-6 @max-[50rem]:justify-start">
-          <WhoLink href={whoHref(tenant, prefixSelector(place), route.cvlan)} name={place} />
+          <WhoLink href={whoHref(tenant, prefixSelector(target), route.cvlan)} name={target} />
         </span>
       ) : (
         <span className="@max-[50rem]:hidden" />
@@ -105,7 +104,7 @@ function WayLine({ tenant, way, mayWrite }: LineProps) {
   );
 }
 
-const CarrierLine = ({ carrier: { name, nodeId, text }, tenant }: { carrier: Carrier; tenant: string }) => (
+const HopLine = ({ hop: { name, nodeId, text }, tenant }: { hop: Hop; tenant: string }) => (
   <li>
     {nodeId ? (
       <a href={routeHref(tenant, ROUTE_ANY, nodeId)} className="font-medium text-accent hover:underline">

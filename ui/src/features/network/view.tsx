@@ -17,7 +17,7 @@ import { TokenCreateDialog } from "../token/dialogs";
 import { TokenList, TokensPartial } from "../token/list";
 import { Refusals } from "../token/refusals";
 import { mayManageNetworks } from "../user/model";
-import { NetworkWays } from "./section";
+import { NetworkPaths } from "./section";
 
 interface ViewProps {
   user: User;
@@ -25,7 +25,6 @@ interface ViewProps {
   cvlan: Cvlan;
 }
 
-/** A network: its machines, the ways in and out, and the tokens that lead into it. */
 export function NetworkView(props: ViewProps) {
   const { user, tenant, cvlan } = props;
   const mayWrite = mayManageNetworks(user);
@@ -39,7 +38,7 @@ export function NetworkView(props: ViewProps) {
       <section aria-label={`About ${cvlan.name}`} className="min-h-0 flex-1 overflow-auto">
         <Facts {...props} />
         {cvlan.nodeCount === 0 && <FirstMachine {...{ user, tenant }} cvlans={[cvlan]} />}
-        <NetworkWays {...props} />
+        <NetworkPaths {...props} />
         <Tokens {...props} />
       </section>
     </>
@@ -61,7 +60,7 @@ function Actions({ tenant, cvlan }: ViewProps) {
         <span className="phone:sr-only">Add device</span>
       </Button>
       <Button
-        look="solid"
+        variant="solid"
         icon="plus"
         onClick={() => dialogOpen((close) => <TokenCreateDialog tenant={tenant} cvlanId={cvlan.id} onClose={close} />)}
       >
@@ -73,7 +72,7 @@ function Actions({ tenant, cvlan }: ViewProps) {
 
 function Facts({ user, tenant, cvlan }: ViewProps) {
   const machines = useMachines(tenant).machines?.filter(({ network }) => network === cvlan.name) ?? [];
-  // Machines that were refused are not in the network. They stand below its tokens.
+  // Refused machines are listed with the tokens instead.
   const needs = machines.filter(({ node, facts }) => node && facts.trouble).length;
   const capacity = ipv4Capacity(cvlan.ipv4Cidr);
   const facts: readonly (readonly [string, ReactNode])[] = [

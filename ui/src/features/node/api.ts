@@ -12,10 +12,10 @@ import { NODE } from "./model";
 /** Maximum number of nodes in the result of a search. */
 export const NODES_MAX = 5_000;
 
-/** Events do not change a node that is read by itself, so it is read again. */
+/** A single node has no fold, so it is polled. */
 const NODE_MS = 5_000;
 
-/** Events tell nothing of paths and warnings, which change all the time. */
+/** Paths and warnings have no events, so they are polled. */
 const HEALTH_MS = 60_000;
 
 /** All nodes of a tenant, up to the bound of the controller. */
@@ -27,8 +27,8 @@ async function nodesRead(tenantId: string, before: readonly Node[] = [], signal:
 }
 
 /**
- * The nodes of a tenant; "" asks for none. Of more nodes than the page holds, the controller finds those of a CVLAN, and
- * those with a text. They have no keys, unless they were searched for.
+ * An empty tenant id disables the query. `cvlanId` and `search` filter on the controller, for tenants that are too
+ * large to load completely. Only filtered results include public keys.
  */
 export function useNodes(tenantId: string, cvlanId = "", search = "") {
   const client = useQueryClient();
@@ -44,12 +44,12 @@ export function useNodes(tenantId: string, cvlanId = "", search = "") {
     enabled: tenantId !== "",
     placeholderData: (before, query) => (query?.queryKey[1] === tenantId ? keepPreviousData(before) : undefined),
     refetchInterval: usePolling() || HEALTH_MS,
-    // `nodesOfColumns` keeps what is the same.
+    // `nodesOfColumns` already reuses unchanged nodes.
     structuralSharing: false,
   });
 }
 
-/** The first nodes of a tenant that the controller finds by a part of a name, an address or a description. */
+/** Searches names, addresses and descriptions on the controller. */
 export const nodesFind = async (tenantId: string, text: string, most: number, signal: AbortSignal): Promise<Node[]> => {
   const path = `/tenants/${segment(tenantId)}/nodes`;
   return (await listRead(path, text ? { q: text } : {}, NODE, most, signal)).items;
@@ -61,7 +61,7 @@ const nodePath = (tenantId: string, name: string) => `/tenants/${segment(tenantI
 export const nodeRead = async (tenantId: string, name: string, signal?: AbortSignal): Promise<Node> =>
   filled(NODE, (await requestJson<Node>("GET", nodePath(tenantId, name), signal ? { signal } : {})).body);
 
-/** A node that the list does not have; "" asks for none. */
+/** An empty name disables the query. */
 export const useNode = (tenantId: string, name: string) =>
   useQuery({
     queryKey: ["node", tenantId, name],
@@ -70,7 +70,7 @@ export const useNode = (tenantId: string, name: string) =>
     refetchInterval: NODE_MS,
   });
 
-/** Without events, as for some roles, the page would show a changed node as it was. Events change the list by themselves. */
+/** For roles without the event stream. */
 export function useNodesRefresh(): (node: Pick<Node, "tenantId">) => Promise<void> {
   const client = useQueryClient();
   const hasEvents = usePolling() === false;
@@ -86,11 +86,10 @@ export async function nodeCreate(tenantId: string, body: NodeCreateRequest, keys
 
 export interface WriteOptions {
   reason?: string;
-  /** The revision that the caller saw. */
   ifMatch?: string;
 }
 
-/** All of it is done, or nothing. */
+/** The update is atomic. */
 export async function nodeUpdate(
   { tenantId, id }: Node,
   body: NodeUpdateRequest,

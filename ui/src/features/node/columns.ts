@@ -1,21 +1,18 @@
-/**
- * Reads the whole list of nodes, which the controller sends by columns. A node that is as it was stays the same object: then
- * nothing that was made of it has to be made again. Pure.
- */
+/** Decodes the columnar node list. Unchanged nodes keep their object, so derived values stay cached. Pure. */
 import type { Node, Wire } from "../../api/types";
 import type { NodeColumns, SharedTexts } from "../../gen/cvlan/v1/node";
 import { inOrder } from "../../live/fold";
 import { NODE } from "./model";
 
-type Column<T> = (place: number) => T;
+type Column<T> = (index: number) => T;
 
-/** `read` is called for each text once: nodes share what it returns. */
+/** Calls `read` once per distinct text, and shares the result between nodes. */
 function shared<T>(column: Wire<SharedTexts> | undefined, read: (text: string) => T): Column<T> {
   const { texts = [], places = [] } = column ?? {};
   const values = texts.map(read);
   const fallback = read("");
-  if (places.length > 0) return (place) => values[places[place] ?? 0] ?? fallback;
-  return values.length === 1 ? () => values[0] ?? fallback : (place) => values[place] ?? fallback;
+  if (places.length > 0) return (index) => values[places[index] ?? 0] ?? fallback;
+  return values.length === 1 ? () => values[0] ?? fallback : (index) => values[index] ?? fallback;
 }
 
 const text = (value: string) => value;
@@ -26,18 +23,18 @@ function configOf(value: string) {
   return { state, changes: changes.length > 0 ? changes : NODE.configChanges };
 }
 
-/** 2026-12-22T12:00:00.000Z; nodes that joined together have the same. */
+/** Decodes ISO timestamps. Adjacent nodes often have the same one. */
 function times(column: readonly number[] = []): Column<string | undefined> {
   let [last, shown] = [0, ""];
-  return (place) => {
-    const seconds = column[place];
+  return (index) => {
+    const seconds = column[index];
     if (!seconds) return undefined;
     if (seconds !== last) [last, shown] = [seconds, new Date(seconds * 1_000).toISOString()];
     return shown;
   };
 }
 
-/** Adds up a column of differences. */
+/** Decodes a delta-encoded column. */
 function sums(steps: readonly string[] = []): number[] {
   let sum = 0;
   return steps.map((step) => {
@@ -51,13 +48,13 @@ const ipv4Text = (address = 0) =>
 
 const yes =
   (column = ""): Column<boolean> =>
-  (place) =>
-    column[place] === "1";
+  (index) =>
+    column[index] === "1";
 
 const byNode = <T extends { nodeId: string }>(list: readonly T[] = []) =>
   new Map(list.map((each) => [each.nodeId, each]));
 
-/** True if the object still says all that the controller says. The revision stands for what people change. */
+/** The revision covers all fields that users edit. */
 const isSame = (old: Node, now: Node) =>
   old.revision === now.revision &&
   old.online === now.online &&
@@ -74,7 +71,7 @@ const isSame = (old: Node, now: Node) =>
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
 
-/** `before` is the list as the page has it. The answer lacks the keys of the nodes. */
+/** `before` is the cached list. The response has no public keys. */
 export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before: readonly Node[] = []): Node[] {
   const { ids = [], names = [], ipv6 = [] } = wire;
   const [ipv4, revisions] = [sums(wire.ipv4Steps), sums(wire.revisionSteps)];
@@ -104,43 +101,43 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
   const [faults, health] = [byNode(wire.faults), byNode(wire.health)];
   const exits = new Map((wire.exitIds?.texts ?? []).map((id) => [id, names[ids.indexOf(id)] ?? ""]));
   const old = inOrder(before);
-  return ids.map((id, place) => {
-    const exitId = of.exitId(place);
-    // Without a spread, which would take most of the time.
+  return ids.map((id, index) => {
+    const exitId = of.exitId(index);
+    // An object spread here would dominate the run time.
     const node: Node = {
       id,
       tenantId,
-      cvlanId: of.cvlanId(place),
-      name: names[place] ?? "",
+      cvlanId: of.cvlanId(index),
+      name: names[index] ?? "",
       wgPublicKey: "",
-      ipv4: ipv4Text(ipv4[place]),
-      ipv6: ipv6[place] ?? "",
-      endpoints: of.endpoints(place),
-      tags: of.tags(place),
-      ownerId: of.ownerId(place),
-      status: of.status(place),
-      state: of.state(place),
-      attention: of.attention(place),
-      hostname: of.hostname(place),
-      os: of.os(place),
-      agentVersion: of.agentVersion(place),
-      createdAt: of.createdAt(place),
+      ipv4: ipv4Text(ipv4[index]),
+      ipv6: ipv6[index] ?? "",
+      endpoints: of.endpoints(index),
+      tags: of.tags(index),
+      ownerId: of.ownerId(index),
+      status: of.status(index),
+      state: of.state(index),
+      attention: of.attention(index),
+      hostname: of.hostname(index),
+      os: of.os(index),
+      agentVersion: of.agentVersion(index),
+      createdAt: of.createdAt(index),
       updatedAt: undefined,
-      revision: String(revisions[place]),
-      online: of.online(place),
-      presenceKnown: of.presenceKnown(place),
-      lastSeenAt: of.lastSeenAt(place),
-      tokenId: of.tokenId(place),
-      description: of.description(place),
+      revision: String(revisions[index]),
+      online: of.online(index),
+      presenceKnown: of.presenceKnown(index),
+      lastSeenAt: of.lastSeenAt(index),
+      tokenId: of.tokenId(index),
+      description: of.description(index),
       health: health.get(id)?.health,
-      throughGateway: of.throughGateway(place),
-      gateway: of.gateway(place),
+      throughGateway: of.throughGateway(index),
+      gateway: of.gateway(index),
       faults: faults.get(id)?.faults ?? NODE.faults,
       exitId,
       exit: exits.get(exitId) ?? "",
-      upgradeTo: of.upgradeTo(place),
-      configState: of.config(place).state,
-      configChanges: of.config(place).changes,
+      upgradeTo: of.upgradeTo(index),
+      configState: of.config(index).state,
+      configChanges: of.config(index).changes,
     };
     const known = old(id);
     return known && isSame(known, node) ? known : node;

@@ -13,13 +13,12 @@ import { nameOf } from "../../live/directory";
 import { useNode } from "./api";
 import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
-import { NodeEditDialog, NodeStatusDialog, NodeWayDialog } from "./edit";
+import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
 
-/** An address or a key, with a button that copies it. */
 const Copyable = ({ text, what }: { text: string; what: string }) => (
   <span className="flex min-w-0 items-center gap-1">
     <span className="mono wrap-anywhere">{text}</span>
@@ -31,7 +30,7 @@ const BANDS: Readonly<Record<Tone, string>> = {
   ...{ ok: "", wait: "bg-wash", warn: "bg-warn-wash", bad: "bg-bad-wash", off: "bg-ground", none: "bg-ground" },
 };
 
-/** How it is, why, and what to do. `known` also says what its loss means for others. */
+/** `known` also includes the effect on other machines. */
 export function NodeState({ node, condition: known }: { node: Node; condition: Condition | undefined }) {
   const now = useNow();
   const condition = known ?? nodeCondition(node);
@@ -57,7 +56,6 @@ interface FactsProps {
   mayWrite: boolean;
 }
 
-/** All that the page knows of a machine. What it does not have is left out. */
 export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
@@ -103,7 +101,7 @@ export function NodeFacts({ tenant, cvlan, node, mayWrite }: FactsProps) {
   );
 }
 
-/** How the machine reaches its peers. Only the controller that it is connected to knows that. */
+/** Only the controller that the machine is connected to knows its paths. */
 function Paths({ node }: { node: Node }) {
   const health = useNode(node.tenantId, node.online ? node.id : "").data?.health ?? node.health;
   const { direct = 0, relayed = 0 } = health ?? {};
@@ -135,27 +133,27 @@ export function NodeActions({ node }: { node: Node }) {
   );
 }
 
-/** A device without an agent has to be configured by hand. */
+/** A device without an agent is configured manually. */
 function Settings({ mayWrite, ...props }: FactsProps) {
   const { cvlan, node } = props;
   const show = () =>
     dialogOpen((close) => <DeviceConfig {...props} mayWrite={mayWrite} privateKey={undefined} onClose={close} />);
   const rotate = () => dialogOpen((close) => <DeviceKeyDialog {...props} onClose={close} />);
-  const change = () => dialogOpen((close) => <NodeWayDialog cvlan={cvlan} node={node} onClose={close} />);
-  const look = "font-medium text-accent hover:underline touch:py-2.5";
+  const change = () => dialogOpen((close) => <NodeGatewayDialog cvlan={cvlan} node={node} onClose={close} />);
+  const classes = "font-medium text-accent hover:underline touch:py-2.5";
   return (
     <span className="flex flex-wrap gap-x-4">
       <span className="touch:py-2.5">{configWords(node)}</span>
-      <button type="button" onClick={show} className={look}>
+      <button type="button" onClick={show} className={classes}>
         Show configuration
       </button>
       {mayWrite && (
-        <button type="button" onClick={rotate} className={look}>
+        <button type="button" onClick={rotate} className={classes}>
           New key
         </button>
       )}
       {mayWrite && (
-        <button type="button" onClick={change} className={look}>
+        <button type="button" onClick={change} className={classes}>
           {node.throughGateway ? "Connect directly" : "Use the gateway"}
         </button>
       )}

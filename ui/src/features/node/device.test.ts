@@ -21,12 +21,12 @@ describe("a device's file", () => {
 describe("keyPairMake", () => {
   const bytes = (text: string) => Uint8Array.from(atob(text), (char) => char.charCodeAt(0));
 
-  it("makes what wg genkey and wg pubkey would", async () => {
+  it("generates the same keys as wg genkey and wg pubkey", async () => {
     const pair = await keyPairMake();
     const secret = bytes(pair?.privateKey ?? "");
     expect(secret).toHaveLength(32);
     expect([(secret[0] ?? 1) & 7, (secret[31] ?? 0) >> 6]).toEqual([0, 1]);
-    // The public half is the private one times the curve's base point, 9 (RFC 7748, section 6.1).
+    // The public key is the private key times the base point, 9 (RFC 7748, section 6.1).
     const pkcs8 = Uint8Array.from([...bytes("MC4CAQAwBQYDK2VuBCIEIA=="), ...secret]);
     const key = await crypto.subtle.importKey("pkcs8", pkcs8, "X25519", false, ["deriveBits"]);
     const base = await crypto.subtle.importKey("raw", new Uint8Array(32).fill(9, 0, 1), "X25519", true, []);

@@ -7,7 +7,7 @@ import { Button } from "../../kit/button";
 import { TextBlock } from "../../kit/copy";
 import { Dialog, FormDialog } from "../../kit/dialog";
 import { Choice, Field, Select } from "../../kit/field";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { QrCode } from "../../kit/qr";
 import { count, ipv4Capacity, plural, words } from "../../lib/format";
@@ -23,26 +23,25 @@ import { NODE } from "./model";
 
 interface AddProps {
   tenant: Tenant;
-  /** The networks to choose from. */
   cvlans: readonly Cvlan[];
   onClose: () => void;
 }
 
-/** Adds a device that runs WireGuard without an agent, then shows its settings with the private key, a single time. */
+/** Adds a WireGuard device, then shows its configuration with the private key once. */
 export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
   const [cvlan, setCvlan] = useState(cvlans[0] ?? CVLAN);
   const [draft, setDraft] = useState<NodeDraft>(nodeDraft(NODE));
-  const [whose, setWhose] = useState<"new" | "own">("new");
+  const [keySource, setKeySource] = useState<"new" | "own">("new");
   const [publicKey, setPublicKey] = useState("");
   const [keys] = useState(keysCreate);
-  // The pair stays the same, so that a second try is the same request. Null: this browser cannot make keys.
+  // The pair is stable, so that a retry is the same request. Null if this browser cannot generate keys.
   const [pair, setPair] = useState<KeyPair | null>();
-  useEffect(() => void keyPairMake().then((made) => setPair(made ?? null)), []);
-  // With the key that was sent: the form may have changed since.
-  const [made, setMade] = useState<{ node: Node; privateKey: string | undefined }>();
-  const mine = pair && whose === "new" ? pair : undefined;
+  useEffect(() => void keyPairMake().then((created) => setPair(created ?? null)), []);
+  // Keeps the submitted key, because the form may change afterwards.
+  const [created, setCreated] = useState<{ node: Node; privateKey: string | undefined }>();
+  const mine = pair && keySource === "new" ? pair : undefined;
 
-  if (made) return <DeviceConfig {...{ tenant, cvlan, onClose, ...made }} mayWrite />;
+  if (created) return <DeviceConfig {...{ tenant, cvlan, onClose, ...created }} mayWrite />;
   const capacity = ipv4Capacity(cvlan.ipv4Cidr);
   return (
     <FormDialog
@@ -61,7 +60,7 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
         const [tags, endpoints] = [words(typed.tags), words(typed.endpoints)];
         const body = { ...typed, cvlan: cvlan.id, wgPublicKey, tags, endpoints };
         try {
-          setMade({ node: await nodeCreate(tenant.id, body, keys), privateKey: mine?.privateKey });
+          setCreated({ node: await nodeCreate(tenant.id, body, keys), privateKey: mine?.privateKey });
         } catch (error) {
           if (!mine || problemOf(error).code !== "wg_key_in_use") throw error;
           setPair((await keyPairMake()) ?? null);
@@ -90,15 +89,15 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
       {pair !== null && (
         <Choice
           label="Keys"
-          value={whose}
-          onChange={setWhose}
+          value={keySource}
+          onChange={setKeySource}
           options={[
             ["new", "Generate a key pair"],
             ["own", "Enter a public key"],
           ]}
         />
       )}
-      {(pair === null || whose === "own") && (
+      {(pair === null || keySource === "own") && (
         <Field
           label="Public key"
           className="mono"
@@ -116,11 +115,11 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
   );
 }
 
-/** Replaces the key of a device, then shows complete settings with the new private key. */
+/** Rotates a device's key, then shows its configuration with the new private key. */
 export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigProps, "privateKey" | "mayWrite">) {
-  // The pair stays the same, so that a retry after a lost response succeeds. Null: this browser cannot make keys.
+  // The pair is stable, so that a retry after a lost response succeeds. Null if this browser cannot generate keys.
   const [pair, setPair] = useState<KeyPair | null>();
-  useEffect(() => void keyPairMake().then((made) => setPair(made ?? null)), []);
+  useEffect(() => void keyPairMake().then((created) => setPair(created ?? null)), []);
   const [rotated, setRotated] = useState<Node>();
   if (rotated && pair) {
     return <DeviceConfig {...{ tenant, cvlan, onClose }} node={rotated} privateKey={pair.privateKey} mayWrite />;
@@ -155,13 +154,12 @@ interface ConfigProps {
   tenant: Tenant;
   cvlan: Cvlan;
   node: Node;
-  /** Undefined if only the device has it. */
+  /** Undefined if only the device has the private key. */
   privateKey: string | undefined;
   mayWrite: boolean;
   onClose: () => void;
 }
 
-/** The settings of a device, to scan, to copy and to save. */
 export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: ConfigProps) {
   const [form, setForm] = useState<"all" | "dns" | "ipv6" | "both">("all");
   const without = { dns: form === "dns" || form === "both", ipv6: form === "ipv6" || form === "both" };
@@ -190,7 +188,7 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
             ["both", "Both"],
           ]}
         />
-        {query.isPending && <Waiting />}
+        {query.isPending && <Skeleton />}
         {config && privateKey && <Scan config={config} name={node.name} peers={peerCount} />}
         {config && <TextBlock text={config} label="Copy the configuration" tall={!privateKey} />}
         {config && !node.throughGateway && <Notes {...{ cvlan, privateKey }} peers={peerCount} />}
@@ -206,7 +204,7 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
             Download {file}
           </Button>
         )}
-        <Button look="solid" onClick={onClose}>
+        <Button variant="solid" onClick={onClose}>
           Done
         </Button>
       </footer>
@@ -257,7 +255,6 @@ interface NotesProps {
   peers: number;
 }
 
-/** The limits of the settings. */
 function Notes({ cvlan, privateKey, peers }: NotesProps) {
   return (
     <div className="grid gap-1 text-muted">

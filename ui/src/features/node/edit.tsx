@@ -16,7 +16,6 @@ interface FieldsProps {
   withEndpoints: boolean;
 }
 
-/** The fields that a new node and an edited node have in common. */
 export function NodeFields({ draft, set, withEndpoints }: FieldsProps) {
   return (
     <>
@@ -111,8 +110,8 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
   );
 }
 
-/** Whether a plain device reaches the CVLAN through its gateway. Either way it needs another file. */
-export function NodeWayDialog({ cvlan, node, onClose }: { cvlan: Cvlan; node: Node; onClose: () => void }) {
+/** Switches a device between its gateway and direct peering. Both need a new configuration. */
+export function NodeGatewayDialog({ cvlan, node, onClose }: { cvlan: Cvlan; node: Node; onClose: () => void }) {
   const refresh = useNodesRefresh();
   const gateways = useGateway(cvlan).data?.items;
   const throughGateway = !node.throughGateway;

@@ -1,7 +1,4 @@
-/**
- * The texts that people write about a node, one line each. The lists, the details, both dialogs, the search, the fold
- * and the timeline follow this table.
- */
+/** The free-text fields of a node. The lists, the details, both dialogs, the search and the fold use this table. */
 import type { Node, NodeCreated, NodeCreateRequest, NodeUpdated, NodeUpdateRequest } from "../../api/types";
 
 interface TextField {
@@ -18,15 +15,15 @@ export const NODE_TEXTS = [
 
 export type NodeTexts = Record<(typeof NODE_TEXTS)[number]["key"], string>;
 
-/** The texts of a node, a form or an event; an absent text is empty. */
+/** Absent fields become empty strings. */
 export const nodeTexts = (source: Partial<NodeTexts>): NodeTexts =>
   Object.fromEntries(NODE_TEXTS.map(({ key }) => [key, source[key] ?? ""])) as NodeTexts;
 
-/** Only the texts that are there. */
+/** Returns only the fields that are present. */
 export const nodeTextsGiven = (source: Partial<NodeTexts>): Partial<NodeTexts> =>
   Object.fromEntries(NODE_TEXTS.flatMap(({ key }) => (source[key] === undefined ? [] : [[key, source[key]]])));
 
-/** All of them in one line, for lists. Long lists ask for it often, so it makes no arrays. */
+/** Joins the fields into one line. It allocates no arrays, because long lists call it often. */
 export function nodeTextsLine(node: NodeTexts): string {
   let line = "";
   for (const { key } of NODE_TEXTS) if (node[key]) line += line ? ` · ${node[key]}` : node[key];

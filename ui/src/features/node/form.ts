@@ -1,10 +1,10 @@
-/** The texts in the form of a node, and the request that they make. Pure. */
+/** The node form and its update request. Pure. */
 import type { Node, NodeUpdateRequest } from "../../api/types";
 import { draftChanges } from "../../kit/draft";
 import { words } from "../../lib/format";
 import { NODE_TEXTS, type NodeTexts, nodeTexts } from "./fields";
 
-/** `tags` and `endpoints` are lists, with spaces between. */
+/** `tags` and `endpoints` are space-separated lists. */
 export type NodeDraft = NodeTexts & Record<"name" | "tags" | "endpoints", string>;
 
 export const NODE_LABELS: Readonly<Record<keyof NodeDraft, string>> = {
@@ -21,7 +21,7 @@ export const nodeDraft = (node: Node): NodeDraft => ({
   endpoints: node.endpoints.join(" "),
 });
 
-/** The controller keeps tags sorted, each once. */
+/** Sorts and deduplicates the tags, as the controller does. */
 export function nodeTidy(typed: NodeDraft): NodeDraft {
   const texts = Object.fromEntries(Object.entries(typed).map(([key, text]) => [key, text.trim()])) as NodeDraft;
   const tags = [...new Set(words(typed.tags))].sort().join(" ");

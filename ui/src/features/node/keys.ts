@@ -1,6 +1,4 @@
-/** Makes WireGuard keys in the browser. */
-
-/** Base64, as wg(8) has them. */
+/** Base64, as in wg(8). */
 export interface KeyPair {
   privateKey: string;
   publicKey: string;
@@ -12,7 +10,7 @@ const base64 = (bytes: Uint8Array) => btoa(String.fromCharCode(...bytes));
 const clamped = (key: Uint8Array) =>
   key.map((byte, at) => (at === 0 ? byte & 248 : at === key.length - 1 ? (byte & 127) | 64 : byte));
 
-/** Undefined if the browser cannot make keys: if it is old, or has the page over plain HTTP. */
+/** Returns undefined in an old browser or over plain HTTP. */
 export async function keyPairMake(): Promise<KeyPair | undefined> {
   try {
     const pair = (await crypto.subtle.generateKey("X25519", true, ["deriveBits"])) as CryptoKeyPair;

@@ -35,7 +35,7 @@ export const NODE: Node = {
   ...nodeTexts({}),
 };
 
-/** The exit that an event names, if it names one. An event has only its id. */
+/** An event has only the exit node's id. */
 const exitOf = (items: readonly Node[], exitId: string | undefined): Partial<Pick<Node, "exitId" | "exit">> =>
   exitId === undefined ? {} : { exitId, exit: items.find(({ id }) => id === exitId)?.name ?? "" };
 
@@ -53,12 +53,12 @@ function affectsConfigs(items: readonly Node[], event: LogEvent, tenantId: strin
   const moves = updated && [updated.status, updated.throughGateway, updated.exitId].some((it) => it !== undefined);
   if (!(moves || deleted || endpointsChanged || (created && !created.throughGateway))) return false;
   const id = (updated ?? endpointsChanged)?.nodeId;
-  // A deleted node takes its routes along. Other changes of peers concern only devices without a gateway.
+  // Deleting a node deletes its routes. Other peer changes affect only devices without a gateway.
   const isAffected = (item: Node) => item.configState === "current" && (deleted || !item.throughGateway);
   return items.some((item) => (item.id === id && hasRecord(item)) || isAffected(item));
 }
 
-/** Scope: [tenant id, CVLAN id, text searched for]; without a CVLAN the nodes of all. */
+/** Scope: [tenant id, CVLAN id, search text]. An empty CVLAN id selects all CVLANs. */
 export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, search], complete }) => {
   const { created, updated, deleted, endpointsChanged, tagsChanged, configIssued } = event.node ?? {};
   if (affectsConfigs(items, event, tenantId)) return undefined;
@@ -72,7 +72,7 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
   if (created) {
     const { cvlanId } = created;
     if (event.tenantId !== tenantId || (place && cvlanId !== place)) return items;
-    // Only the controller knows whether the node belongs to a part of a longer list, or to a search.
+    // Only the controller knows whether the node belongs in a partial list or a search result.
     if (search || !complete) return undefined;
     const { nodeId: id, name, ipv4 = "", ipv6 = "", hostname = "", os = "", agentVersion = "" } = created;
     return itemAdd(items, {
@@ -93,7 +93,7 @@ export const nodeFold: Fold<Node> = (items, event, { args: [tenantId, place, sea
     });
   }
   if (updated?.about) {
-    // What a machine says of itself is no change that an edit could collide with.
+    // An agent's report does not change the revision, so it cannot conflict with an edit.
     const { hostname = "", os = "", agentVersion = "" } = updated.about;
     return itemChange(items, updated.nodeId, (item) => {
       const upgradeTo = item.upgradeTo === agentVersion ? "" : item.upgradeTo;

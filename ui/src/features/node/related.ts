@@ -1,4 +1,4 @@
-/** The groups and the history of one node: their requests, and how events change them. */
+/** The queries and folds of a node's groups and history. */
 import { useQuery } from "@tanstack/react-query";
 import { requestJson } from "../../api/session";
 import type { LogEvent, Node } from "../../api/types";

@@ -1,8 +1,7 @@
-/** On the page of a machine: its routes, its groups and its history. */
 import { type ReactNode, useState } from "react";
 import type { Node, Tenant } from "../../api/types";
 import { Button } from "../../kit/button";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
@@ -19,7 +18,7 @@ const HISTORY_STEP = 10;
 interface SectionProps {
   title: string;
   query: { data: unknown; error: unknown; refetch: () => unknown };
-  /** Shown in the place of an empty list. */
+  /** The text for an empty list. */
   none: string;
   lines: readonly ReactNode[];
   children?: ReactNode;
@@ -29,7 +28,7 @@ function Section({ title, query: { data, error, refetch }, none, lines, children
   return (
     <section aria-label={title} className="min-w-0">
       <h2 className="label border-b pb-1.5">{title}</h2>
-      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={1} />)}
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
       {Boolean(data) && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">{lines}</ul>
       {children}
@@ -102,7 +101,7 @@ export function NodeHistory({ node }: { node: Node }) {
             </p>
           )}
           {events.length > shown && (
-            <Button look="quiet" className="-ml-2.5" onClick={() => setShown(shown + HISTORY_STEP)}>
+            <Button variant="quiet" className="-ml-2.5" onClick={() => setShown(shown + HISTORY_STEP)}>
               Show older
             </Button>
           )}

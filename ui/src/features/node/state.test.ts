@@ -1,7 +1,7 @@
 import { expect, it } from "vitest";
 import type { Node } from "../../api/types";
 import { NODE } from "./model";
-import { conditionWords, nodeCondition, wayWords } from "./state";
+import { conditionWords, nodeCondition, pathText } from "./state";
 
 const machine = { ...NODE, tokenId: "t", state: "offline" };
 const phone = { ...NODE, throughGateway: true };
@@ -37,7 +37,7 @@ it.each<[string, string, string, string, Node]>([
   expect(remedies.length > 0).toBe(remedy !== "");
 });
 
-it("a machine that is off calls for help only if it cuts a network off", () => {
+it("an offline machine needs attention only if a subnet depends on it", () => {
   expect(nodeCondition({ ...machine, attention: "outage" }, [loss])).toEqual({
     tone: "bad",
     text: "Offline: no machine reaches 192.168.1.0/24",
@@ -45,7 +45,7 @@ it("a machine that is off calls for help only if it cuts a network off", () => {
   });
 });
 
-it("a machine says since when it is off", () => {
+it("an offline machine shows when it was last seen", () => {
   const now = Date.parse("2026-12-22T12:00:00");
   const seen = { ...machine, lastSeenAt: new Date(now - 60_000).toISOString() };
   expect(conditionWords(nodeCondition(seen), seen, now)).toBe("Offline since 11:59");
@@ -60,4 +60,4 @@ it.each([
   ["3 of 9 relayed", { ...online, health }],
   ["relayed", { ...online, health: { relayed: 1 } as Node["health"] }],
   ["gateway", { ...NODE, throughGateway: true }],
-])("its way is “%s”", (words, node) => expect(wayWords(node)).toBe(words));
+])("its path is “%s”", (words, node) => expect(pathText(node)).toBe(words));

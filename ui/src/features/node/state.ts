@@ -16,7 +16,7 @@ const isTotal = ({ networks }: Partial<Fault>) => (networks ?? []).length === 0;
 export interface Condition {
   tone: Tone;
   text: string;
-  /** Why, and what to do, as the controller and the machine say it. */
+  /** From the controller and the agent. */
   remedies: readonly string[];
 }
 
@@ -33,7 +33,7 @@ function warningsOf({ faults, health }: Node): string[] {
     unreached.length > 0 &&
     `It cannot reach ${unreached.join(", ")}, although they are online. Run cvlancli peers on it to see why`;
   const first = faults.toSorted((a, b) => Number(isTotal(b)) - Number(isTotal(a)));
-  // A machine says some of its faults twice.
+  // An agent reports some faults twice.
   return [...new Set([...first.map(({ detail }) => detail), ...warnings, silent || ""])].filter(Boolean);
 }
 
@@ -87,15 +87,15 @@ export const conditionWords = ({ text }: Condition, { lastSeenAt }: Node, now: n
   text === OFFLINE && lastSeenAt ? `${text} since ${moment(lastSeenAt, now)}` : text;
 
 /** How it reaches its peers; empty if that is not known. */
-export function nodeWays(node: Node): ("direct" | "relayed" | "gateway")[] {
+export function nodePaths(node: Node): ("direct" | "relayed" | "gateway")[] {
   if (node.throughGateway) return ["gateway"];
   const { direct = 0, relayed = 0 } = (node.state === "online" && node.health) || {};
   return [...(direct > 0 ? (["direct"] as const) : []), ...(relayed > 0 ? (["relayed"] as const) : [])];
 }
 
 /** 3 of 9 relayed. */
-export function wayWords(node: Node): string {
-  const ways = nodeWays(node);
+export function pathText(node: Node): string {
+  const paths = nodePaths(node);
   const { direct = 0, relayed = 0 } = node.health ?? {};
-  return ways.length === 2 ? `${relayed} of ${direct + relayed} relayed` : (ways[0] ?? "");
+  return paths.length === 2 ? `${relayed} of ${direct + relayed} relayed` : (paths[0] ?? "");
 }

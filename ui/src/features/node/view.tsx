@@ -1,6 +1,6 @@
 import { useEffect } from "react";
 import type { Cvlan, Tenant, User } from "../../api/types";
-import { PageHead, Waiting } from "../../kit/panel";
+import { PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useShortcut } from "../../lib/hooks";
 import { routeGo, routeHref } from "../../lib/route";
@@ -18,22 +18,20 @@ interface ViewProps {
   user: User;
   tenant: Tenant;
   cvlan: Cvlan;
-  /** The name of the node. */
   name: string;
 }
 
-/** A machine: how it is and what mends it, then all that the page knows of it. */
 export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
   const { machines, query } = useMachines(tenant);
   const machine = machines?.find(({ node, network }) => node?.name === name && network === cvlan.name);
-  // The list has no keys, and not every node of a very large tenant.
+  // The list has no public keys, and may be partial in a very large tenant.
   const lone = useNode(tenant.id, machine?.node?.id ?? (query.data?.complete === false ? name : ""));
   const node = machine?.node ? { ...machine.node, wgPublicKey: lone.data?.wgPublicKey ?? "" } : lone.data;
   const parent = { name: "Machines", href: listHref(tenant.slug) };
   const mayWrite = mayManageNetworks(user);
   useShortcut("Escape", () => routeGo(parent.href));
   if (!node) {
-    if (query.isPending || lone.isLoading) return <Waiting rows={8} />;
+    if (query.isPending || lone.isLoading) return <Skeleton rows={8} />;
     return <NodeGone {...{ parent, name }} error={lone.error ?? query.error} />;
   }
   return (
@@ -72,7 +70,7 @@ function NodeGone({ parent, name, error }: GoneProps) {
   );
 }
 
-/** A link that names a node by its id alone leads on to the node's place. */
+/** Redirects a link by node id to the node's page. */
 export function NodeById({ tenant, id }: { tenant: Tenant; id: string }) {
   const node = useNode(tenant.id, id);
   const cvlans = useCvlans(tenant.id);
@@ -82,7 +80,7 @@ export function NodeById({ tenant, id }: { tenant: Tenant; id: string }) {
     if (href) routeGo(href, true);
   }, [href]);
   const error = node.error ?? cvlans.error;
-  if (!error) return <Waiting />;
+  if (!error) return <Skeleton />;
   return (
     <div className="p-4">
       <ProblemBox error={error} />

@@ -4,9 +4,9 @@ import { type ClusterStatus, filled, type LogVerification } from "../../api/type
 import { directoryLearnList } from "../../live/directory";
 import { MEMBER } from "../member/model";
 
-/** How often the status is read without an event: the leader and the uptime change without any. */
+/** The leader and the uptime change without events. */
 const CLUSTER_EVERY_MS = 15_000;
-/** On the page of the cluster. */
+/** The poll interval on the Controllers page. */
 export const CLUSTER_WATCH_MS = 2_000;
 
 const CLUSTER: ClusterStatus = {

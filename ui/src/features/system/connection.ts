@@ -2,7 +2,7 @@ import type { Link } from "../../live/events";
 import { useLink } from "../../live/live";
 import { useTenants } from "../tenant/api";
 
-/** The state of the connection. Without an event stream only the answers to other requests tell of it. */
+/** Without an event stream, the state is inferred from other requests. */
 export function useConnection(): Link {
   const link = useLink();
   const { failureReason, error } = useTenants();

@@ -9,35 +9,35 @@ import { TenantSwitch } from "../tenant/switch";
 import { UserDialog } from "../user/dialogs";
 import { useConnection } from "./connection";
 
-const LINKS: Record<Link, { text: string; title: string; look: string; dot: string }> = {
-  live: { text: "Live", title: "Receiving live updates", look: "text-ok border-ok/30", dot: "bg-glow" },
+const LINKS: Record<Link, { text: string; title: string; classes: string; dot: string }> = {
+  live: { text: "Live", title: "Receiving live updates", classes: "text-ok border-ok/30", dot: "bg-glow" },
   connecting: {
     text: "Connecting",
     title: "Connecting to the event stream",
-    look: "text-muted",
+    classes: "text-muted",
     dot: "bg-edge breathe",
   },
   lost: {
     text: "Reconnecting",
     title: "The controller is unreachable. This page shows the last known state.",
-    look: "text-warn border-warn/40 bg-warn-wash",
+    classes: "text-warn border-warn/40 bg-warn-wash",
     dot: "bg-warn breathe",
   },
   denied: {
     text: "Polling",
     title: "Your role cannot view events, so this page refreshes every few seconds.",
-    look: "text-muted",
+    classes: "text-muted",
     dot: "bg-edge",
   },
 };
 
 function LinkState() {
-  const { text, title, look, dot } = LINKS[useConnection()];
+  const { text, title, classes, dot } = LINKS[useConnection()];
   return (
     <span
       role="status"
       title={title}
-      className={`inline-flex h-6.5 shrink-0 items-center gap-1.75 rounded-full border px-2.5 text-xs font-medium phone:px-2 ${look}`}
+      className={`inline-flex h-6.5 shrink-0 items-center gap-1.75 rounded-full border px-2.5 text-xs font-medium phone:px-2 ${classes}`}
     >
       <span aria-hidden="true" className={`size-1.75 rounded-full ${dot}`} />
       {text}
@@ -51,7 +51,6 @@ interface HeaderProps {
   onGoTo: () => void;
 }
 
-/** The tenant, the search, the state of the connection, and the user. */
 export function Header({ user, tenant, onGoTo }: HeaderProps) {
   return (
     <header className="flex h-12 shrink-0 items-center gap-3 border-b bg-panel pr-2.5 pl-4 phone:gap-1.5 phone:pl-3">
@@ -79,7 +78,7 @@ export function Header({ user, tenant, onGoTo }: HeaderProps) {
         type="button"
         title="Change your password"
         className="flex h-7.5 max-w-60 shrink-0 items-center gap-1.5 rounded-md px-1.5 text-xs whitespace-nowrap hover:bg-raised touch:h-10"
-        onClick={() => dialogOpen((close) => <UserDialog ask={{ what: "own-password" }} onClose={close} />)}
+        onClick={() => dialogOpen((close) => <UserDialog action={{ what: "own-password" }} onClose={close} />)}
       >
         <span className="truncate font-medium phone:sr-only">{user.name}</span>
         <span className="text-muted touch:hidden">{user.role}</span>

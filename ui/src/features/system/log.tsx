@@ -20,7 +20,6 @@ function Hash({ text, what }: { text: string; what: string }) {
   );
 }
 
-/** What the member that answers knows of the log, with the values that prove it. */
 export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
   const lag = Number(cluster.checkpoint.split(".")[1] ?? 0) - Number(cluster.viewCheckpoint.split(".")[1] ?? 0);
   return (

@@ -6,7 +6,6 @@ import { Empty } from "../../kit/panel";
 import { mayManageTenants } from "../user/model";
 import { TenantCreateDialog } from "./dialogs";
 
-/** Stands for every page as long as there is no tenant. */
 export function FirstSteps({ user }: { user: User }) {
   return (
     <Empty alone title="Three steps to the first ping">
@@ -25,7 +24,7 @@ export function FirstSteps({ user }: { user: User }) {
       {mayManageTenants(user) && (
         <div>
           <Button
-            look="solid"
+            variant="solid"
             icon="plus"
             onClick={() => dialogOpen((close) => <TenantCreateDialog onClose={close} />)}
           >

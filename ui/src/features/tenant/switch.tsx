@@ -10,7 +10,7 @@ import { mayManageTenants, mayReadCluster } from "../user/model";
 import { useTenants } from "./api";
 import { TenantCreateDialog, TenantDeleteDialog } from "./dialogs";
 
-/** Lines drawn. A search finds the others. */
+/** Maximum number of rendered rows. */
 const SHOWN_MAX = 100;
 
 interface SwitchProps {
@@ -18,14 +18,13 @@ interface SwitchProps {
   tenant: Tenant | undefined;
 }
 
-/** The tenant whose pages are shown. A user of a single tenant has no choice. */
 export function TenantSwitch({ user, tenant }: SwitchProps) {
   const open = () => dialogOpen((close) => <TenantDialog {...{ user, tenant }} onClose={close} />);
-  const look =
+  const classes =
     "flex h-7.5 min-w-0 items-center gap-1.5 rounded-md px-2 font-semibold touch:h-10 not-phone:max-w-56 not-phone:shrink-0";
-  if (user.tenantId) return <span className={look}>{tenant?.slug}</span>;
+  if (user.tenantId) return <span className={classes}>{tenant?.slug}</span>;
   return (
-    <button type="button" className={`${look} hover:bg-raised`} aria-haspopup="dialog" onClick={open}>
+    <button type="button" className={`${classes} hover:bg-raised`} aria-haspopup="dialog" onClick={open}>
       <span className="sr-only">Tenant: </span>
       <span className="truncate">{tenant?.slug ?? "Choose a tenant"}</span>
       <Icon name="down" className="size-3.5 text-muted" />
@@ -86,7 +85,7 @@ function TenantDialog({ user, tenant, onClose }: SwitchProps & { onClose: () => 
           ))}
         {mayManageTenants(user) && (
           <Button
-            look="solid"
+            variant="solid"
             icon="plus"
             className="ml-auto"
             onClick={() => dialogOpen((close) => <TenantCreateDialog onClose={close} />)}

@@ -11,7 +11,6 @@ interface ViewProps {
   tenant: Tenant;
 }
 
-/** The page Networks, which is made of the sections of several nouns. */
 export function SectionsView({ user, tenant }: ViewProps) {
   const { data, error, refetch } = useCvlans(tenant.id);
   // Routes, sites and tokens belong to a network.

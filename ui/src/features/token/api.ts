@@ -5,7 +5,7 @@ import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
 import { TOKEN } from "./model";
 
-/** The page holds only the newest tokens of a tenant. */
+/** Only the newest tokens are loaded. */
 export const TOKENS_MAX = 1_000;
 
 export const useTokens = (tenantId: string) =>

@@ -20,12 +20,12 @@ const USES_MAX = 100_000;
 
 interface CreateProps {
   tenant: Tenant;
-  /** The CVLAN that is chosen at first. */
+  /** The preselected CVLAN. */
   cvlanId: string;
   onClose: () => void;
 }
 
-/** Makes a token and shows its text, which the controller does not show again. */
+/** The token is shown only once. */
 export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
   const cvlans = useCvlans(tenant.id).data?.items ?? [];
   const [cvlan, setCvlan] = useState(cvlanId);
@@ -33,12 +33,12 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("86400");
   const [tags, setTags] = useState("");
   const [note, setNote] = useState("");
-  const [made, setMade] = useState<Wire<TokenCreateResponse>>();
+  const [created, setCreated] = useState<Wire<TokenCreateResponse>>();
   const [keys] = useState(keysCreate);
   const maxUses = Number(uses);
   const name = cvlans.find(({ id }) => id === cvlan)?.name ?? "";
 
-  if (made) return <TokenSecret made={made} cvlan={name} onClose={onClose} />;
+  if (created) return <TokenSecret created={created} cvlan={name} onClose={onClose} />;
   return (
     <FormDialog
       title="New registration token"
@@ -47,7 +47,7 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
       onClose={onClose}
       onSubmit={async () => {
         const body = { cvlan, maxUses, expiresInSeconds: lifetime, tags: words(tags), note };
-        setMade(await tokenCreate(tenant.id, body, keys));
+        setCreated(await tokenCreate(tenant.id, body, keys));
       }}
     >
       <p className="text-muted">
@@ -80,16 +80,16 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
 }
 
 function TokenSecret({
-  made,
+  created,
   cvlan,
   onClose,
 }: {
-  made: Wire<TokenCreateResponse>;
+  created: Wire<TokenCreateResponse>;
   cvlan: string;
   onClose: () => void;
 }) {
-  const { token, secret = "", warnings = [], installLine } = made;
-  if (made.shownOnce) {
+  const { token, secret = "", warnings = [], installLine } = created;
+  if (created.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
     return <SecretLost title={`Add a machine to ${cvlan}`} todo={`Revoke token ${name}`} onClose={onClose} />;
   }

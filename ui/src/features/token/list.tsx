@@ -9,7 +9,7 @@ import { TOKENS_MAX } from "./api";
 import { TokenDeleteDialog } from "./dialogs";
 import { tokenState } from "./model";
 
-/** Tags in a row. */
+/** Maximum number of tags in a row. */
 const TAGS_SHOWN = 1;
 
 interface ListProps {
@@ -19,7 +19,6 @@ interface ListProps {
   mayDelete: boolean;
 }
 
-/** Says that the tenant has more tokens than the page holds. */
 export function TokensPartial() {
   return <p className="py-2 text-xs text-warn">Only the tenant's newest {count(TOKENS_MAX)} tokens are loaded.</p>;
 }

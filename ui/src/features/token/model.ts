@@ -34,7 +34,7 @@ export const REFUSAL: Refusal = {
   memberId: "0",
 };
 
-/** The last refusal of each machine: one that keeps trying is refused every time. */
+/** Keeps the newest refusal per machine, because agents retry. */
 export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]): Refusal[] {
   const seen = new Set<string>();
   return all.filter(({ tokenId, source, hostname, code }) => {

@@ -1,4 +1,4 @@
-/** Machines that wanted to join and were refused. The log has no events for them, so the list is read again and again. */
+/** Refused registrations. They have no events, so the list is polled. */
 import { useQuery } from "@tanstack/react-query";
 import { requestJson } from "../../api/session";
 import type { RefusalList } from "../../api/types";
@@ -8,7 +8,7 @@ import { segment } from "../../live/list";
 import { REFUSAL, refusalsOf } from "./model";
 
 const READ_MS = 10_000;
-/** The newest refusals of a tenant, of which a page shows fewer. */
+/** More are read than shown, because duplicates are removed. */
 const READ_MAX = 100;
 const SHOWN_MAX = 10;
 

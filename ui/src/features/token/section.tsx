@@ -10,7 +10,6 @@ import { TokenCreateDialog } from "./dialogs";
 import { TokenList, TokensPartial } from "./list";
 import { Refusals } from "./refusals";
 
-/** The tokens of a tenant, of all its networks, and the machines that were refused. */
 export function TokenSection({ user, tenant }: SectionProps) {
   const { data } = useTokens(tenant.id);
   const [cvlan] = cvlansBySize(useCvlans(tenant.id).data?.items ?? []);
@@ -22,7 +21,7 @@ export function TokenSection({ user, tenant }: SectionProps) {
       <div className="flex min-h-7.5 items-center gap-2 border-b">
         <h2 className="label">Tokens</h2>
         {mayWrite && (
-          <Button look="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
+          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
             New token
           </Button>
         )}

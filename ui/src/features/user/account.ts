@@ -1,6 +1,6 @@
 /**
- * The account that the login form proposes. It comes from the address and from this browser alone: before a login the
- * controller reveals nothing about tenants or users.
+ * The account that prefills the login form. It comes only from the URL and local storage, because the controller
+ * reveals no tenants or users before a login.
  */
 import { problemOf } from "../../api/problem";
 import { type Route, routeHref } from "../../lib/route";
@@ -10,16 +10,15 @@ const USER_PARAMETER = "user";
 
 export interface Account {
   name: string;
-  /** Empty for a user of the whole cluster. */
+  /** Empty for a cluster-wide user. */
   tenant: string;
-  /** The tenant is only that of the page in the address. Users of the whole cluster follow such links too. */
+  /** True if the tenant comes only from the URL. Cluster-wide users follow such links too. */
   isGuess: boolean;
 }
 
 /** The link with which a user logs in for the first time. */
 export const loginHref = (tenant: string, name: string) => routeHref(tenant, "", "", { [USER_PARAMETER]: name });
 
-/** The user that a login link names. */
 export const linkedUser = ({ query }: Route) => new URLSearchParams(query).get(USER_PARAMETER) ?? "";
 
 /** `last` is the tenant of the last login in this browser, if there was one. */
@@ -55,6 +54,6 @@ export function lastLoginTenantSet(tenant: string): void {
   try {
     localStorage.setItem(TENANT_KEY, tenant);
   } catch {
-    // The browser refuses to store it, so the next login starts from the address.
+    // Without local storage, the next login uses the URL.
   }
 }

@@ -4,10 +4,10 @@ import { USER, type User, type UserCreateRequest } from "../../api/types";
 import { listRead, segment } from "../../live/list";
 import { usePolling } from "../../live/live";
 
-/** As many as there can be: USERS_MAX in core/src/user.rs. */
+/** Matches USERS_MAX in core/src/user.rs. */
 const USERS_MAX = 10_000;
 
-/** "" stands for the users of the whole cluster. */
+/** An empty tenant id selects the cluster-wide users. */
 const usersPath = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/users` : "/users");
 export const userPath = ({ tenantId, id }: User) => `${usersPath(tenantId)}/${segment(id)}`;
 
@@ -19,7 +19,7 @@ export const useUsers = (tenantId: string, enabled: boolean) =>
     refetchInterval: usePolling(),
   });
 
-/** The first users that the controller finds by a part of a name. */
+/** Searches user names on the controller. */
 export const usersFind = async (tenantId: string, text: string, most: number, signal: AbortSignal): Promise<User[]> =>
   (await listRead(usersPath(tenantId), text ? { q: text } : {}, USER, most, signal)).items;
 

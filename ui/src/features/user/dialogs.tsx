@@ -12,43 +12,42 @@ import { loginHref } from "./account";
 import { userCreate, userDelete, userPassword, userPath, userRole, useUsers } from "./api";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
 import { isLastSuperadmin } from "./model";
-import { PASSWORD_NONE, passwordDraw, passwordReady, passwordText } from "./password";
+import { generatePassword, PASSWORD_NONE, passwordReady, passwordText } from "./password";
 
-/** The action, and its user. */
-export type UserAsk =
-  /** Without a tenant: a user of the whole cluster. */
+export type UserAction =
+  /** Without a tenant, creates a cluster-wide user. */
   | { what: "create"; tenant: Tenant | undefined }
   /** `own`: the user who is logged in. */
   | { what: "role" | "delete"; user: User; own: boolean }
   | { what: "password"; user: User }
   | { what: "own-password" };
 
-export function UserDialog({ ask, onClose }: { ask: UserAsk; onClose: () => void }) {
-  switch (ask.what) {
+export function UserDialog({ action, onClose }: { action: UserAction; onClose: () => void }) {
+  switch (action.what) {
     case "create":
-      return <CreateDialog tenant={ask.tenant} onClose={onClose} />;
+      return <CreateDialog tenant={action.tenant} onClose={onClose} />;
     case "role":
-      return <RoleDialog user={ask.user} own={ask.own} onClose={onClose} />;
+      return <RoleDialog user={action.user} own={action.own} onClose={onClose} />;
     case "password":
-      return <PasswordDialog user={ask.user} onClose={onClose} />;
+      return <PasswordDialog user={action.user} onClose={onClose} />;
     case "delete":
-      return <DeleteDialog user={ask.user} own={ask.own} onClose={onClose} />;
+      return <DeleteDialog user={action.user} own={action.own} onClose={onClose} />;
     case "own-password":
       return <OwnPasswordDialog onClose={onClose} />;
   }
 }
 
-/** A password drawn anew for each dialog, and the same for each try. */
-const usePassword = () => useState(() => ({ ...PASSWORD_NONE, drawn: passwordDraw() }));
+/** Generated once per dialog, so that a retry is the same request. */
+const usePassword = () => useState(() => ({ ...PASSWORD_NONE, generated: generatePassword() }));
 
 function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose: () => void }) {
   const [name, setName] = useState("");
   const [role, setRole] = useState(tenant ? "member" : "auditor");
   const [password, setPassword] = usePassword();
-  const [made, setMade] = useState<Made>();
+  const [created, setCreated] = useState<Credentials>();
   const [keys] = useState(keysCreate);
   const tenantId = tenant?.id ?? "";
-  if (made) return <HandOver {...made} tenantId={tenantId} onClose={onClose} />;
+  if (created) return <CredentialsDialog {...created} tenantId={tenantId} onClose={onClose} />;
   return (
     <FormDialog
       title={tenant ? `New user in ${tenant.slug}` : "New cluster-wide user"}
@@ -57,7 +56,7 @@ function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose
       onClose={onClose}
       onSubmit={async () => {
         await userCreate(tenantId, { name, role, password: passwordText(password) }, keys);
-        if (password.drawn) setMade({ name, password: password.drawn });
+        if (password.generated) setCreated({ name, password: password.generated });
         else onClose();
       }}
     >
@@ -77,19 +76,19 @@ function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose
   );
 }
 
-/** As they were sent: the form may have changed since. */
-interface Made {
+/** The submitted values, because the form may change afterwards. */
+interface Credentials {
   name: string;
   password: string;
 }
 
-interface HandOverProps extends Made {
+interface CredentialsProps extends Credentials {
   tenantId: string;
   onClose: () => void;
 }
 
-/** Shows a password that was made here. The page does not show it again. */
-function HandOver({ name, tenantId, password, onClose }: HandOverProps) {
+/** Shows a generated password once. */
+function CredentialsDialog({ name, tenantId, password, onClose }: CredentialsProps) {
   const tenant = useTenants().data?.items.find(({ id }) => id === tenantId);
   const link = `${location.origin}${location.pathname}${loginHref(tenant?.slug ?? tenantId, name)}`;
   return (
@@ -125,7 +124,7 @@ interface UserDialogProps {
   onClose: () => void;
 }
 
-/** Said before anything is asked for. */
+/** Predicts the controller's rejection, so that the dialog can skip its form. */
 function useRefusal(user: User): string | undefined {
   const users = useUsers("", user.role === "superadmin").data?.items;
   return users && isLastSuperadmin(user, users)
@@ -163,9 +162,9 @@ function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) 
 
 function PasswordDialog({ user, onClose }: UserDialogProps) {
   const [password, setPassword] = usePassword();
-  const [made, setMade] = useState<Made>();
+  const [created, setCreated] = useState<Credentials>();
   const { name, tenantId } = user;
-  if (made) return <HandOver {...made} tenantId={tenantId} onClose={onClose} />;
+  if (created) return <CredentialsDialog {...created} tenantId={tenantId} onClose={onClose} />;
   return (
     <FormDialog
       title={`New password for ${name}`}
@@ -174,7 +173,7 @@ function PasswordDialog({ user, onClose }: UserDialogProps) {
       onClose={onClose}
       onSubmit={async () => {
         await userPassword(user, passwordText(password));
-        if (password.drawn) setMade({ name, password: password.drawn });
+        if (password.generated) setCreated({ name, password: password.generated });
         else onClose();
       }}
     >

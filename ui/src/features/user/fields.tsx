@@ -1,16 +1,15 @@
 import { useId } from "react";
 import { Choice, Field } from "../../kit/field";
 import { rolesOf } from "./model";
-import { type NewPassword, PASSWORD_MIN, passwordDiffers, passwordDraw } from "./password";
+import { generatePassword, type NewPassword, PASSWORD_MIN, passwordDiffers } from "./password";
 
 interface RoleFieldProps {
-  /** Where the user is at home; "" is the whole cluster. */
+  /** Empty for a cluster-wide user. */
   tenantId: string;
   value: string;
   onChange: (role: string) => void;
 }
 
-/** A choice of the role, with what each role may do. */
 export function RoleField({ tenantId, value, onChange }: RoleFieldProps) {
   const id = useId();
   return (
@@ -71,22 +70,22 @@ export function PasswordPair({ value, onChange }: PasswordProps) {
   );
 }
 
-const WAYS = [
-  ["drawn", "Generate"],
+const METHODS = [
+  ["generated", "Generate"],
   ["typed", "Enter manually"],
 ] as const;
 
-/** A password for another user: made here, or typed. */
+/** A generated or typed password for another user. */
 export function PasswordField({ value, onChange }: PasswordProps) {
   return (
     <div className="grid gap-2.5">
       <Choice
         label="Password"
-        value={value.drawn ? "drawn" : "typed"}
-        options={WAYS}
-        onChange={(way) => onChange({ ...value, drawn: way === "drawn" ? passwordDraw() : "" })}
+        value={value.generated ? "generated" : "typed"}
+        options={METHODS}
+        onChange={(method) => onChange({ ...value, generated: method === "generated" ? generatePassword() : "" })}
       />
-      {value.drawn ? (
+      {value.generated ? (
         <p className="text-xs text-muted">The next step shows the password, only once.</p>
       ) : (
         <PasswordPair value={value} onChange={onChange} />

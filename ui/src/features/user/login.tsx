@@ -7,7 +7,7 @@ import { ProblemBox } from "../../kit/problem";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
 import { type Account, accountLogin, accountPropose, lastLoginTenant, lastLoginTenantSet, linkedUser } from "./account";
 
-/** `why` says what ended the session before. */
+/** `why` explains why the previous session ended. */
 export function Login({ why }: { why: string | undefined }) {
   const route = useRoute();
   const [typed, setTyped] = useState<Partial<Account>>({});
@@ -67,7 +67,7 @@ export function Login({ why }: { why: string | undefined }) {
             hint="Ask your administrator. Cluster-wide users leave it empty."
           />
           <ProblemBox error={error} />
-          <Button type="submit" look="solid" className="h-9 justify-center" disabled={busy || !name || !password}>
+          <Button type="submit" variant="solid" className="h-9 justify-center" disabled={busy || !name || !password}>
             {busy ? "Logging in…" : "Log in"}
           </Button>
         </div>

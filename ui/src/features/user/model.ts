@@ -2,7 +2,7 @@
 import { USER, type User } from "../../api/types";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
-/** Scope: [tenant id]; "" stands for the users of the whole cluster. */
+/** Scope: [tenant id], which is empty for cluster-wide users. */
 export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) => {
   if ((event.tenantId ?? "") !== tenantId) return items;
   const { created, passwordChanged, roleChanged, deleted } = event.user ?? {};
@@ -22,7 +22,6 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
 export const isLastSuperadmin = (user: User, globals: readonly User[]) =>
   user.role === "superadmin" && globals.every(({ id, role }) => id === user.id || role !== "superadmin");
 
-/** The roles, and what each may do. */
 const TENANT_ROLES = [
   ["tenantadmin", "Full access to this tenant, including its users."],
   ["member", "Manages networks, machines and tokens."],
@@ -34,25 +33,25 @@ const GLOBAL_ROLES = [
   ["auditor", "Read-only access to all tenants and the cluster, including events."],
 ] as const;
 
-/** The roles that a user may have there; "" is the whole cluster. */
+/** An empty tenant id selects the cluster-wide roles. */
 export const rolesOf = (tenantId: string): readonly (readonly [string, string])[] =>
   tenantId ? TENANT_ROLES : GLOBAL_ROLES;
 
 const WRITERS = ["superadmin", "tenantadmin", "member"];
-const PEOPLE_WRITERS = ["superadmin", "tenantadmin"];
-const PEOPLE_READERS = [...PEOPLE_WRITERS, "auditor"];
+const USER_WRITERS = ["superadmin", "tenantadmin"];
+const USER_READERS = [...USER_WRITERS, "auditor"];
 
-/** What the page offers. The controller decides what is allowed; the page only leaves out buttons that would be refused. */
+/** The controller enforces permissions. These checks only hide actions that it would reject. */
 export const mayManageTenants = (user: User) => user.role === "superadmin";
 export const mayManageCluster = (user: User) => user.tenantId === "" && user.role === "superadmin";
 export const mayReadCluster = (user: User) => user.tenantId === "" && ["superadmin", "auditor"].includes(user.role);
 export const mayManageNetworks = (user: User) => WRITERS.includes(user.role);
 
-/** A global user's reach is everywhere; "" is the whole cluster. */
+/** A cluster-wide user has access to every tenant. An empty `tenantId` means the cluster. */
 const reaches = (user: User, tenantId: string) => user.tenantId === "" || user.tenantId === tenantId;
-export const mayReadPeople = (user: User, tenantId: string) =>
-  reaches(user, tenantId) && PEOPLE_READERS.includes(user.role);
-/** The log, which only roles that may see people may read. */
-export const mayReadLog = (user: User) => PEOPLE_READERS.includes(user.role);
-export const mayManagePeople = (user: User, tenantId: string) =>
-  reaches(user, tenantId) && PEOPLE_WRITERS.includes(user.role);
+export const mayReadUsers = (user: User, tenantId: string) =>
+  reaches(user, tenantId) && USER_READERS.includes(user.role);
+/** Requires the same roles as viewing users. */
+export const mayReadLog = (user: User) => USER_READERS.includes(user.role);
+export const mayManageUsers = (user: User, tenantId: string) =>
+  reaches(user, tenantId) && USER_WRITERS.includes(user.role);

@@ -1,4 +1,4 @@
-/** Passwords as they are chosen. Pure, but for the drawing. */
+/** Password generation and validation. */
 
 /** Characters: PASSWORD_MIN in core/src/user.rs. */
 export const PASSWORD_MIN = 12;
@@ -8,28 +8,25 @@ const ALPHABET = "abcdefghijkmnpqrstuvwxyz23456789";
 const GROUPS = 4;
 const GROUP = 5;
 
-/** 100 random bits, in groups that can be read out. */
-export function passwordDraw(): string {
+/** 100 random bits, in groups that are easy to dictate. */
+export function generatePassword(): string {
   const letters = Array.from(crypto.getRandomValues(new Uint8Array(GROUPS * GROUP)), (byte) => ALPHABET[byte % 32]);
   return Array.from({ length: GROUPS }, (_, at) => letters.slice(at * GROUP, (at + 1) * GROUP).join("")).join("-");
 }
 
-/** A new password, as the form has it. */
 export interface NewPassword {
-  /** Drawn here, and shown once it is set; "" where it is typed. */
-  drawn: string;
+  /** The generated password, or "" if the user types one. */
+  generated: string;
   typed: string;
-  /** Typed once more. */
   again: string;
 }
 
-export const PASSWORD_NONE: NewPassword = { drawn: "", typed: "", again: "" };
+export const PASSWORD_NONE: NewPassword = { generated: "", typed: "", again: "" };
 
-export const passwordText = ({ drawn, typed }: NewPassword) => drawn || typed;
+export const passwordText = ({ generated, typed }: NewPassword) => generated || typed;
 
-/** True if the password can be set. */
-export const passwordReady = ({ drawn, typed, again }: NewPassword) =>
-  drawn !== "" || ([...typed].length >= PASSWORD_MIN && typed === again);
+export const passwordReady = ({ generated, typed, again }: NewPassword) =>
+  generated !== "" || ([...typed].length >= PASSWORD_MIN && typed === again);
 
-/** Said while it is typed the second time, not before it could be the same. */
+/** False while the confirmation is still a prefix of the password. */
 export const passwordDiffers = ({ typed, again }: NewPassword) => again !== "" && !typed.startsWith(again);

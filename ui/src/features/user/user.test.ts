@@ -1,10 +1,17 @@
 import { describe, expect, it } from "vitest";
 import { USER } from "../../api/types";
-import { isLastSuperadmin, mayManagePeople, mayReadPeople, rolesOf } from "./model";
-import { PASSWORD_MIN, PASSWORD_NONE, passwordDiffers, passwordDraw, passwordReady, passwordText } from "./password";
+import { isLastSuperadmin, mayManageUsers, mayReadUsers, rolesOf } from "./model";
+import {
+  generatePassword,
+  PASSWORD_MIN,
+  PASSWORD_NONE,
+  passwordDiffers,
+  passwordReady,
+  passwordText,
+} from "./password";
 
-describe("people", () => {
-  // The role, its home; may look at and may write the people of: tenant t1, t2, the cluster.
+describe("users", () => {
+  // The role and its tenant, then read and write access to the users of t1, t2 and the cluster.
   it.each([
     ["superadmin", "", "rw rw rw"],
     ["auditor", "", "r r r"],
@@ -14,10 +21,10 @@ describe("people", () => {
     ["readonly", "t1", "- - -"],
   ])("are for a %s of “%s”: %s", (role, tenantId, may) => {
     const user = { ...USER, role, tenantId };
-    const says = ["t1", "t2", ""].map(
-      (place) => `${mayReadPeople(user, place) ? "r" : ""}${mayManagePeople(user, place) ? "w" : ""}` || "-",
+    const expected = ["t1", "t2", ""].map(
+      (place) => `${mayReadUsers(user, place) ? "r" : ""}${mayManageUsers(user, place) ? "w" : ""}` || "-",
     );
-    expect(says.join(" ")).toBe(may);
+    expect(expected.join(" ")).toBe(may);
   });
 
   it("always have a superadmin", () => {
@@ -30,7 +37,7 @@ describe("people", () => {
     expect(isLastSuperadmin(ada, [ada, { ...bob, role: "superadmin" }])).toBe(false);
   });
 
-  it("have the roles of their place", () => {
+  it("have the roles of their scope", () => {
     const names = (tenantId: string) => rolesOf(tenantId).map(([role]) => role);
     expect(names("")).toEqual(["superadmin", "auditor"]);
     expect(names("t1")).toEqual(["tenantadmin", "member", "readonly", "auditor"]);
@@ -38,10 +45,10 @@ describe("people", () => {
 });
 
 describe("a password", () => {
-  it("that is drawn is long, can be read out, and is another each time", () => {
-    const drawn = Array.from({ length: 50 }, passwordDraw);
-    for (const password of drawn) expect(password).toMatch(/^([a-km-np-z2-9]{5}-){3}[a-km-np-z2-9]{5}$/);
-    expect(new Set(drawn).size).toBe(drawn.length);
+  it("that is generated is long, unambiguous and unique", () => {
+    const generated = Array.from({ length: 50 }, generatePassword);
+    for (const password of generated) expect(password).toMatch(/^([a-km-np-z2-9]{5}-){3}[a-km-np-z2-9]{5}$/);
+    expect(new Set(generated).size).toBe(generated.length);
   });
 
   const long = "x".repeat(PASSWORD_MIN);
@@ -58,8 +65,8 @@ describe("a password", () => {
     expect([passwordReady(password), passwordDiffers(password)]).toEqual([ready, differs]);
   });
 
-  it("that was drawn goes before what was typed", () => {
-    const password = { drawn: "drawn", typed: "typed", again: "" };
+  it("that is generated takes precedence over a typed one", () => {
+    const password = { generated: "drawn", typed: "typed", again: "" };
     expect([passwordReady(password), passwordText(password)]).toEqual([true, "drawn"]);
   });
 });

@@ -1,11 +1,10 @@
 import type { Tenant, User } from "../../api/types";
 import { Empty, PageHead } from "../../kit/panel";
-import { mayReadPeople } from "./model";
-import { People } from "./people";
+import { UserList } from "./list";
+import { mayReadUsers } from "./model";
 
-/** Who may log in: the users of a tenant, and those of the whole cluster for those who may see them. */
-export function PeopleView({ user, tenant }: { user: User; tenant?: Tenant }) {
-  const mayRead = mayReadPeople(user, tenant?.id ?? "");
+export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
+  const mayRead = mayReadUsers(user, tenant?.id ?? "");
   return (
     <>
       <PageHead title="Users" lined />
@@ -15,8 +14,8 @@ export function PeopleView({ user, tenant }: { user: User; tenant?: Tenant }) {
         </Empty>
       )}
       <div className="grid min-h-0 max-w-2xl flex-1 content-start gap-7 overflow-auto px-4 py-4">
-        {tenant && <People me={user} tenant={tenant} />}
-        <People me={user} />
+        {tenant && <UserList me={user} tenant={tenant} />}
+        <UserList me={user} />
       </div>
     </>
   );

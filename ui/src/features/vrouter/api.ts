@@ -7,9 +7,9 @@ import { usePolling } from "../../live/live";
 import { GATEWAY, GATEWAYS_MAX } from "../gateway";
 import { VROUTER } from "./model";
 
-/** The controller's own limit for a cluster. */
+/** The controller's limit per cluster. */
 const VROUTERS_MAX = 256;
-/** No event says that the only vrouter of a gateway is silent. */
+/** No event reports that a gateway's only vrouter is offline. */
 const VROUTERS_MS = 15_000;
 
 export const useVrouters = (enabled = true) =>
@@ -22,7 +22,7 @@ export const useVrouters = (enabled = true) =>
 
 const vrouterPath = (id: string) => `/vrouters/${segment(id)}`;
 
-/** The gateways of all tenants that a vrouter plays. */
+/** The gateways that a vrouter hosts, across all tenants. */
 export const useVrouterGateways = (id: string) =>
   useQuery({
     queryKey: ["vrouter-gateways", id],

@@ -18,21 +18,22 @@ const LIFETIMES = [
   ["604800", "1 week"],
 ] as const;
 
-/** Asks for a name, then shows the join token, which the controller does not show again. */
+/** The join token is shown only once. */
 export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("3600");
-  const [made, setMade] = useState<Wire<VRouterAddResponse>>();
+  const [created, setCreated] = useState<Wire<VRouterAddResponse>>();
   const [keys] = useState(keysCreate);
-  if (made?.shownOnce) return <SecretLost title={`Start ${name}`} todo={`Remove vrouter ${name}`} onClose={onClose} />;
-  if (made) return <JoinToken made={made} name={name} onClose={onClose} />;
+  if (created?.shownOnce)
+    return <SecretLost title={`Start ${name}`} todo={`Remove vrouter ${name}`} onClose={onClose} />;
+  if (created) return <JoinToken created={created} name={name} onClose={onClose} />;
   return (
     <FormDialog
       title="Add a vrouter"
       action="Create join token"
       ready={name !== ""}
       onClose={onClose}
-      onSubmit={async () => setMade(await vrouterAdd({ name, expiresInSeconds: lifetime }, keys))}
+      onSubmit={async () => setCreated(await vrouterAdd({ name, expiresInSeconds: lifetime }, keys))}
     >
       <p className="text-muted">
         A vrouter (virtual router) hosts the gateways of networks. Devices and machines must be able to reach it over
@@ -53,12 +54,12 @@ export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
 }
 
 interface JoinTokenProps {
-  made: Wire<VRouterAddResponse>;
+  created: Wire<VRouterAddResponse>;
   name: string;
   onClose: () => void;
 }
 
-function JoinToken({ made: { vrouter, joinToken = "" }, name, onClose }: JoinTokenProps) {
+function JoinToken({ created: { vrouter, joinToken = "" }, name, onClose }: JoinTokenProps) {
   const [address, setAddress] = useState("");
   return (
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
@@ -78,15 +79,14 @@ function JoinToken({ made: { vrouter, joinToken = "" }, name, onClose }: JoinTok
           <p>Install vrouterd on its host, then run:</p>
           <Commands label="Copy the commands" tall lines={startCommands(joinToken, address)} />
         </div>
-        <Arrival id={vrouter?.id ?? ""} name={name} />
+        <JoinStatus id={vrouter?.id ?? ""} name={name} />
       </div>
       <DialogDone onClose={onClose} />
     </Dialog>
   );
 }
 
-/** Says when the vrouter has joined. */
-function Arrival({ id, name }: { id: string; name: string }) {
+function JoinStatus({ id, name }: { id: string; name: string }) {
   const isHere = useVrouters().data?.items.some((each) => each.id === id && each.state === "joined");
   return (
     <p role="status" className="flex items-center gap-2.5 text-muted">

@@ -1,4 +1,4 @@
-/** Vrouters, which play the gateways of CVLANs: how events change their list. Pure. */
+/** The folds, state and start commands of vrouters. Pure. */
 import type { Gateway, VRouter } from "../../gen/cvlan/v1/vrouter";
 import type { Tone } from "../../kit/state";
 import { shellWord } from "../../lib/format";
@@ -34,13 +34,13 @@ export const vrouterFold: Fold<VRouter> = (items, event) => {
   if (drained) {
     return itemChange(items, drained.vrouterId, (item) => ({ ...item, draining: drained.draining ?? false, revision }));
   }
-  // The end of a gateway does not name the vrouters that played it. A verb may be newer than this page.
+  // A gateway's removal does not name its vrouters. The verb may also come from a newer controller.
   const { set, unset, standbyChanged } = event.gateway ?? {};
-  const playsOther = event.vrouter || set || unset || standbyChanged || event.cvlan?.deleted;
-  return playsOther && items.length > 0 ? undefined : items;
+  const mayChangeGateways = event.vrouter || set || unset || standbyChanged || event.cvlan?.deleted;
+  return mayChangeGateways && items.length > 0 ? undefined : items;
 };
 
-/** The gateways that a vrouter plays. Scope: [vrouter id]. */
+/** Scope: [vrouter id]. */
 export const vrouterGatewayFold: Fold<Gateway> = (items, event) =>
   event.gateway || event.vrouter || (items.length > 0 && event.cvlan) ? undefined : items;
 

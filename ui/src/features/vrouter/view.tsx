@@ -4,7 +4,7 @@ import type { VRouter } from "../../gen/cvlan/v1/vrouter";
 import { Button, IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Waiting } from "../../kit/panel";
+import { Empty, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { age, plural, remaining, timeFull, versionShort } from "../../lib/format";
@@ -17,7 +17,6 @@ import { vrouterState, vrouterTone } from "./model";
 
 const add = () => dialogOpen((close) => <VRouterAddDialog onClose={close} />);
 
-/** The vrouters of the cluster, and the gateways that they play. */
 export function VRoutersView({ user }: { user: User }) {
   const [mayRead, mayWrite] = [mayReadCluster(user), mayManageCluster(user)];
   const { data, error, isPending, refetch } = useVrouters(mayRead);
@@ -30,7 +29,7 @@ export function VRoutersView({ user }: { user: User }) {
         actions={
           mayWrite &&
           data && (
-            <Button look="solid" icon="plus" onClick={add}>
+            <Button variant="solid" icon="plus" onClick={add}>
               <span className="phone:sr-only">Add vrouter</span>
             </Button>
           )
@@ -41,7 +40,7 @@ export function VRoutersView({ user }: { user: User }) {
           <p className="text-muted">Only superadmins and cluster-wide auditors can view them.</p>
         </Empty>
       )}
-      {mayRead && isPending && <Waiting />}
+      {mayRead && isPending && <Skeleton />}
       {mayRead && error && !data && (
         <div className="p-4">
           <ProblemBox error={error} onRetry={() => void refetch()} />
@@ -55,7 +54,7 @@ export function VRoutersView({ user }: { user: User }) {
           </p>
           {mayWrite && (
             <div>
-              <Button look="solid" icon="plus" onClick={add}>
+              <Button variant="solid" icon="plus" onClick={add}>
                 Add a vrouter
               </Button>
             </div>
@@ -130,7 +129,6 @@ function Line({ vrouter, mayWrite }: { vrouter: VRouter; mayWrite: boolean }) {
   );
 }
 
-/** Below the name: since when it is there or away, or how long it may still join. */
 function State({ vrouter }: { vrouter: VRouter }) {
   const now = useNow();
   const { joinedAt, expiresAt, online, lastSeenAt } = vrouter;
@@ -154,10 +152,9 @@ function State({ vrouter }: { vrouter: VRouter }) {
   );
 }
 
-/** The gateways of a vrouter, with links to their CVLANs. */
 function Gateways({ id, name }: { id: string; name: string }) {
   const { data, error, refetch } = useVrouterGateways(id);
-  if (!data) return error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Waiting rows={1} />;
+  if (!data) return error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />;
   return (
     <ul aria-label={`Gateways of ${name}`} className="grid gap-1 pb-1.5 pl-5.5">
       {data.items.map(({ cvlanId, cvlan, tenant, endpoint, vrouters, active }) => (

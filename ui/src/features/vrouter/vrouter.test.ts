@@ -13,7 +13,7 @@ const edge = { ...VROUTER, id: "v1", name: "edge1", state: "admitted" };
 const office = { cvlanId: CVLAN_ID, vrouters: ["edge1"], deviceCount: 1 };
 const at = { vrouterId: "v1", endpoint: "gw.example:51820", version: "0.1.0" };
 
-/** `undefined`: the page reads the list again. */
+/** `undefined` means that the list is refetched. */
 function check(name: string, args: string[], before: object[], change: LogEvent, after: object[] | undefined) {
   const fold = FOLDS[name];
   if (!fold) throw new Error(`no fold for ${name}`);
@@ -68,7 +68,7 @@ describe("the gateway of a CVLAN", () => {
   ])("%s", (_, change, before, after) => check("gateway", [TENANT_ID, CVLAN_ID], before, change, after));
 });
 
-it("a join token is good for a time", () => {
+it("a join token expires", () => {
   const now = Date.parse(TIME);
   const states = [
     { state: "joined", expiresAt: TIME },

@@ -2,10 +2,10 @@ import type { Tenant, User } from "../../api/types";
 import { ROUTE_CLUSTER, ROUTE_VROUTERS, type Route, routeHref } from "../../lib/route";
 
 /**
- * The place of a user whose address names none: the own tenant, or that of the last visit. Undefined if the address is
- * good. After a login it may be left over from another user.
+ * Redirects to the user's own tenant, or to the last visited one. Returns undefined if the URL is valid. After a login,
+ * the URL may be left over from another user.
  */
-export function homeHref(user: User, tenants: readonly Tenant[], route: Route, last = ""): string | undefined {
+export function landingHref(user: User, tenants: readonly Tenant[], route: Route, last = ""): string | undefined {
   if ([ROUTE_CLUSTER, ROUTE_VROUTERS].includes(route.tenant)) return undefined;
   if (user.tenantId) {
     const own = tenants.find(({ id }) => id === user.tenantId);
@@ -19,7 +19,7 @@ export function homeHref(user: User, tenants: readonly Tenant[], route: Route, l
 
 const KEY = "cvlan.tenant";
 
-/** The tenant that this browser showed last; a browser may refuse to store it. */
+/** Local storage may be unavailable. */
 export function lastTenant(): string {
   try {
     return localStorage.getItem(KEY) ?? "";
@@ -32,6 +32,6 @@ export function lastTenantSet(slug: string): void {
   try {
     localStorage.setItem(KEY, slug);
   } catch {
-    // The next visit begins with another tenant.
+    // The next visit then starts with the first tenant.
   }
 }

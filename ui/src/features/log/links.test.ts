@@ -1,11 +1,11 @@
 import { afterEach, expect, it } from "vitest";
 import { directoryClear, directoryLearnEvent, directoryLearnList } from "../../live/directory";
 import { CVLAN_ID, cvlanCreated, event, nodeCreated, nodeDeleted, TENANT_ID } from "../fixtures";
-import { thingHref } from "./place";
+import { thingHref } from "./links";
 
 afterEach(directoryClear);
 
-it("a thing of a sentence leads to its place, until it is deleted", () => {
+it("a resource links to its page until it is deleted", () => {
   directoryLearnList("tenants", [{ id: TENANT_ID, slug: "acme" }]);
   directoryLearnList("vrouters", [{ id: "v", name: "edge" }]);
   for (const each of [cvlanCreated(1, CVLAN_ID, "prod"), nodeCreated(2, "web")]) directoryLearnEvent(each);
@@ -14,12 +14,12 @@ it("a thing of a sentence leads to its place, until it is deleted", () => {
     ...["#/acme", "#/acme/prod", "#/acme/~/web", "#/acme/~users", "#/~vrouters", undefined, undefined],
   ]);
   directoryLearnEvent(nodeDeleted(3, "web"));
-  // Older events are read later, and do not bring it back.
+  // An older event that loads later must not restore the link.
   directoryLearnEvent(nodeCreated(2, "web", { name: "www" }));
   expect(href("web")).toBeUndefined();
 });
 
-it("an event of the whole cluster leads to its people", () => {
+it("a cluster-wide event links to the cluster-wide users", () => {
   directoryLearnEvent(event(1, {}));
   expect(thingHref({ id: "user-1" }, { tenantId: "" })).toBe("#/~users");
 });

@@ -10,20 +10,20 @@ import { useNow } from "../../lib/hooks";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy, usePolicyConfirm } from "./api";
 
-/** How long a change that is made here waits to be confirmed. */
-export const TRIAL_S = 300;
+/** Seconds until an unconfirmed change is rolled back. */
+export const CONFIRM_TIMEOUT_S = 300;
 
-interface TrialProps {
+interface ConfirmationProps {
   tenant: Tenant;
   mayWrite: boolean;
 }
 
-export function Trial(props: TrialProps) {
+export function ConfirmationBanner(props: ConfirmationProps) {
   const policy = usePolicy(props.tenant.id).data?.items[0];
   return policy?.confirmBy ? <Banner key={props.tenant.id} {...props} policy={policy} /> : null;
 }
 
-function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
+function Banner({ tenant, policy, mayWrite }: ConfirmationProps & { policy: Policy }) {
   const now = useNow();
   const confirm = usePolicyConfirm(tenant.id);
   const [busy, setBusy] = useState(false);
@@ -59,7 +59,7 @@ function Banner({ tenant, policy, mayWrite }: TrialProps & { policy: Policy }) {
             <Button onClick={end(true)} disabled={busy}>
               Roll back
             </Button>
-            <Button look="solid" onClick={end(false)} disabled={busy}>
+            <Button variant="solid" onClick={end(false)} disabled={busy}>
               Confirm{" "}
             </Button>
           </span>

@@ -1,8 +1,8 @@
 /**
- * The links between two machines. The line is whole as far as packets come:
+ * The links between two machines. The line is solid as far as packets get:
  *
  *   (●)━━━━━━━(●)━━━━━━━(▲) ╱╱ ┈┈┈(●)┈┈┈┈┈┈┈(○)
- *   web       Rules     Way       db        Program
+ *   web       Rules     Path      db        Application
  */
 import type { Tenant } from "../../api/types";
 import type { Chain, ChainLink, PolicyNode } from "../../gen/cvlan/v1/policy";
@@ -13,18 +13,18 @@ import { useExplanation } from "../access/api";
 import { endHref, endName, endOf } from "../access/external";
 import { ruleHref } from "../access/rule-links";
 import { Warnings } from "../access/warnings";
-import { commandsSplit, lookOf, nameOfLink, routerOf, type Wire, wiresOf } from "./model";
+import { commandsSplit, nameOfLink, routerOf, styleOf, type Wire, wiresOf } from "./model";
 
-interface PictureProps {
+interface DiagramProps {
   tenant: Tenant;
   chain: Chain;
-  /** The port that was asked about, as the user wrote it. */
+  /** As the user typed it. */
   port: string;
-  /** The id of the machine whose page it is. */
+  /** The id of the machine that owns the page. */
   here: string;
 }
 
-export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
+export function ChainDiagram({ tenant, chain, port, here }: DiagramProps) {
   const { from, to, links } = chain;
   const wires = wiresOf(links);
   const { data } = useExplanation(tenant.id, endOf(from), endOf(to), port);
@@ -54,14 +54,14 @@ export function ChainPicture({ tenant, chain, port, here }: PictureProps) {
 interface LinkProps {
   link: ChainLink;
   name: string;
-  /** What leads on from here; undefined at the end. */
+  /** The segment to the next link; undefined for the last link. */
   wire: Wire | undefined;
-  /** Where the page shows what the link is about. */
+  /** The page of the link's subject. */
   href: string | undefined;
 }
 
 function Link({ link, name, wire, href }: LinkProps) {
-  const { tone, word } = lookOf(link);
+  const { tone, word } = styleOf(link);
   const isBroken = tone === "bad";
   return (
     <li className={`flex min-w-0 gap-3 @3xl:flex-col @3xl:gap-1 ${isBroken ? "@3xl:flex-[1.6]" : "@3xl:flex-1"}`}>
@@ -93,7 +93,6 @@ function Link({ link, name, wire, href }: LinkProps) {
   );
 }
 
-/** The fault of a link, and its remedy. */
 function Break({ link: { text, remedy } }: { link: ChainLink }) {
   return (
     <div className="mt-1 rounded-md bg-bad-wash px-2.5 py-1.5">
@@ -123,7 +122,7 @@ const LINES: Readonly<Record<Wire, string>> = {
   idle: "border-dotted border-edge",
 };
 
-/** Down on a phone, and to the right where there is room. */
+/** Vertical in a narrow container, otherwise horizontal. */
 function WireLine({ wire }: { wire: Wire }) {
   return (
     <>

@@ -2,40 +2,37 @@ import { StateMark, TONE_TEXT } from "../../kit/state";
 import { plural } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
 import { ROUTE_ANY, routeGo, routeHref } from "../../lib/route";
-import { carrierFind, type Effect, effectsOf } from "./failure";
-import type { Ways } from "./ways";
+import { type Effect, effectsOf, findHop } from "./failure";
+import type { Paths } from "./paths";
 
-/** Ways that a line names. */
 const NAMED_MAX = 5;
 
-interface FailingProps {
+interface SimulationProps {
   tenant: string;
-  ways: Ways;
-  /** The key of the carrier that would fail; "" for none. */
-  asked: string;
-  /** The gateways of so many other networks have it, too. */
-  elsewhere: number;
-  /** The address of the page without it. */
+  paths: Paths;
+  /** The hop whose failure is simulated, or "". */
+  failedKey: string;
+  /** The number of other networks whose gateway it hosts. */
+  otherNetworks: number;
+  /** The URL without the simulation. */
   back: string;
 }
 
-/** What would happen if a vrouter or a machine failed. It is read aloud when it changes. */
-export function Failing({ asked, ...props }: FailingProps) {
-  const carrier = carrierFind(props.ways, asked);
+/** The result of a failure simulation. Screen readers announce its changes. */
+export function FailureSimulation({ failedKey, ...props }: SimulationProps) {
+  const hop = findHop(props.paths, failedKey);
   return (
-    <div aria-live="polite">
-      {carrier && <Effects {...props} {...carrier} effects={effectsOf(props.ways, asked)} />}
-    </div>
+    <div aria-live="polite">{hop && <Effects {...props} {...hop} effects={effectsOf(props.paths, failedKey)} />}</div>
   );
 }
 
-interface EffectsProps extends Omit<FailingProps, "asked"> {
+interface EffectsProps extends Omit<SimulationProps, "failedKey"> {
   name: string;
   nodeId?: string;
   effects: readonly Effect[];
 }
 
-function Effects({ tenant, name, nodeId, effects, elsewhere, back }: EffectsProps) {
+function Effects({ tenant, name, nodeId, effects, otherNetworks, back }: EffectsProps) {
   useShortcut("Escape", () => routeGo(back));
   const link = "text-xs font-medium text-accent hover:underline touch:py-2.5";
   return (
@@ -56,25 +53,25 @@ function Effects({ tenant, name, nodeId, effects, elsewhere, back }: EffectsProp
           <EffectLine key={`${effect.text} ${effect.remedy}`} effect={effect} />
         ))}
       </ul>
-      {elsewhere > 0 && (
+      {otherNetworks > 0 && (
         <p className="text-xs text-muted">
-          {name} also hosts the gateways of {plural(elsewhere, "other network")}.
+          {name} also hosts the gateways of {plural(otherNetworks, "other network")}.
         </p>
       )}
     </section>
   );
 }
 
-function EffectLine({ effect: { tone, text, remedy, ways } }: { effect: Effect }) {
-  const more = ways.length - NAMED_MAX;
+function EffectLine({ effect: { tone, text, remedy, paths } }: { effect: Effect }) {
+  const more = paths.length - NAMED_MAX;
   return (
     <li className="flex items-start gap-2.5 py-1">
       <StateMark tone={tone} className="mt-0.75" />
       <span className="min-w-0 wrap-anywhere">
-        {ways.slice(0, NAMED_MAX).map(({ key, name, place }, at) => (
+        {paths.slice(0, NAMED_MAX).map(({ key, name, target }, at) => (
           <span key={key}>
             {at > 0 && ", "}
-            <bdi className="font-medium">{name || place}</bdi>
+            <bdi className="font-medium">{name || target}</bdi>
           </span>
         ))}
         {more > 0 && ` and ${plural(more, "more route")}`}:{" "}

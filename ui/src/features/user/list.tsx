@@ -2,32 +2,31 @@ import { useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import { Button, IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { Waiting } from "../../kit/panel";
+import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, timeFull } from "../../lib/format";
 import { useUsers } from "./api";
-import { type UserAsk, UserDialog } from "./dialogs";
-import { mayManagePeople, mayReadPeople } from "./model";
+import { type UserAction, UserDialog } from "./dialogs";
+import { mayManageUsers, mayReadUsers } from "./model";
 
-/** A longer list has a field to search it. */
+/** A longer list has a search field. */
 const FIND_ABOVE = 10;
-/** Lines drawn. A search finds the others. */
+/** Maximum number of rendered rows. */
 const SHOWN = 50;
 
-const ask = (what: UserAsk) => dialogOpen((close) => <UserDialog ask={what} onClose={close} />);
+const action = (what: UserAction) => dialogOpen((close) => <UserDialog action={what} onClose={close} />);
 
-interface PeopleProps {
-  /** The user who is logged in. */
+interface UserListProps {
   me: User;
-  /** Undefined: the users of the whole cluster. */
+  /** Undefined for cluster-wide users. */
   tenant?: Tenant;
 }
 
-/** The users who may log in, with their roles. Nothing for a user whose role may not see them. */
-export function People({ me, tenant }: PeopleProps) {
+/** Renders nothing if the role cannot view users. */
+export function UserList({ me, tenant }: UserListProps) {
   const tenantId = tenant?.id ?? "";
-  const mayRead = mayReadPeople(me, tenantId);
-  const mayWrite = mayManagePeople(me, tenantId);
+  const mayRead = mayReadUsers(me, tenantId);
+  const mayWrite = mayManageUsers(me, tenantId);
   const { data, error, refetch } = useUsers(tenantId, mayRead);
   const [text, setText] = useState("");
   if (!mayRead) return null;
@@ -42,16 +41,16 @@ export function People({ me, tenant }: PeopleProps) {
         <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
         {mayWrite && (
           <Button
-            look="quiet"
+            variant="quiet"
             icon="plus"
             className="-mr-1 ml-auto text-xs"
-            onClick={() => ask({ what: "create", tenant })}
+            onClick={() => action({ what: "create", tenant })}
           >
             New user
           </Button>
         )}
       </div>
-      {!data && !error && <Waiting rows={2} />}
+      {!data && !error && <Skeleton rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
       {data && all.length === 0 && <p className="py-2 text-muted">No users yet. Superadmins manage this tenant.</p>}
       {(all.length > FIND_ABOVE || text) && (
@@ -66,7 +65,7 @@ export function People({ me, tenant }: PeopleProps) {
       )}
       <ul className="divide-y divide-line/60">
         {found.slice(0, SHOWN).map((user) => (
-          <Person key={user.id} user={user} own={user.id === me.id} mayWrite={mayWrite} />
+          <UserRow key={user.id} user={user} own={user.id === me.id} mayWrite={mayWrite} />
         ))}
       </ul>
       {found.length > SHOWN && (
@@ -77,14 +76,13 @@ export function People({ me, tenant }: PeopleProps) {
   );
 }
 
-interface PersonProps {
+interface UserRowProps {
   user: User;
-  /** It is the user who is logged in. */
   own: boolean;
   mayWrite: boolean;
 }
 
-function Person({ user, own, mayWrite }: PersonProps) {
+function UserRow({ user, own, mayWrite }: UserRowProps) {
   const { name, role, createdAt } = user;
   return (
     <li className="flex min-h-8 items-center gap-2.5 touch:min-h-11 phone:py-1">
@@ -102,14 +100,14 @@ function Person({ user, own, mayWrite }: PersonProps) {
           <IconButton
             icon="shield"
             label={`Change the role of ${name}`}
-            onClick={() => ask({ what: "role", user, own })}
+            onClick={() => action({ what: "role", user, own })}
           />
           <IconButton
             icon="key"
             label={own ? "Change your password" : `New password for ${name}`}
-            onClick={() => ask(own ? { what: "own-password" } : { what: "password", user })}
+            onClick={() => action(own ? { what: "own-password" } : { what: "password", user })}
           />
-          <IconButton icon="trash" label={`Delete ${name}`} onClick={() => ask({ what: "delete", user, own })} />
+          <IconButton icon="trash" label={`Delete ${name}`} onClick={() => action({ what: "delete", user, own })} />
         </span>
       )}
     </li>

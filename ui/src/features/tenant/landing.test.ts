@@ -1,10 +1,10 @@
 import { describe, expect, it } from "vitest";
 import { USER } from "../../api/types";
 import { routeParse } from "../../lib/route";
-import { homeHref } from "./home";
+import { landingHref } from "./landing";
 import { TENANT } from "./model";
 
-describe("the place of a user", () => {
+describe("the landing page of a user", () => {
   const tenants = ["globex", "acme"].map((slug, at) => ({ ...TENANT, id: `t${2 - at}`, slug }));
   it.each([
     ["t1", "#/", "#/acme"],
@@ -16,11 +16,11 @@ describe("the place of a user", () => {
     ["", "#/~events", undefined],
     ["t1", "#/~events", "#/acme"],
   ])("of tenant “%s” at %s: %s", (tenantId, hash, href) => {
-    expect(homeHref({ ...USER, tenantId }, tenants, routeParse(hash))).toBe(href);
+    expect(landingHref({ ...USER, tenantId }, tenants, routeParse(hash))).toBe(href);
   });
 
   it("of the whole cluster is the tenant of the last visit, as long as there is one", () => {
-    const home = (last: string, all = tenants) => homeHref(USER, all, routeParse("#/"), last);
-    expect([home("globex"), home("gone"), home("globex", [])]).toEqual(["#/globex", "#/acme", undefined]);
+    const redirect = (last: string, all = tenants) => landingHref(USER, all, routeParse("#/"), last);
+    expect([redirect("globex"), redirect("gone"), redirect("globex", [])]).toEqual(["#/globex", "#/acme", undefined]);
   });
 });

@@ -3,11 +3,11 @@ import type { ClusterStatus, Member } from "../../api/types";
 import { cutMiddle, millis } from "../../lib/format";
 import { useSize } from "../../lib/hooks";
 import { type AlertTone, alertsOf } from "./alerts";
-import { FIGURES_MAX, membersPlace, NAMED_MAX, type Place } from "./layout";
+import { FIGURES_MAX, layoutMembers, NAMED_MAX, type Point } from "./layout";
 import {
   leaderOf,
-  memberAway,
   memberBehind,
+  memberIsUnreachable,
   memberPart,
   PART_WORDS,
   type Part,
@@ -16,7 +16,7 @@ import {
   skewToLeader,
 } from "./model";
 
-/** Pixels around the middles of the members, for their names. */
+/** Pixels reserved for the labels. */
 const MARGIN_X = 64;
 const MARGIN_TOP = 66;
 const MARGIN_BOTTOM = 56;
@@ -24,16 +24,16 @@ const LEADER_RADIUS = 24;
 const RADIUS = 17;
 const DOT_RADIUS = 7;
 const NAME_MAX = 16;
-/** A line that rises more than this is steep: words beside it do not touch it. */
+/** Above this slope, labels go beside the line. */
 const STEEP = 0.4;
 
-interface PictureProps {
+interface DiagramProps {
   cluster: ClusterStatus;
   now: number;
 }
 
-/** The leader in the middle, the others around it; on the lines how far they are and how their clocks differ. */
-export function MemberPicture({ cluster, now }: PictureProps) {
+/** The leader is in the centre. Each line shows a member's replication lag and clock skew. */
+export function MemberDiagram({ cluster, now }: DiagramProps) {
   const { members, memberId: own } = cluster;
   const figure = useRef<HTMLElement>(null);
   const { width, height } = useSize(figure);
@@ -41,13 +41,13 @@ export function MemberPicture({ cluster, now }: PictureProps) {
   const others = members.filter((member) => member !== leader);
   const named = others.length <= NAMED_MAX;
   const box = { left: MARGIN_X, right: width - MARGIN_X, top: MARGIN_TOP, bottom: height - MARGIN_BOTTOM };
-  const { leader: center, others: spots } = membersPlace(others.length, box);
+  const { leader: center, others: spots } = layoutMembers(others.length, box);
   const tones = new Map(alertsOf(cluster, now).map(({ memberId, tone }) => [memberId, tone]));
   const at = (member: Member) => ({ member, own, now, named, tone: tones.get(member.id) });
   return (
     <figure ref={figure} className="relative h-full min-h-0 min-w-0">
-      <svg className="absolute inset-0 size-full" role="img" aria-label={pictureWords(cluster, now)}>
-        {leader && <Room center={center} spots={spots.slice(others.length)} />}
+      <svg className="absolute inset-0 size-full" role="img" aria-label={diagramText(cluster, now)}>
+        {leader && <Placeholders center={center} spots={spots.slice(others.length)} />}
         {leader &&
           others.map((member, index) => (
             <Line
@@ -76,12 +76,11 @@ export function MemberPicture({ cluster, now }: PictureProps) {
   );
 }
 
-/** The picture in words, for screen readers. */
-function pictureWords({ members, memberId }: ClusterStatus, now: number): string {
+function diagramText({ members, memberId }: ClusterStatus, now: number): string {
   const each = members.map((member) => {
     const part = memberPart(member, now);
-    const away = memberAway(member, memberId, now) ? ", unreachable" : "";
-    return `${member.name} ${PART_WORDS[part]}${away}`;
+    const isUnreachable = memberIsUnreachable(member, memberId, now) ? ", unreachable" : "";
+    return `${member.name} ${PART_WORDS[part]}${isUnreachable}`;
   });
   return `${quorumSentence(quorumOf(members, memberId))}. ${each.join("; ")}.`;
 }
@@ -96,18 +95,18 @@ interface MemberProps {
 
 interface LineProps extends MemberProps {
   leader: Member;
-  from: Place;
-  to: Place;
+  from: Point;
+  to: Point;
   figures: boolean;
 }
 
-const away = ({ member, own, now }: MemberProps) => memberAway(member, own, now);
+const isUnreachable = ({ member, own, now }: MemberProps) => memberIsUnreachable(member, own, now);
 
 /** The replication from the leader to a member; a faint line if the member has not joined yet. */
 function Line(props: LineProps) {
   const { member, from, to } = props;
   if (member.role === "") return <Hint from={from} to={to} />;
-  const gone = away(props) || memberAway(props.leader, props.own, props.now);
+  const gone = isUnreachable(props) || memberIsUnreachable(props.leader, props.own, props.now);
   return (
     <>
       <line
@@ -120,12 +119,12 @@ function Line(props: LineProps) {
         strokeOpacity={gone ? 0.75 : 0.6}
         strokeDasharray={gone ? "2 5" : member.voter ? undefined : "6 4"}
       />
-      {props.figures && <Figures {...props} gone={away(props)} />}
+      {props.figures && <Figures {...props} gone={isUnreachable(props)} />}
     </>
   );
 }
 
-/** The member's backlog, and the difference of its clock, in the middle of the line. */
+/** The replication lag and the clock skew, at the middle of the line. */
 function Figures({ member, leader, own, from, to, tone, gone }: LineProps & { gone: boolean }) {
   const behind = memberBehind(member);
   const skew = skewToLeader(member, leader, own);
@@ -146,14 +145,14 @@ function Figures({ member, leader, own, from, to, tone, gone }: LineProps & { go
     y: from.y + dy * share,
   };
   const anchor = steep ? (side < 0 ? "end" : "start") : "middle";
-  const look = `text-[10px] ${gone ? "fill-bad" : tone === "warn" ? "fill-warn" : "fill-text"}`;
+  const classes = `text-[10px] ${gone ? "fill-bad" : tone === "warn" ? "fill-warn" : "fill-text"}`;
   return (
     <>
-      <Words spot={spot} dy={steep ? -1 : -5} look={look} anchor={anchor}>
+      <Words spot={spot} dy={steep ? -1 : -5} classes={classes} anchor={anchor}>
         {lag}
       </Words>
       {skew !== undefined && !gone && (
-        <Words spot={spot} dy={steep ? 11 : 13} look="fill-muted text-[10px]" anchor={anchor}>
+        <Words spot={spot} dy={steep ? 11 : 13} classes="fill-muted text-[10px]" anchor={anchor}>
           {skew > 0 ? "+" : ""}
           {skewShort(skew)}
         </Words>
@@ -176,11 +175,11 @@ const FILLS: Readonly<Record<Part, string>> = {
 const SOLID: ReadonlySet<Part> = new Set(["leader", "voter"]);
 const DASHED: ReadonlySet<Part> = new Set(["joining", "admitted", "expired"]);
 
-/** A member: full where it votes, hollow where it follows, dashed where it is not in yet. */
-function Spot(props: MemberProps & { spot: Place; radius: number; above: boolean }) {
+/** Filled for a voter, hollow for a learner, dashed until it has joined. */
+function Spot(props: MemberProps & { spot: Point; radius: number; above: boolean }) {
   const { member, own, now, named, tone, spot, radius, above } = props;
   const part = memberPart(member, now);
-  const gone = away(props);
+  const gone = isUnreachable(props);
   const fill = gone ? "fill-bad-wash stroke-bad" : FILLS[part];
   const name = cutMiddle(member.name, NAME_MAX);
   const words = gone ? "unreachable" : PART_WORDS[part];
@@ -201,13 +200,13 @@ function Spot(props: MemberProps & { spot: Place; radius: number; above: boolean
       />
       <Glyph part={part} gone={gone} spot={spot} small={!named} />
       {named && (
-        <Words spot={spot} dy={above ? -radius - 22 : radius + 16} look="fill-text text-[11px] font-medium">
+        <Words spot={spot} dy={above ? -radius - 22 : radius + 16} classes="fill-text text-[11px] font-medium">
           {name}
           {member.id === own && <tspan className="fill-muted font-normal"> · serving</tspan>}
         </Words>
       )}
       {named && (
-        <Words spot={spot} dy={above ? -radius - 10 : radius + 28} look={`text-[10px] ${mark}`}>
+        <Words spot={spot} dy={above ? -radius - 10 : radius + 28} classes={`text-[10px] ${mark}`}>
           {words}
         </Words>
       )}
@@ -216,15 +215,15 @@ function Spot(props: MemberProps & { spot: Place; radius: number; above: boolean
 }
 
 interface WordsProps {
-  spot: Place;
+  spot: Point;
   dy: number;
-  look: string;
+  classes: string;
   anchor?: "start" | "middle" | "end";
   children: ReactNode;
 }
 
-/** Words on the picture: their rim keeps lines away. */
-function Words({ spot, dy, look, anchor = "middle", children }: WordsProps) {
+/** The outline keeps the text legible over lines. */
+function Words({ spot, dy, classes, anchor = "middle", children }: WordsProps) {
   return (
     <text
       x={spot.x}
@@ -232,7 +231,7 @@ function Words({ spot, dy, look, anchor = "middle", children }: WordsProps) {
       textAnchor={anchor}
       strokeWidth="4"
       strokeLinejoin="round"
-      className={`num stroke-panel [paint-order:stroke] ${look}`}
+      className={`num stroke-panel [paint-order:stroke] ${classes}`}
     >
       {children}
     </text>
@@ -244,16 +243,16 @@ const CHECK = "M-5.5 0.5-1.7 4.3 5.5-4.2";
 const CROSS = "M-4.5-4.5 4.5 4.5M4.5-4.5-4.5 4.5";
 
 /** A star for the leader, a check for a voter, a cross for a member that is unreachable. */
-function Glyph({ part, gone, spot, small }: { part: Part; gone: boolean; spot: Place; small: boolean }) {
-  const place = { transform: `translate(${spot.x} ${spot.y})` };
+function Glyph({ part, gone, spot, small }: { part: Part; gone: boolean; spot: Point; small: boolean }) {
+  const position = { transform: `translate(${spot.x} ${spot.y})` };
   if (gone)
-    return small ? null : <path d={CROSS} {...place} className="stroke-bad" strokeWidth="2" strokeLinecap="round" />;
-  if (part === "leader") return <path d={STAR} {...place} className="fill-on-solid" />;
+    return small ? null : <path d={CROSS} {...position} className="stroke-bad" strokeWidth="2" strokeLinecap="round" />;
+  if (part === "leader") return <path d={STAR} {...position} className="fill-on-solid" />;
   if (part !== "voter" || small) return null;
   return (
     <path
       d={CHECK}
-      {...place}
+      {...position}
       fill="none"
       className="stroke-panel"
       strokeWidth="2.2"
@@ -263,8 +262,8 @@ function Glyph({ part, gone, spot, small }: { part: Part; gone: boolean; spot: P
   );
 }
 
-/** Stands for a line that is still to come. */
-const Hint = ({ from, to }: { from: Place; to: Place }) => (
+/** The line to a member that has not joined. */
+const Hint = ({ from, to }: { from: Point; to: Point }) => (
   <line
     x1={from.x}
     y1={from.y}
@@ -277,10 +276,10 @@ const Hint = ({ from, to }: { from: Place; to: Place }) => (
   />
 );
 
-/** Places for further members. */
-function Room({ center, spots }: { center: Place; spots: readonly Place[] }) {
+/** Placeholders for additional members. */
+function Placeholders({ center, spots }: { center: Point; spots: readonly Point[] }) {
   return spots.map(({ x, y }, at) => (
-    // biome-ignore lint/suspicious/noArrayIndexKey: places have no other name
+    // biome-ignore lint/suspicious/noArrayIndexKey: placeholders have no id
     <g key={at} className="stroke-edge" fill="none" strokeDasharray="3 4" strokeWidth="1.2">
       <Hint from={center} to={{ x, y }} />
       <circle cx={x} cy={y} r={RADIUS} className="fill-panel" />

@@ -1,4 +1,3 @@
-/** Where the things of a sentence are on the page. */
 import type { LogEvent } from "../../api/types";
 import {
   ROUTE_ACCESS,
@@ -11,7 +10,7 @@ import {
 } from "../../lib/route";
 import { nameOf, nounOf } from "../../live/directory";
 
-/** Undefined for a thing that was deleted, or that has no place. */
+/** Returns undefined if the resource was deleted or has no page. */
 export function thingHref({ id }: { id: string }, { tenantId = "" }: Pick<LogEvent, "tenantId">): string | undefined {
   const noun = nounOf(id);
   if (noun === "tenant") return routeHref(nameOf(id));

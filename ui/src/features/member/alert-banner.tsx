@@ -7,21 +7,21 @@ import { useConnection } from "../system/connection";
 import { mayReadCluster } from "../user/model";
 import { alertsSentence, alertsUrgent, worstOf } from "./alerts";
 
-interface TroubleProps {
+interface BannerProps {
   user: User;
-  /** The first page tells warnings too. */
-  home: boolean;
+  /** True on the Machines page. */
+  includeWarnings: boolean;
 }
 
-/** Alerts of the cluster above every other page: a phone hides the list of places, which has the cluster's mark. */
-export function ClusterTrouble({ user, home }: TroubleProps) {
+/** A banner on the other pages, because a phone's tab bar has no cluster status. */
+export function ClusterAlertBanner({ user, includeWarnings }: BannerProps) {
   const now = useNow();
   const mayRead = mayReadCluster(user);
   const { data: cluster } = useCluster(mayRead);
-  const urgent = cluster ? alertsUrgent(cluster, now, home) : [];
-  // An election is over after a second, and its alert should go away as soon.
+  const urgent = cluster ? alertsUrgent(cluster, now, includeWarnings) : [];
+  // An election takes about a second, and its alert should clear as quickly.
   useCluster(mayRead && urgent.length > 0, CLUSTER_WATCH_MS);
-  // The state of the members is old if the controller does not answer. Then `Elsewhere` says so.
+  // The status is stale while the controller is unreachable. `FailoverBanner` reports that.
   if (useConnection() === "lost" || urgent.length === 0) return null;
   return (
     <section

@@ -1,85 +1,84 @@
-/** People in a real browser: made, changed and deleted on one page, and what that does on theirs. As page.test.mjs. */
+/** Managing users, and the effect on their sessions. */
 import assert from "node:assert/strict";
 import {
-  changes,
-  complaints,
+  browserErrors,
   contextNew,
   controller,
+  eventsPage,
   fitsWidth,
   live,
+  loggedEvent,
   logIn,
   menu,
   page,
   run,
-  said,
   shot,
   step,
   tenantNew,
   title,
-  watchChanges,
+  watchEvents,
 } from "./stage.mjs";
 import { until } from "./wait.mjs";
 
 const slug = `people-${run}`;
 const typed = "correct horse battery";
 
-/** The page of whom it is about. */
+/** The managed user's page. */
 let theirs;
-/** What eve logs in with. */
 let password;
 
-const people = (of = page) => of.getByRole("region", { name: "Users", exact: true });
+const users = (of = page) => of.getByRole("region", { name: "Users", exact: true });
 const everywhere = () => page.getByRole("region", { name: "Cluster-wide users" });
-const person = (name, of = page) => people(of).getByRole("listitem").filter({ hasText: name });
+const userRow = (name, of = page) => users(of).getByRole("listitem").filter({ hasText: name });
 const dialog = (name) => page.getByRole("dialog", { name });
 
 const ended = () => theirs.getByText("Your session has ended").waitFor();
 
-watchChanges();
+watchEvents();
 
-step("a page for who administrates, and one for who is administrated", async () => {
+step("the administrator and the managed user have separate sessions", async () => {
   const context = await contextNew();
   theirs = await context.newPage();
-  theirs.on("pageerror", (error) => complaints.push(`page: ${error.message}`));
+  theirs.on("pageerror", (error) => browserErrors.push(`page: ${error.message}`));
   for (const each of [page, theirs]) await each.goto(controller.url);
 });
 
-step("a user is created in a tenant; the password that was made is shown once", async () => {
+step("a new user's generated password is shown once", async () => {
   await logIn(page, controller.user, controller.password);
   await page.getByRole("navigation", { name: "Pages" }).waitFor();
   await tenantNew();
   await dialog("New tenant").getByLabel("Slug").fill(slug);
   await page.keyboard.press("Enter");
   await menu("Users").click();
-  await people().getByText("No users yet").waitFor();
+  await users().getByText("No users yet").waitFor();
 
-  await people().getByRole("button", { name: "New user" }).click();
+  await users().getByRole("button", { name: "New user" }).click();
   const create = dialog(`New user in ${slug}`);
   await page.keyboard.type("eve");
   await create.getByText("tenantadmin").click();
   await shot("people-create");
   await page.keyboard.press("Enter");
-  const made = dialog("eve can log in");
-  password = await made.locator("code").textContent();
+  const created = dialog("eve can log in");
+  password = await created.locator("code").textContent();
   assert.match(password, /^[a-z2-9-]{23}$/);
-  await made.getByRole("button", { name: "Copy the password" }).waitFor();
+  await created.getByRole("button", { name: "Copy the password" }).waitFor();
   await shot("people-password");
-  await made.getByRole("button", { name: "Done" }).click();
-  await live(person("eve").getByText("tenantadmin"));
-  await live(said("user eve created with the role tenantadmin"));
+  await created.getByRole("button", { name: "Done" }).click();
+  await live(userRow("eve").getByText("tenantadmin"));
+  await live(loggedEvent("user eve created with the role tenantadmin"));
 });
 
-step("she logs in with it, sees her tenant's people and not the cluster, and is told who she is", async () => {
+step("a tenant administrator sees the tenant's users but not the cluster", async () => {
   await logIn(theirs, "eve", password, slug);
   await menu("Users", theirs).click();
-  await person("eve", theirs).getByText("you", { exact: true }).waitFor();
+  await userRow("eve", theirs).getByText("you", { exact: true }).waitFor();
   assert.equal(await menu("Controllers", theirs).count(), 0);
-  await person("eve", theirs).getByRole("button", { name: "Delete eve" }).click();
+  await userRow("eve", theirs).getByRole("button", { name: "Delete eve" }).click();
   await theirs.getByRole("dialog").getByText("This is your own account").waitFor();
   await theirs.keyboard.press("Escape");
 });
 
-step("she changes her own password: a wrong one is refused, and she stays logged in with the new one", async () => {
+step("a user changes their password and stays logged in", async () => {
   await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await theirs.getByRole("banner").getByRole("button", { name: "Change your password" }).click();
   const own = theirs.getByRole("dialog", { name: "Change your password" });
@@ -96,14 +95,14 @@ step("she changes her own password: a wrong one is refused, and she stays logged
   await own.getByLabel("Old password").fill(password);
   await change.click();
   await own.waitFor({ state: "detached" });
-  await live(said("eve has a new password · by eve"));
+  await live(loggedEvent("eve has a new password · by eve"));
   await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await theirs.reload();
-  await person("eve", theirs).waitFor();
+  await userRow("eve", theirs).waitFor();
 });
 
-step("another role logs her out, and then she may only look", async () => {
-  await person("eve").getByRole("button", { name: "Change the role of eve" }).click();
+step("a role change ends the user's session", async () => {
+  await userRow("eve").getByRole("button", { name: "Change the role of eve" }).click();
   const role = dialog("Role of eve");
   const change = role.getByRole("button", { name: "Change role" });
   await until(async () => assert(await change.isDisabled(), "not to the role that she has"));
@@ -111,20 +110,20 @@ step("another role logs her out, and then she may only look", async () => {
   await role.getByLabel("Reason").fill("moved on");
   await shot("people-role");
   await change.click();
-  await live(person("eve").getByText("readonly"));
-  await live(said("eve was given the role readonly"));
+  await live(userRow("eve").getByText("readonly"));
+  await live(loggedEvent("eve was given the role readonly"));
 
   await ended();
   await logIn(theirs, "eve", typed, slug);
   await theirs.getByText("Your role cannot view users").waitFor();
-  assert.equal(await people(theirs).count(), 0);
+  assert.equal(await users(theirs).count(), 0);
   assert.equal(await menu("Events", theirs).count(), 0);
   assert.equal(await theirs.getByRole("button", { name: /New |Delete/ }).count(), 0);
   await shot("people-readonly", theirs);
 });
 
-step("a new password logs her out, and is good", async () => {
-  await person("eve").getByRole("button", { name: "New password for eve" }).click();
+step("a password reset ends the user's session", async () => {
+  await userRow("eve").getByRole("button", { name: "New password for eve" }).click();
   const reset = dialog("New password for eve");
   await reset.getByText("Enter manually").click();
   await reset.getByLabel("New password").fill(`${typed} staple`);
@@ -132,18 +131,18 @@ step("a new password logs her out, and is good", async () => {
   await shot("people-reset");
   await page.keyboard.press("Enter");
   await reset.waitFor({ state: "detached" });
-  await live(said(`eve has a new password · by ${controller.user}`));
+  await live(loggedEvent(`eve has a new password · by ${controller.user}`));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await title("Users", theirs).waitFor();
 });
 
-step("in light and on a phone all of it is in sight", async () => {
+step("the page fits in light mode and on a phone", async () => {
   await page.emulateMedia({ colorScheme: "light" });
   await shot("people-light");
   await page.setViewportSize({ width: 390, height: 844 });
   await shot("people-phone");
-  await people().getByRole("button", { name: "New user" }).click();
+  await users().getByRole("button", { name: "New user" }).click();
   await dialog(`New user in ${slug}`).getByText("Enter manually").click();
   await shot("people-phone-create");
   await fitsWidth("nothing scrolls sideways");
@@ -151,18 +150,18 @@ step("in light and on a phone all of it is in sight", async () => {
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
-step("she is deleted, and logged out for good", async () => {
-  await person("eve").getByRole("button", { name: "Delete eve" }).click();
+step("a deleted user is logged out and cannot log in", async () => {
+  await userRow("eve").getByRole("button", { name: "Delete eve" }).click();
   await dialog("Delete eve?").getByRole("button", { name: "Delete user" }).click();
-  await live(person("eve"), { state: "detached" });
-  await live(said("user eve deleted"));
+  await live(userRow("eve"), { state: "detached" });
+  await live(loggedEvent("user eve deleted"));
   await ended();
   await logIn(theirs, "eve", `${typed} staple`, slug);
   await theirs.getByRole("alert").waitFor();
 });
 
-step("the last superadmin stays: the dialog says so, and asks for nothing", async () => {
-  // Elsewhere there may be another one.
+step("the last superadmin cannot be deleted", async () => {
+  // An external controller may have other superadmins.
   if (!controller.kill) return;
   await everywhere()
     .getByRole("button", { name: `Delete ${controller.user}` })
@@ -174,7 +173,7 @@ step("the last superadmin stays: the dialog says so, and asks for nothing", asyn
   await page.keyboard.press("Escape");
 });
 
-step("a user of the whole cluster is made, and a superadmin changes the own password too", async () => {
+step("a cluster-wide user is created, and a superadmin changes their password", async () => {
   if (!controller.kill) return;
   await everywhere().getByRole("button", { name: "New user" }).click();
   const create = dialog("New cluster-wide user");
@@ -191,18 +190,18 @@ step("a user of the whole cluster is made, and a superadmin changes the own pass
   await page.keyboard.press("Enter");
   await own.waitFor({ state: "detached" });
   // It ends the other sessions of the user.
-  await changes.getByText("Your session has ended").waitFor();
+  await eventsPage.getByText("Your session has ended").waitFor();
   await page.reload();
   await everywhere().getByText("watcher", { exact: true }).waitFor();
   await page.goto(`${controller.url}#/~events`);
-  await live(said("has a new password", page));
+  await live(loggedEvent("has a new password", page));
 });
 
 step("there were no other errors", () => {
-  // The browser itself reports refusals, of which there are some here.
+  // The browser logs the expected API errors.
   const refused = (text) => /status of (401|403|409)/.test(text);
   assert.deepEqual(
-    complaints.filter((text) => !refused(text)),
+    browserErrors.filter((text) => !refused(text)),
     [],
   );
 });

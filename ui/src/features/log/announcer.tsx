@@ -2,14 +2,14 @@ import { useStore } from "../../lib/store";
 import { live } from "../../live/live";
 import { sentenceText } from "./sentence";
 
-/** Events that are younger are read out. */
-export const NEWS_MS = 10_000;
+/** Maximum age of an announced event. */
+export const RECENT_MS = 10_000;
 
-/** Tells screen readers the newest event, on every page. */
-export function News() {
+/** Announces the newest event to screen readers, on every page. */
+export function EventAnnouncer() {
   const { events } = useStore(live, (value) => value);
   const last = events.at(-1);
-  const fresh = last?.time !== undefined && Date.now() - Date.parse(last.time) < NEWS_MS;
+  const fresh = last?.time !== undefined && Date.now() - Date.parse(last.time) < RECENT_MS;
   return (
     <p role="status" className="visible sr-only">
       {last && fresh && last.sentence?.tone !== "quiet" ? sentenceText(last) : ""}

@@ -1,7 +1,7 @@
-/** The page that the address names, and its title in the browser's tab. */
+/** Selects the page for a route, and sets the tab's title. */
 import { useEffect } from "react";
 import type { Cvlan, Tenant, User } from "../api/types";
-import { Empty, Waiting } from "../kit/panel";
+import { Empty, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
 import {
   ROUTE_ACCESS,
@@ -19,16 +19,16 @@ import {
 import { AccessView } from "./access/view";
 import { ApiKeysView } from "./api-key/view";
 import { useCvlans } from "./cvlan/api";
-import { ChangesView } from "./log/view";
+import { EventsView } from "./log/view";
 import { MachinesView } from "./machines/view";
 import { ClusterView } from "./member/view";
 import { NetworkView } from "./network/view";
 import { NodeById, NodeView } from "./node/view";
 import { useTenants } from "./tenant/api";
 import { FirstSteps } from "./tenant/first";
-import { homeHref, lastTenant } from "./tenant/home";
+import { landingHref, lastTenant } from "./tenant/landing";
 import { SectionsView } from "./tenant/view";
-import { PeopleView } from "./user/view";
+import { UsersView } from "./user/view";
 import { VRoutersView } from "./vrouter/view";
 
 const TITLES: Readonly<Record<string, string>> = {
@@ -41,43 +41,43 @@ const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_EVENTS]: "Events",
 };
 
-/** web · office · acme · CVLAN: what tells tabs apart comes first. */
+/** web · office · acme · CVLAN: the most specific part comes first. */
 export function titleOf({ tenant, cvlan, node }: Route): string {
   const parts = [node, TITLES[cvlan] ?? cvlan, TITLES[tenant] ?? tenant].filter((part) => part && part !== ROUTE_ANY);
   return [...(tenant && !cvlan && !TITLES[tenant] ? ["Machines"] : []), ...parts, "CVLAN"].join(" · ");
 }
 
-interface PlaceProps {
+interface RouterProps {
   user: User;
   route: Route;
 }
 
-export function Place({ user, route }: PlaceProps) {
+export function Router({ user, route }: RouterProps) {
   const tenants = useTenants();
-  const home = homeHref(user, tenants.data?.items ?? [], route, lastTenant());
+  const redirect = landingHref(user, tenants.data?.items ?? [], route, lastTenant());
   const title = titleOf(route);
   useEffect(() => {
     document.title = title;
   }, [title]);
   useEffect(() => {
-    if (home) routeGo(home, true);
-  }, [home]);
-  if (home) return <Waiting />;
+    if (redirect) routeGo(redirect, true);
+  }, [redirect]);
+  if (redirect) return <Skeleton />;
   if (route.tenant === ROUTE_CLUSTER) return <ClusterView user={user} />;
   if (route.tenant === ROUTE_VROUTERS) return <VRoutersView user={user} />;
-  if (route.tenant === ROUTE_USERS) return <PeopleView user={user} />;
+  if (route.tenant === ROUTE_USERS) return <UsersView user={user} />;
   if (route.tenant === ROUTE_API_KEYS) return <ApiKeysView user={user} />;
-  if (route.tenant === ROUTE_EVENTS) return <ChangesView user={user} route={route} />;
-  if (tenants.isPending) return <Waiting />;
+  if (route.tenant === ROUTE_EVENTS) return <EventsView user={user} route={route} />;
+  if (tenants.isPending) return <Skeleton />;
   if (!tenants.data) return <Failed error={tenants.error} onRetry={() => void tenants.refetch()} />;
   if (!route.tenant) return <FirstSteps user={user} />;
   const tenant = tenants.data.items.find(({ slug }) => slug === route.tenant);
   if (!tenant) return <Gone what={`tenant ${route.tenant}`} href={routeHref()} />;
-  // Each tenant begins with what it has typed and selected: nothing.
-  return <TenantPlace key={tenant.id} {...{ user, tenant, route }} />;
+  // The key resets filters and selections when the tenant changes.
+  return <TenantRouter key={tenant.id} {...{ user, tenant, route }} />;
 }
 
-function TenantPlace({ user, tenant, route }: PlaceProps & { tenant: Tenant }) {
+function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant }) {
   const cvlans = useCvlans(tenant.id);
   switch (route.cvlan) {
     case "":
@@ -87,15 +87,15 @@ function TenantPlace({ user, tenant, route }: PlaceProps & { tenant: Tenant }) {
     case ROUTE_ACCESS:
       return <AccessView {...{ user, tenant, route }} />;
     case ROUTE_USERS:
-      return <PeopleView {...{ user, tenant }} />;
+      return <UsersView {...{ user, tenant }} />;
     case ROUTE_API_KEYS:
       return <ApiKeysView {...{ user, tenant }} />;
     case ROUTE_EVENTS:
-      return <ChangesView {...{ user, tenant, route }} />;
+      return <EventsView {...{ user, tenant, route }} />;
     case ROUTE_ANY:
       return <NodeById tenant={tenant} id={route.node} />;
   }
-  if (cvlans.isPending) return <Waiting />;
+  if (cvlans.isPending) return <Skeleton />;
   if (!cvlans.data) return <Failed error={cvlans.error} onRetry={() => void cvlans.refetch()} />;
   const cvlan = cvlans.data.items.find(({ name }) => name === route.cvlan);
   if (!cvlan) {
@@ -104,7 +104,7 @@ function TenantPlace({ user, tenant, route }: PlaceProps & { tenant: Tenant }) {
   return <InNetwork {...{ user, tenant, cvlan, route }} />;
 }
 
-function InNetwork({ route, ...props }: PlaceProps & { tenant: Tenant; cvlan: Cvlan }) {
+function InNetwork({ route, ...props }: RouterProps & { tenant: Tenant; cvlan: Cvlan }) {
   if (!route.node) return <NetworkView {...props} />;
   return <NodeView key={route.node} {...props} name={route.node} />;
 }
@@ -117,7 +117,7 @@ function Failed({ error, onRetry }: { error: unknown; onRetry: () => void }) {
   );
 }
 
-/** The address names something that was deleted or renamed, or that never existed. */
+/** The URL refers to a resource that does not exist. */
 export function Gone({ what, href }: { what: string; href: string }) {
   return (
     <Empty alone title={`There is no ${what}`}>

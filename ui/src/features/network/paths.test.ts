@@ -3,9 +3,9 @@ import type { Route } from "../../gen/cvlan/v1/route";
 import type { Site } from "../../gen/cvlan/v1/site";
 import type { Gateway, VRouter } from "../../gen/cvlan/v1/vrouter";
 import { VROUTER } from "../vrouter/model";
-import type { Known } from "./carriers";
 import { FAULT as fault, gateway, NOTHING, route, TWO as two } from "./fixtures";
-import { waysOf, waysWorst } from "./ways";
+import type { Known } from "./hops";
+import { pathsOf, worstPath } from "./paths";
 
 const vrouters = (...more: Partial<VRouter>[]) =>
   more.map((each, at): VRouter => ({ ...VROUTER, name: `edge${at + 1}`, endpoint: "gw:51820", ...each }));
@@ -38,10 +38,10 @@ describe("a gateway", () => {
       { ...two, oldMachines: ["web", "db", "ci"] },
     ],
   ])("is %s: %s", (tone, text, more, known = {}) => {
-    const [way] = waysOf({ ...NOTHING, ...known, gateways: [gateway(more)] }).ins;
-    expect(way).toMatchObject({ tone, text });
-    // What needs somebody says what to do.
-    expect(way?.remedy !== "").toBe(tone !== "ok");
+    const [path] = pathsOf({ ...NOTHING, ...known, gateways: [gateway(more)] }).ingress;
+    expect(path).toMatchObject({ tone, text });
+    // Every state that needs attention has a remedy.
+    expect(path?.remedy !== "").toBe(tone !== "ok");
   });
 });
 
@@ -61,15 +61,15 @@ describe("a route", () => {
     ["wait", "a advertises this route, which is awaiting approval", [route("a", "offered")]],
     ["ok", "Online, for machines that select this exit node", [route("a", "active", { prefix: "0.0.0.0/0" })]],
   ])("is %s: %s", (tone, text, routes) => {
-    expect(waysOf({ ...NOTHING, routes }).outs).toMatchObject([{ tone, text }]);
+    expect(pathsOf({ ...NOTHING, routes }).egress).toMatchObject([{ tone, text }]);
   });
 
-  it("to the internet is a way of its own for each exit, and the worst way is found", () => {
+  it("to the internet is one path per exit node, and the worst path is found", () => {
     const exits = ["a", "b"].map((via) => route(via, "active", { prefix: "0.0.0.0/0" }));
     const routes = [...exits, route("c", "offline", { fault })];
-    const ways = waysOf({ ...NOTHING, gateways: [gateway({})], routes });
-    expect(ways.outs.map(({ place }) => place)).toEqual(["192.168.1.0/24", "0.0.0.0/0", "0.0.0.0/0"]);
-    expect(waysWorst(ways)?.remedy).toBe("c: switch it on");
+    const paths = pathsOf({ ...NOTHING, gateways: [gateway({})], routes });
+    expect(paths.egress.map(({ target }) => target)).toEqual(["192.168.1.0/24", "0.0.0.0/0", "0.0.0.0/0"]);
+    expect(worstPath(paths)?.remedy).toBe("c: switch it on");
   });
 });
 
@@ -77,8 +77,8 @@ describe("a site", () => {
   const site = { name: "berlin", cvlanId: "c", network: "192.168.1.0/24", state: "connected", changedAt: "x" } as Site;
   const check = (more: Partial<Site>, of: Partial<Gateway>, state = "active") => {
     const sites = [{ ...site, ...more }];
-    const [way] = waysOf({ ...NOTHING, gateways: [gateway(of)], routes: [route("gw", state)], sites }).outs;
-    return `${way?.tone}: ${way?.text} (${way?.carriers.map(({ name, text }) => `${name} ${text}`).join(", ")})`;
+    const [path] = pathsOf({ ...NOTHING, gateways: [gateway(of)], routes: [route("gw", state)], sites }).egress;
+    return `${path?.tone}: ${path?.text} (${path?.hops.map(({ name, text }) => `${name} ${text}`).join(", ")})`;
   };
   it.each<[string, Partial<Site>, Partial<Gateway>, string?]>([
     ["ok: Online (edge1 is active (IPsec))", {}, {}],

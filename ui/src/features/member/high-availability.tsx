@@ -22,18 +22,18 @@ const TEXTS = {
   },
 } as const;
 
-interface GrowthProps {
+interface GuideProps {
   cluster: ClusterStatus;
   mayWrite: boolean;
   onAdd: () => void;
 }
 
-/** Why a cluster has three members, and how to get there. */
-export function Growth({ cluster: { members }, mayWrite, onAdd }: GrowthProps) {
-  const there = members.filter(memberIsIn).length;
-  if (there === 0 || there >= WANTED) return null;
+/** Explains how to grow the cluster to three members. */
+export function HighAvailabilityGuide({ cluster: { members }, mayWrite, onAdd }: GuideProps) {
+  const joined = members.filter(memberIsIn).length;
+  if (joined === 0 || joined >= WANTED) return null;
   const voters = members.filter(({ voter }) => voter).length;
-  const { title, why } = TEXTS[there === 1 ? "one" : voters === 1 ? "follows" : "two"];
+  const { title, why } = TEXTS[joined === 1 ? "one" : voters === 1 ? "follows" : "two"];
   // An admitted member has its join token already.
   const missing = Math.max(0, WANTED - members.length);
   const steps: ReactNode[] = [
@@ -52,13 +52,13 @@ export function Growth({ cluster: { members }, mayWrite, onAdd }: GrowthProps) {
       <p className="text-muted">{why}</p>
       <ol className="grid list-decimal gap-1.5 pl-5 marker:text-muted">
         {steps.map((step, at) => (
-          // biome-ignore lint/suspicious/noArrayIndexKey: they do not change places
+          // biome-ignore lint/suspicious/noArrayIndexKey: the order is fixed
           <li key={at}>{step}</li>
         ))}
       </ol>
       {mayWrite && missing > 0 && (
         <div>
-          <Button look="solid" icon="plus" onClick={onAdd}>
+          <Button variant="solid" icon="plus" onClick={onAdd}>
             Add controller
           </Button>
         </div>

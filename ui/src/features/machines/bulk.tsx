@@ -13,7 +13,7 @@ import { useNodesRefresh } from "../node/api";
 import { CHANGED_MAX, type Change, GROUPED_MAX, nodesChange } from "./change";
 import type { Machine } from "./model";
 
-/** Names that a sentence has; a number stands for the others. */
+/** Maximum number of listed names. */
 const NAMED_MAX = 8;
 
 interface BarProps {
@@ -27,13 +27,12 @@ type What = "tags" | "group" | "disable" | "enable" | "delete";
 
 const ACTIONS: readonly (readonly [What, string, IconName])[] = [
   ["tags", "Tags", "tag"],
-  ["group", "Group", "people"],
+  ["group", "Group", "users"],
   ["disable", "Disable", "power"],
   ["delete", "Delete", "trash"],
 ];
 
-/** Below the list, as long as machines are selected. */
-export function ManyBar({ machines, selected, ...props }: BarProps) {
+export function BulkBar({ machines, selected, ...props }: BarProps) {
   const nodes = useMemo(
     () => (selected.size > 0 ? machines.flatMap(({ node }) => (node && selected.has(node.id) ? [node] : [])) : []),
     [machines, selected],
@@ -41,12 +40,12 @@ export function ManyBar({ machines, selected, ...props }: BarProps) {
   return nodes.length > 0 && <Bar {...props} nodes={nodes} />;
 }
 
-/** Escape selects none, and Delete asks about all of them. */
+/** Escape clears the selection, and Delete opens the bulk deletion. */
 function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> & { nodes: readonly Node[] }) {
   const isOff = nodes.every(({ status }) => status === "disabled");
   const open = (what: What) =>
     dialogOpen((close) => (
-      <ManyDialog {...{ tenant, nodes }} what={what} onClose={close} onDone={() => onSelect(new Set())} />
+      <BulkDialog {...{ tenant, nodes }} what={what} onClose={close} onDone={() => onSelect(new Set())} />
     ));
   useShortcut("Delete", () => open("delete"));
   useShortcut("Escape", () => onSelect(new Set()));
@@ -80,7 +79,7 @@ function names(nodes: readonly Node[]): string {
   return [...named, ...(more > 0 ? [`${count(more)} more`] : [])].join(", ");
 }
 
-interface ManyProps {
+interface BulkProps {
   tenant: Tenant;
   nodes: readonly Node[];
   what: What;
@@ -100,8 +99,7 @@ const VERBS: Readonly<Record<What, string>> = {
   ...{ tags: "Change tags", group: "Add to group", disable: "Disable", enable: "Enable", delete: "Delete" },
 };
 
-/** One dialog for all that is done to many machines. */
-function ManyDialog({ tenant, nodes, what, onClose, onDone }: ManyProps) {
+function BulkDialog({ tenant, nodes, what, onClose, onDone }: BulkProps) {
   const [typed, setTyped] = useState({ add: "", remove: "", groupId: "", total: "" });
   const refresh = useNodesRefresh();
   const change = changeOf(what, typed);
@@ -136,11 +134,10 @@ function ManyDialog({ tenant, nodes, what, onClose, onDone }: ManyProps) {
 }
 
 interface Typed {
-  /** Tags with spaces between. */
   add: string;
   remove: string;
   groupId: string;
-  /** How many machines there are, as a confirmation. */
+  /** The typed count that confirms a deletion. */
   total: string;
 }
 

@@ -7,20 +7,20 @@ import { useConnection } from "../system/connection";
 import { mayReadCluster } from "../user/model";
 import { otherAddresses } from "./model";
 
-/** A controller that restarts is back before this. */
-const PATIENCE_MS = 3_000;
+/** Longer than a controller's restart. */
+const RECONNECT_GRACE_MS = 3_000;
 
 /**
- * The way to another controller if the one that served this page does not answer. The page may talk to its own origin
- * alone (Content-Security-Policy), so the user has to go there, and finds the same place.
+ * Links to the same page on the other controllers when this one is unreachable. The content security policy allows
+ * requests only to this origin, so failover cannot be automatic.
  */
-export function Elsewhere({ user }: { user: User }) {
+export function FailoverBanner({ user }: { user: User }) {
   const lost = useConnection() === "lost";
   const { data: cluster } = useCluster(mayReadCluster(user));
   const route = useRoute();
   const [late, setLate] = useState(false);
   useEffect(() => {
-    const timer = setTimeout(() => setLate(lost), lost ? PATIENCE_MS : 0);
+    const timer = setTimeout(() => setLate(lost), lost ? RECONNECT_GRACE_MS : 0);
     return () => clearTimeout(timer);
   }, [lost]);
   if (!lost || !late) return null;
