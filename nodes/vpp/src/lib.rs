@@ -55,9 +55,7 @@ pub use error::{Error, Missing};
 pub use events::{Events, MAX_WAITING_EVENTS};
 pub use frame::MAX_FRAME_BYTES;
 pub use link::{MAX_DUMP_BYTES, MAX_REQUESTS_UNDER_WAY};
-pub use messages::{
-    ALL, af_packet, control, fib, ikev2, interface, ip, ipip, mss_clamp, nat44_ed, tap, wireguard,
-};
+pub use messages::{ALL, control, fib, ikev2, interface, ip, ipip, mss_clamp, wireguard};
 pub use stats::{Counter, Stat, StatsError, StatsSegment};
 pub use types::{Prefix, Secret};
 pub use wire::{Invalid, Layout, List, Malformed, Reader, Wire};

@@ -1,6 +1,5 @@
 //! The messages, one file for each API of VPP.
 
-pub mod af_packet;
 pub mod control;
 pub mod fib;
 pub mod ikev2;
@@ -8,8 +7,6 @@ pub mod interface;
 pub mod ip;
 pub mod ipip;
 pub mod mss_clamp;
-pub mod nat44_ed;
-pub mod tap;
 pub mod wireguard;
 
 use crate::define::Api;
@@ -21,10 +18,7 @@ pub const ALL: &[Api] = &[
     ip::API,
     fib::API,
     wireguard::API,
-    af_packet::API,
-    tap::API,
     ipip::API,
     mss_clamp::API,
-    nat44_ed::API,
     ikev2::API,
 ];

@@ -53,12 +53,8 @@ fn bytes_of_any_kind_are_a_message_or_an_error() {
                 read += 1;
             }
         }
-        // Nothing but zeros is the shortest message; one byte more is too much. Some messages begin
-        // with an enumeration that has no zero.
-        let zeros = |length: usize| match message.name() {
-            "af_packet_create_v3" => [&[0, 0, 0, 1][..], &vec![0; length]].concat(),
-            _ => vec![0; length],
-        };
+        // Nothing but zeros is the shortest message; one byte more is too much.
+        let zeros = |length: usize| vec![0; length];
         let shortest = (0..10_000).find(|length| (message.rewrite)(&zeros(*length)).is_ok());
         let shortest = shortest.unwrap_or_else(|| panic!("{} is too long", message.key));
         assert_eq!((message.rewrite)(&zeros(shortest)).unwrap(), zeros(shortest));
