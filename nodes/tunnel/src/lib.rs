@@ -46,6 +46,7 @@
 )]
 
 mod address_plan;
+mod bounds;
 mod called_address;
 mod clock;
 mod datagram;

@@ -3,6 +3,7 @@
 //! Each filter has its own cache, so a policy change invalidates it. A busy flow misses once a second, which refreshes its
 //! entry in the connection table. Keys are compared in full: a hash collision costs time, and never passes a packet.
 
+use crate::bounds::InBounds;
 use crate::packet::flow;
 use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -75,7 +76,7 @@ impl PassedFlows {
     pub fn insert(&self, key: &CacheKey) {
         let slots = self.slots.get_or_init(|| (1..SLOTS + WAYS).map(|_| Slot::default()).collect());
         let index = self.index(key);
-        let ways = slots.get(index..index + WAYS).unwrap_or_default();
+        let ways = slots.in_bounds(index..index + WAYS);
         let stale = ways.iter().find(|slot| slot.second.load(Relaxed) != key.second);
         if let Some(slot) = stale.or_else(|| ways.get(key.header as usize % WAYS)) {
             slot.store(key);

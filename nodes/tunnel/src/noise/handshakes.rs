@@ -165,17 +165,26 @@ impl Handshakes {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         peer.end_confirmed_attempt(&mut self.local);
         let (current, activity) = (peer.channel.current(now.ms), peer.channel.activity());
+
+        // 6.5: a passive keepalive follows received data after KEEPALIVE_TIMEOUT. A persistent one has its own interval.
         if current.is_some() && activity.needs_keepalive(demand, now.ms) {
             self.local.events.push(Event::Peer(id, PeerEvent::Keepalive));
         }
+
         // An initiation would make the kernel and wireguard-go discard the session that this side still sends with.
         let is_peer_rekeying = current.is_some() && peer.channel.awaits_confirmation(now.ms);
         if !is_peer_rekeying {
+            // 6.2: rekey after REKEY_AFTER_TIME or REKEY_AFTER_MESSAGES.
+            // 6.5: also after KEEPALIVE_TIMEOUT + REKEY_TIMEOUT without a reply to data.
             if activity.needs_handshake(current.as_deref(), demand, now.ms) {
                 peer.start_attempt(now.ms);
             }
+
+            // 6.4: retry the initiation every REKEY_TIMEOUT, and give up after REKEY_ATTEMPT_TIME.
             peer.continue_attempt(&mut self.local, demand, now);
         }
+
+        // 6.2, 6.3: erase a session after REJECT_AFTER_TIME or REJECT_AFTER_MESSAGES.
         peer.expire(&mut self.local, now.ms);
     }
 

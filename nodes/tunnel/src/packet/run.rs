@@ -1,6 +1,7 @@
 //! Packets of one connection that come one after the other, and go to the kernel in one piece.
 
 use super::*;
+use crate::bounds::InBounds;
 use std::ops::Range;
 
 /// Packets in one piece, which Linux takes at most.
@@ -44,14 +45,14 @@ pub(crate) struct Run {
 impl Run {
     /// Adds the packet at `place`. False where it does not continue the run, which is to be written first.
     pub fn add(&mut self, buffer: &[u8], place: Range<usize>, merges: Merges) -> bool {
-        let packet = buffer.get(place.clone()).unwrap_or_default();
+        let packet = buffer.in_bounds(place.clone());
         let shape = Shape::of(packet, merges);
         let Some(first) = self.packets.first() else {
             self.begin(packet, shape);
             self.packets.push(place);
             return true;
         };
-        let first = buffer.get(first.clone()).unwrap_or_default();
+        let first = buffer.in_bounds(first.clone());
         let Some(shape) = shape.filter(|shape| self.continues(first, packet, *shape)) else {
             return false;
         };
@@ -129,7 +130,7 @@ impl Run {
         let payload = self.shape.map_or(0, |shape| shape.payload);
         self.packets.iter().enumerate().map(move |(n, place)| {
             let from = place.start + if n == 0 { 0 } else { payload };
-            buffer.get(from..place.end).unwrap_or_default()
+            buffer.in_bounds(from..place.end)
         })
     }
 

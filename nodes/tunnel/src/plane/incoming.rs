@@ -5,6 +5,7 @@ use super::peers::PeerState;
 use super::socket::Inbox;
 use super::*;
 use crate::MTU_MIN;
+use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
 use crate::packet::{
     Content, PACKETS_MAX, Run, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
@@ -91,7 +92,7 @@ impl Plane {
                         continue;
                     }
                     self.write(device, &mut inbox.bytes, run);
-                    let bytes = inbox.bytes.get(packet.clone()).unwrap_or_default();
+                    let bytes = inbox.bytes.in_bounds(packet.clone());
                     if filter.as_ref().is_none_or(|filter| self.lets_in(filter, bytes, now_ms)) {
                         run.add(&inbox.bytes, packet, self.merges());
                     }
@@ -230,7 +231,7 @@ impl Plane {
             *slice = IoSlice::new(part);
             count += 1;
         }
-        let written = device.send_vectored(slices.get(..count).unwrap_or_default());
+        let written = device.send_vectored(slices.in_bounds(..count));
         match written.map_err(|error| (error.raw_os_error(), error)) {
             Err((Some(DEVICE_GONE), error)) => {
                 self.fail("the TUN device cannot be written", &error)
@@ -246,7 +247,7 @@ impl Plane {
                 );
                 merges.store(false, Relaxed);
                 for packet in run.split(buffer) {
-                    let packet = buffer.get(packet).unwrap_or_default();
+                    let packet = buffer.in_bounds(packet);
                     let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(packet)];
                     if device.send_vectored(&parts).is_err() {
                         self.drops.add(DropReason::SendFailed, 1);
@@ -267,7 +268,7 @@ impl Plane {
         let mut known: Option<(Option<Connection>, Arc<PeerState>)> = None;
         let mut ready: Option<(Arc<PeerState>, Range<usize>, usize)> = None;
         for Opened { packet, text } in opened {
-            let bytes = buffer.get(packet.clone()).unwrap_or_default();
+            let bytes = buffer.in_bounds(packet.clone());
             let Some((source, to, _)) = addresses(bytes) else { continue };
             // The switch has said where the others of a connection go. The filter must see each error and first fragment.
             let is_repeatable =
@@ -334,7 +335,7 @@ impl Plane {
         now_ms: u64,
     ) {
         let Some((peer, datagrams, each)) = ready else { return };
-        let datagrams = buffer.get(datagrams).unwrap_or_default();
+        let datagrams = buffer.in_bounds(datagrams);
         self.send(&peer, datagrams, each, DatagramKind::Data);
         peer.record_sent(datagrams.len(), true, now_ms);
     }

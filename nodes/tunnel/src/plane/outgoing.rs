@@ -5,6 +5,7 @@ use super::peers::PeerState;
 use super::wait::{Waited, wait};
 use super::*;
 use crate::MTU_MIN;
+use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{Frame, VNET_BYTES, addresses, refusal, rejection, too_long};
 use rustix::event::PollFlags;
@@ -21,7 +22,7 @@ impl Plane {
         loop {
             match device.recv(&mut frame) {
                 Ok(length) => {
-                    self.seal(frame.get_mut(..length).unwrap_or_default(), &mut batch);
+                    self.seal(frame.in_bounds_mut(..length), &mut batch);
                     if length > SHORT_BYTES {
                         self.flush(&mut batch);
                     }

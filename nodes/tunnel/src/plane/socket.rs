@@ -2,6 +2,7 @@
 //! machine. Answers leave from the address that was called (`called_address.rs`).
 
 use super::wait::{Stop, Waited, wait};
+use crate::bounds::InBounds;
 use crate::called_address::CalledAddresses;
 use crate::datagram::DatagramSource;
 use nix::sys::socket::setsockopt;
@@ -161,7 +162,7 @@ impl Socket {
             let from = SocketAddr::new(read.addr.ip().to_canonical(), read.addr.port());
             let start = n * READ_BYTES;
             let place = start..start + read.len.min(READ_BYTES);
-            let packet = inbox.bytes.get(place.clone()).unwrap_or_default();
+            let packet = inbox.bytes.in_bounds(place.clone());
             if let (Some(to), Some(interface)) = (read.dst_ip, read.interface_index) {
                 calls.add(from, packet, to.to_canonical(), interface);
             }

@@ -5,7 +5,9 @@ use crate::called_address::CalledAddresses;
 use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
+use cvlan_core::policy::access::Access;
 use cvlan_testkit::{PATIENCE, until_blocking};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 
 /// An IPv4 header from 10.0.0.`from` to 10.0.0.`to` that claims this total length.
@@ -49,10 +51,18 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
         message[at] ^= 1;
         message
     };
+    let mut stranger = Side::new(3, key(2));
+    stranger.initiate(1);
+    let with_mac1 = |message: &[u8]| Handshakes::new([2; 32]).with_mac1(message);
+    let zero_ephemeral = [&initiation[..8], &[0; 32], &initiation[40..]].concat();
     let cases = [
+        (stranger.outbox.remove(0), DropReason::UnknownPeer),
+        (with_mac1(&flipped(&initiation, 50)), DropReason::InvalidHandshake),
+        (with_mac1(&zero_ephemeral), DropReason::LowOrderKey),
+        (with_mac1(&response), DropReason::UnexpectedReply),
         (flipped(&keepalive, 2), DropReason::Malformed),
         (flipped(&initiation, 20), DropReason::InvalidMac1),
-        (initiation, DropReason::StaleInitiation),
+        (initiation.clone(), DropReason::StaleInitiation),
         (flipped(&keepalive, 4), DropReason::UnknownSession),
         (flipped(&keepalive, 20), DropReason::InvalidTag),
         (keepalive, DropReason::Replayed),
@@ -61,7 +71,7 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
         (sealed(&session, &packet(3, 9, 20)), DropReason::SourceNotAllowed),
         (sealed(&session, &packet(1, 9, 20)), DropReason::NoRoute),
     ];
-    let mut expected = std::collections::BTreeMap::new();
+    let mut expected = BTreeMap::new();
     for (datagram, reason) in cases {
         socket.send(&datagram).unwrap();
         *expected.entry(reason).or_insert(0) += 1;
@@ -70,4 +80,69 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
             drops => Err(format!("{drops:?}")),
         });
     }
+
+    // These reasons depend on the state of the data plane. Its timers may add to their counts.
+    let peer = plane.peer(&key(1)).unwrap();
+    let send_to = |to: u8| plane.inject(&packet(2, to, 20), None);
+    let receive_behind = |queue_length: usize| {
+        plane.messages.store(queue_length, Relaxed);
+        plane.message_add(&initiation, DatagramSource::Address(socket.local_addr().unwrap()));
+    };
+    let cases: [(&dyn Fn(), DropReason); 7] = [
+        (&|| receive_behind(HANDSHAKE_QUEUE_MAX), DropReason::QueueFull),
+        (&|| receive_behind(HANDSHAKE_QUEUE_MAX / 2), DropReason::CookieRequired),
+        (
+            &|| {
+                let mut long = [&packet(2, 1, 0)[..], &[0; 1_380]].concat();
+                long[2..4].copy_from_slice(&1_400_u16.to_be_bytes());
+                peer.is_narrow.store(true, Relaxed);
+                plane.inject(&long, None);
+            },
+            DropReason::TooBig,
+        ),
+        (
+            &|| {
+                plane.patch(&[], [(key(4), vec!["10.0.0.4/32".parse().unwrap()])].into_iter());
+                (0..200).for_each(|_| send_to(4));
+            },
+            DropReason::NoSession,
+        ),
+        (
+            &|| {
+                peer.destination_set(Destination::Nowhere);
+                send_to(1);
+            },
+            DropReason::NoEndpoint,
+        ),
+        (
+            &|| {
+                // The kernel refuses port 0.
+                peer.destination_set(Destination::Address(([127, 0, 0, 1], 0).into()));
+                send_to(1);
+            },
+            DropReason::SendFailed,
+        ),
+        (
+            &|| {
+                let own = crate::FilterMember::default();
+                let deny_all = Filter::new(Access::read(&[], 0), Some(&own), [], Arc::default());
+                plane.filter_set(Some(Arc::new(deny_all)));
+                send_to(1);
+            },
+            DropReason::Filtered,
+        ),
+    ];
+    let mut expected: BTreeSet<DropReason> = expected.into_keys().collect();
+    for (provoke, reason) in cases {
+        provoke();
+        assert!(expected.insert(reason));
+        until_blocking(reason.code(), || match plane.drops.read() {
+            drops if drops.iter().map(|(reason, _)| reason).eq(&expected) => Ok(()),
+            drops => Err(format!("{drops:?}")),
+        });
+    }
+
+    // The first two need the simulated clock of `noise/tests.rs`. No input causes the third.
+    expected.extend([DropReason::RateLimited, DropReason::HandshakeTimeout, DropReason::Internal]);
+    assert_eq!(Vec::from_iter(expected), DropReason::ALL);
 }

@@ -2,6 +2,7 @@
 
 use super::batch::Batch;
 use super::*;
+use crate::bounds::InBounds;
 use crate::packet::{VNET_BYTES, header_write};
 use cvlan_system::routing::RoutingPlan;
 use std::sync::Weak;
@@ -47,8 +48,8 @@ impl PacketPort {
         if self.frame.len() < end {
             self.frame.resize(end, 0);
         }
-        let frame = self.frame.get_mut(..end).unwrap_or_default();
-        let written = write(frame.get_mut(VNET_BYTES..).unwrap_or_default());
+        let frame = self.frame.in_bounds_mut(..end);
+        let written = write(frame.in_bounds_mut(VNET_BYTES..));
         if let (Some(()), Some(plane)) = (header_write(frame, each), self.plane.upgrade()) {
             plane.seal(frame, &mut self.batch);
         }
