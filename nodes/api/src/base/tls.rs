@@ -1,4 +1,10 @@
-//! The choice of a crypto provider for rustls.
+//! The choice of a crypto provider for rustls, and its checks of handshake signatures.
+
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use std::sync::LazyLock;
+
+pub(crate) static SIGNATURE_ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| crypto_provider().signature_verification_algorithms);
 
 /// The cryptography of every TLS connection.
 #[expect(
@@ -8,3 +14,33 @@
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
+
+/// The signature methods of a certificate verifier. They check as the WebPKI verifiers of rustls do, whichever CA is trusted.
+macro_rules! verify_handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            cert: &rustls::pki_types::CertificateDer<'_>,
+            dss: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            let algorithms = &$crate::base::tls::SIGNATURE_ALGORITHMS;
+            rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            cert: &rustls::pki_types::CertificateDer<'_>,
+            dss: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            let algorithms = &$crate::base::tls::SIGNATURE_ALGORITHMS;
+            rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            $crate::base::tls::SIGNATURE_ALGORITHMS.supported_schemes()
+        }
+    };
+}
+pub(crate) use verify_handshake_signatures;

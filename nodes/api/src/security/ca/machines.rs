@@ -4,16 +4,14 @@
 //! (`service::certificate`). Controllers never accept it from each other: their port trusts [`LiveCa`] alone.
 
 use crate::base::pem;
+use crate::base::tls::verify_handshake_signatures;
 use crate::security::ca::{CaError, LiveCa, signed_by};
 use crate::security::key_files::{Keys, KeysError};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
-};
+use rustls::{DistinguishedName, Error, RootCertStore};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Formatter};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -173,25 +171,5 @@ impl ClientCertVerifier for MachineCas {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ClientCertVerifier::verify_tls12_signature(&*self.own, message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ClientCertVerifier::verify_tls13_signature(&*self.own, message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ClientCertVerifier::supported_verify_schemes(&*self.own)
-    }
+    verify_handshake_signatures!();
 }
