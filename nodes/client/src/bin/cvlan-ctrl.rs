@@ -36,7 +36,7 @@ const VERSION: &str = cvlan_version::version!();
 Examples:
   cvlan-ctrl --token-file /root/token      the first time; later the token is not needed
   cvlan-ctrl                               as a service
-  cvlan-ctrl status                        how it is doing; -o json for scripts
+  cvlancli status                          how it is doing; -o json for scripts
 
 Files in the state folder: state.db (identity, peers, checkpoint; 0600), addresses.json (where controllers were
 reached).

@@ -55,7 +55,17 @@ struct Common {
 #[derive(Subcommand)]
 enum Command {
     /// Show how this machine is doing, in a few lines
-    Status,
+    Status {
+        /// Also show the sync state, and each peer with its path and last handshake
+        #[arg(short, long)]
+        verbose: bool,
+        /// Exit with 1 unless the controller is connected and the tunnel forwards packets: for health checks
+        #[arg(long)]
+        check: bool,
+        /// Exit with 1 unless the tunnel is up, whatever the state of controllers and peers: for startup probes
+        #[arg(long)]
+        ready: bool,
+    },
     /// List the machines of the CVLAN: by which path each one is reached, or why it is not
     #[command(after_help = "\
 PATH is
@@ -197,7 +207,11 @@ async fn run(cli: Cli) -> Result<bool> {
     let Common { state_dir, ctrl_socket, output } = cli.common;
     let daemon = DaemonLocation { state_dir, socket: ctrl_socket };
     match cli.command {
-        Command::Status => status::show(&daemon.status().await?, output)?,
+        Command::Status { verbose, check, ready } => {
+            let found = daemon.status().await?;
+            status::show(&found, verbose, output)?;
+            return Ok((!check || found.is_well()) && (!ready || found.is_ready()));
+        }
         Command::Peers { name } => peers::show(&daemon.status().await?, name.as_deref(), output)?,
         Command::Ping { name, count } => return ping::run(&daemon, &name, count, output).await,
         Command::Nc { host, port } => nc::run(&daemon, &host, port).await?,

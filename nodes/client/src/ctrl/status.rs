@@ -25,7 +25,7 @@ pub use cvlan_link::local::{AWAY, UNREACHED};
 pub const GATEWAY: &str = "gateway";
 
 /// The status of a machine whose node is gone.
-const DELETED: &str = "deleted";
+pub(crate) const DELETED: &str = "deleted";
 
 /// Maximum number of blocked routes in the text of a status. Its JSON has all.
 const BLOCKED_SHOWN_MAX: usize = 8;
@@ -529,6 +529,13 @@ impl fmt::Display for Status {
             writeln!(f, "warning      {}", warning.detail)?;
         }
         writeln!(f, "peers        {}", self.peers.len())?;
+        self.write_peers(f)
+    }
+}
+
+impl Status {
+    /// Writes one line for each peer, with its path and its last handshake.
+    pub(crate) fn write_peers(&self, f: &mut impl fmt::Write) -> fmt::Result {
         let rows: Vec<_> = self.peers.iter().map(|peer| (peer_cells(peer), peer)).collect();
         let mut widths = PEER_COLUMNS;
         for (cells, _) in &rows {

@@ -1,23 +1,23 @@
 //! `cvlancli status`: the machine in a few lines.
 
 use super::{Format, print, print_json};
-use crate::ctrl::status::{AWAY, Status, UNREACHED};
+use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
 use cvlan_link::local::{DropCounter, Dropped};
 use std::fmt::Write;
 
-/// Prints it.
-pub fn show(status: &Status, format: Format) -> anyhow::Result<()> {
+/// Prints it. `verbose` adds the sync state, and a line for each peer.
+pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()> {
     match format {
         Format::Json => print_json(status),
         Format::Table => {
-            print(&text(status));
+            print(&text(status, verbose));
             Ok(())
         }
     }
 }
 
-fn text(status: &Status) -> String {
-    if status.name.is_empty() {
+fn text(status: &Status, verbose: bool) -> String {
+    if status.name.is_empty() || (status.status == DELETED && !status.running) {
         // Not registered, disabled or deleted: that daemon's words say what to do.
         return status.to_string();
     }
@@ -25,7 +25,11 @@ fn text(status: &Status) -> String {
     let mut line = |term: &str, value: &str| _ = writeln!(text, "{term:<12} {value}");
     let Status { name, cvlan, tenant, addresses, .. } = status;
     line("machine", &format!("{name} in {cvlan} of {tenant}"));
+    line("node", &format!("{} ({})", status.node_id, status.status));
     line("addresses", &addresses.join(", "));
+    if !status.networks.is_empty() {
+        line("router for", &status.networks.join(", "));
+    }
     let controller = match (status.running, status.connected) {
         (false, _) => "cvlan-ctrl does not run: changes do not arrive".to_owned(),
         (true, true) => format!("connected to {}", status.controller),
@@ -33,6 +37,13 @@ fn text(status: &Status) -> String {
         (true, false) => format!("not connected: {}", status.error),
     };
     line("controller", &controller);
+    line("certificate", &format!("valid until {}", status.certificate_until));
+    if verbose {
+        line("checkpoint", &status.checkpoint);
+        line("data plane", status.data_plane.as_deref().unwrap_or("does not answer"));
+        line("full maps", &format!("{} ({} ever)", status.full_maps, status.full_maps_total));
+        line("deltas", &format!("{} ({} ever)", status.deltas, status.deltas_total));
+    }
     let tunnel = match status.data_plane.as_deref() {
         None => "cvland does not run: no packets pass",
         Some("") => "cvland runs nothing: see its log",
@@ -73,6 +84,9 @@ fn text(status: &Status) -> String {
         let summary = DropCounter::summary(&status.drop_counters);
         line("discarded", &format!("{summary}; `cvlancli debug` explains them"));
     }
+    if verbose {
+        let _ = status.write_peers(&mut text);
+    }
     text
 }
 
@@ -80,8 +94,53 @@ fn text(status: &Status) -> String {
 mod tests {
     use super::*;
     use crate::ctrl::status::PeerStatus;
-    use crate::cvland::drop_counters;
+    use cvlan_dataplane::report::drop_counters;
     use cvlan_tunnel::DropReason;
+
+    #[test]
+    fn the_verbose_form_has_every_value_that_cvlan_ctrl_prints() {
+        let mut values = (100..).map(|n| format!("v{n}"));
+        let mut value = || values.next().unwrap();
+        let peer = PeerStatus {
+            name: value(),
+            ipv4: value(),
+            endpoint: Some(value()),
+            handshake_age_ms: Some(905_000),
+            ..PeerStatus::default()
+        };
+        let status = Status {
+            node_id: value(),
+            name: value(),
+            tenant: value(),
+            cvlan: value(),
+            status: value(),
+            addresses: vec![value()],
+            networks: vec![value()],
+            blocked_routes: vec![value()],
+            certificate_until: value(),
+            checkpoint: value(),
+            full_maps: 901,
+            full_maps_total: 902,
+            deltas: 903,
+            deltas_total: 904,
+            running: true,
+            connected: true,
+            controller: value(),
+            data_plane: Some(value()),
+            relay: value(),
+            proxy: value(),
+            exit: Some(value()),
+            peers: vec![peer],
+            ..Status::default()
+        };
+        let (expected, shown) = (status.to_string(), text(&status, true));
+        let numbers = expected.split(|c: char| !c.is_ascii_digit());
+        let numbers: Vec<&str> = numbers.filter(|number| number.len() == 3).collect();
+        assert_eq!(numbers.len(), 23, "{expected}");
+        for number in numbers {
+            assert!(shown.contains(number), "{number} is missing in\n{shown}");
+        }
+    }
 
     #[test]
     fn trouble_is_in_the_summary() {
@@ -121,7 +180,7 @@ mod tests {
             ],
             ..Status::default()
         };
-        let text = text(&status);
+        let text = text(&status, false);
         for line in [
             "machine      web in office of acme",
             "controller   connected to https://c:1",
