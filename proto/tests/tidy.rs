@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Everyone may import proto and version; the lab may import anything.
-const MAY_IMPORT: [(&str, &[&str]); 19] = [
+const MAY_IMPORT: [(&str, &[&str]); 20] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -19,7 +19,11 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
     ("cvlan-link", &["cvlan-core", "cvlan-notify", "cvlan-system"]),
     ("cvlan-system", &["cvlan-core"]),
     ("cvlan-tunnel", &["cvlan-core", "cvlan-system"]),
-    ("cvlan-client", &["cvlan-core", "cvlan-link", "cvlan-tunnel", "cvlan-notify", "cvlan-system"]),
+    ("cvlan-dataplane", &["cvlan-core", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
+    (
+        "cvlan-client",
+        &["cvlan-core", "cvlan-link", "cvlan-tunnel", "cvlan-dataplane", "cvlan-system"],
+    ),
     ("cvlan-cli", &["cvlan-core", "cvlan-link"]),
     ("cvlan-testkit", &["cvlan-core"]),
     (
@@ -29,7 +33,7 @@ const MAY_IMPORT: [(&str, &[&str]); 19] = [
             "cvlan-link",
             "cvlan-system",
             "cvlan-tunnel",
-            "cvlan-client",
+            "cvlan-dataplane",
             "cvlan-vpp-plan",
         ],
     ),

@@ -29,7 +29,3 @@ pub mod cvland;
 pub mod tool;
 pub mod update;
 pub mod userspace;
-
-// `vrouterd` takes these from here.
-pub use cvlan_link::daemon::{ended, log_start};
-pub use cvlan_notify as notify;

@@ -1,7 +1,7 @@
 //! A gateway answers DNS queries (RFC 1035) at its own addresses.
 //!
 //! ```text
-//!  device ─► switch ─► Dns ─┬─ of this CVLAN ─► Names ─────────────────► answer
+//!  device ─► switch ─► Dns ─┬─ of this CVLAN ─► NetworkMap ────────────► answer
 //!                           └─ any other ─► Resolvers ─ some time ─► Outlet ─► answer
 //! ```
 //! Devices send all their queries there, because their files name the gateway alone. An answer that
@@ -13,9 +13,9 @@ mod reply;
 mod resolvers;
 mod tcp;
 
-pub use names::Names;
 pub use resolvers::{Resolvers, Source};
 
+use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Outlet, Verdict};
 use datagram::Datagram;
 use reply::{Reply, failure, reply, shortened};
@@ -31,7 +31,7 @@ const QUERIES_MAX: usize = 128;
 /// The DNS server of one gateway. Clones share it.
 #[derive(Clone)]
 pub struct Dns {
-    names: Names,
+    map: SharedMap,
     resolvers: Resolvers,
     queries: Arc<Semaphore>,
     /// With the runtime that work on answers goes to: packets come from threads that have none.
@@ -49,13 +49,13 @@ impl Dns {
     /// Knows no names yet.
     pub fn new(resolvers: Resolvers) -> Self {
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
-        let (names, outlet, door) = <_>::default();
-        Self { names, resolvers, queries, outlet, door }
+        let (map, outlet, door) = <_>::default();
+        Self { map, resolvers, queries, outlet, door }
     }
 
-    /// The names of the CVLAN's machines.
-    pub fn names(&self) -> &Names {
-        &self.names
+    /// The source of its answers about the CVLAN.
+    pub fn network_map(&self) -> &SharedMap {
+        &self.map
     }
 
     /// Answers that take some time go out here from now on. Needs a Tokio runtime.
@@ -77,7 +77,7 @@ impl Dns {
             return Some(Verdict::Drop);
         }
         let query = Datagram::to_dns(packet)?;
-        let answer = match reply(query.payload, &self.names) {
+        let answer = match reply(query.payload, &self.map) {
             Reply::Now(answer) => query.answer(&answer),
             Reply::Elsewhere => {
                 self.pass_on(packet);
@@ -90,7 +90,7 @@ impl Dns {
 
     /// The whole answer to a message, however long; `None` if the message is no query.
     async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
-        match reply(message, &self.names) {
+        match reply(message, &self.map) {
             Reply::Now(answer) => Some(answer),
             Reply::Elsewhere => {
                 let _permit = self.queries.acquire().await.ok()?;

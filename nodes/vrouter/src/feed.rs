@@ -1,26 +1,25 @@
 //! A gateway's data plane as the feed sees it. It keeps what the data plane learns.
 
-use crate::exits::Exits;
 use crate::gateway::Gateway;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::status::GatewayStatus;
-use cvlan_client::cvland::{
-    AccessTable, ConnectionFile, connection_counts, drop_counters, dropped,
-};
+use cvlan_dataplane::access::AccessTable;
+use cvlan_dataplane::connections::ConnectionFile;
+use cvlan_dataplane::report::{connection_counts, drop_counters, dropped};
 use cvlan_link::feed::{Change, DataPlane, FeedError};
+use cvlan_link::network_map::{MapPeer, SharedMap};
 use cvlan_link::networks;
 use cvlan_link::store::{Position, StoreError};
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Patch, Peer, PeerStats, PrefixAction, PublicKey, TunnelError};
 use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Interval, interval};
-use uuid::Uuid;
 
 /// How often the data plane is asked where the peers are.
 const LOOK: Duration = Duration::from_secs(2);
@@ -38,16 +37,10 @@ pub(crate) struct Feeder<'a, G> {
     gateway: &'a Gateway,
     plane: G,
     is_up: bool,
-    /// The keys of its peers, by node.
-    keys: BTreeMap<Uuid, PublicKey>,
-    /// The plain devices among them.
-    devices: BTreeSet<Uuid>,
+    /// Shared with the data plane.
+    map: SharedMap,
     /// Where each peer's packets last came from, as it is stored.
     endpoints: BTreeMap<PublicKey, SocketAddr>,
-    addresses: Vec<IpNet>,
-    /// The data plane's, if it can use them.
-    exits: Exits,
-    uses_exits: bool,
     access: AccessTable,
     /// The data plane cannot keep to them.
     ignores_rules: bool,
@@ -109,9 +102,15 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         self.plane.prefixes_set(
             prefixes.into_iter().map(|prefix| (prefix, PrefixAction::Route)).collect(),
         );
-        self.access.whole(position.own.as_ref(), &peers);
+        let diff = self.map.apply_full(position.own.as_ref(), &peers);
+        self.access.invalidate(&diff);
         self.update_filter();
-        let config = self.config(position, &peers);
+        if self.exits_fail() {
+            tracing::warn!(cvlan = %self.gateway.name(), "{EXITS_NEED_SOFTWARE}");
+        }
+        let addresses = self.map.read().own_addresses();
+        let config =
+            Config { addresses, peers: diff.upserts().map(|peer| self.peer(peer)).collect() };
         let done = self.plane.configure(&config).await;
         self.checked(done)?;
         if !std::mem::replace(&mut self.is_up, true) {
@@ -124,9 +123,11 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         if change.own.is_some() {
             return Err(FeedError::OutOfStep);
         }
-        self.access.patch(None, &change.upserts, &change.removed);
+        let diff = self.map.apply_delta(None, &change.upserts, &change.removed);
+        self.access.invalidate(&diff);
         self.update_filter();
-        let patch = self.patch_of(change);
+        let upserts = diff.upserts().map(|peer| self.peer(peer)).collect();
+        let patch = Patch { addresses: None, upserts, removed: diff.revoked_keys().collect() };
         let done = self.plane.patch(&patch).await;
         self.checked(done)
     }
@@ -180,24 +181,17 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             tracing::warn!(cvlan = %gateway.name(), "its peers have to call first: {error}");
             BTreeMap::new()
         });
-        let (keys, devices, addresses, ignores_rules, error) = Default::default();
-        let (exits, uses_exits) =
-            (plane.exits().cloned().unwrap_or_default(), plane.exits().is_some());
-        let look = interval(LOOK);
+        let map = plane.network_map().clone();
         Self {
             gateway,
             plane,
             is_up: false,
-            keys,
-            devices,
+            access: AccessTable::of_gateway(map.clone()),
+            map,
             endpoints,
-            addresses,
-            exits,
-            uses_exits,
-            access: AccessTable::of_gateway(),
-            ignores_rules,
-            error,
-            look,
+            ignores_rules: false,
+            error: String::new(),
+            look: interval(LOOK),
         }
     }
 
@@ -235,56 +229,23 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         ExternalNetworks { sites, networks }
     }
 
-    fn config(&mut self, position: &Position, peers: &[v1::Peer]) -> Config {
-        if let Some(names) = self.plane.names() {
-            names.replace(position.own.as_ref(), peers);
-        }
-        self.exits.replace(peers);
-        if self.exits_fail() {
-            tracing::warn!(cvlan = %self.gateway.name(), "{EXITS_NEED_SOFTWARE}");
-        }
-        self.addresses = position.own.as_ref().map(addresses_of).unwrap_or_default();
-        self.keys = peers.iter().map(|peer| (id_of(peer), key_of(peer))).collect();
-        self.devices = peers.iter().filter(|peer| peer.behind_gateway()).map(id_of).collect();
-        let peers = peers.iter().map(|peer| self.peer(peer)).collect();
-        Config { addresses: self.addresses.clone(), peers }
-    }
-
-    fn patch_of(&mut self, change: Change) -> Patch {
-        if let Some(names) = self.plane.names() {
-            names.change(None, &change.upserts, &change.removed);
-        }
-        self.exits.change(&change.upserts, &change.removed);
-        let mut removed: Vec<PublicKey> =
-            change.removed.iter().filter_map(|node| self.keys.remove(node)).collect();
-        self.devices.retain(|node| !change.removed.contains(node));
-        for peer in &change.upserts {
-            match peer.behind_gateway() {
-                true => self.devices.insert(id_of(peer)),
-                false => self.devices.remove(&id_of(peer)),
-            };
-            let before = self.keys.insert(id_of(peer), key_of(peer));
-            removed.extend(before.filter(|before| *before != key_of(peer)));
-        }
-        let upserts = change.upserts.iter().map(|peer| self.peer(peer)).collect();
-        Patch { addresses: None, upserts, removed }
-    }
-
     /// Packets of a device should go to an exit, and cannot.
     fn exits_fail(&self) -> bool {
-        !self.uses_exits && self.exits.are_used()
+        !self.plane.supports_exit_nodes() && self.map.read().has_exit_users()
     }
 
     /// Where its packets last came from goes before where it says it is.
-    fn peer(&self, peer: &v1::Peer) -> Peer {
-        let last = self.endpoints.get(&key_of(peer)).copied();
-        let said = peer.endpoints.iter().filter_map(|text| text.parse().ok());
-        let internet = if self.uses_exits { networks::internet_behind(peer) } else { Vec::new() };
+    fn peer(&self, peer: &MapPeer) -> Peer {
+        let last = self.endpoints.get(&peer.public_key);
+        let mut networks = peer.subnets.clone();
+        if self.plane.supports_exit_nodes() {
+            networks.extend(&peer.default_routes);
+        }
         Peer {
-            public_key: key_of(peer),
-            addresses: [&peer.ipv4, &peer.ipv6].iter().filter_map(|ip| ip.parse().ok()).collect(),
-            networks: networks::behind(peer).into_iter().chain(internet).collect(),
-            endpoints: last.into_iter().chain(said).collect(),
+            public_key: peer.public_key,
+            addresses: peer.addresses.clone(),
+            networks,
+            endpoints: last.into_iter().chain(&peer.endpoints).copied().collect(),
         }
     }
 
@@ -311,18 +272,19 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             self.endpoints.retain(|key, _| !gone.contains(key));
         }
         if self.is_up {
-            let session = |key| {
+            let session = |key: &PublicKey| {
                 let place =
                     peers.binary_search_by_key(key, |peer: &PeerStats| peer.public_key).ok();
                 peers.get(place?)?.last_handshake
             };
-            let age = |id: &Uuid| (*id, self.keys.get(id).and_then(session));
-            self.gateway.devices_found(self.devices.iter().map(age));
+            let age = |device: &MapPeer| (device.id, session(&device.public_key));
+            self.gateway.devices_found(self.map.read().devices().map(age));
         }
         self.gateway.sites_found(self.plane.sites_connected());
         let report = self.plane.filter_report();
+        let addresses = self.map.read().own_addresses();
         self.gateway.publish_status(GatewayStatus {
-            addresses: self.addresses.iter().map(|own| own.addr().to_string()).collect(),
+            addresses: addresses.iter().map(|own| own.addr().to_string()).collect(),
             peers: peers.len(),
             peers_connected: connected.count(),
             rx_bytes: peers.iter().map(|peer| peer.rx_bytes).sum(),
@@ -345,17 +307,4 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         self.plane.down().await;
         self.is_up = false;
     }
-}
-
-fn addresses_of(own: &v1::Self_) -> Vec<IpNet> {
-    own.addresses.iter().filter_map(|text| text.parse().ok()).collect()
-}
-
-// The session has left out peers whose id or key makes no sense.
-fn id_of(peer: &v1::Peer) -> Uuid {
-    Uuid::parse_str(&peer.node_id).unwrap_or_default()
-}
-
-fn key_of(peer: &v1::Peer) -> PublicKey {
-    peer.wg_public_key.as_slice().try_into().unwrap_or_default()
 }

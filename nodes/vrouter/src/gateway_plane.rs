@@ -1,7 +1,6 @@
 //! What carries the packets of one gateway.
 
-use crate::dns::Names;
-use crate::exits::Exits;
+use cvlan_link::network_map::SharedMap;
 use cvlan_proto::v1::VRouterSite;
 use cvlan_tunnel::{
     Config, DropReason, Filter, FilterReport, HubPlace, Patch, PeerStats, PrefixTable, PublicKey,
@@ -32,16 +31,12 @@ pub trait GatewayPlane {
     /// Changes the state of a running gateway.
     fn patch(&mut self, patch: &Patch) -> impl Future<Output = Result<(), TunnelError>>;
 
-    /// The names that the gateway answers, for the caller to keep up to date; `None` if it answers
-    /// none.
-    fn names(&self) -> Option<&Names> {
-        None
-    }
+    /// The source of the gateway's DNS answers and exit nodes. The caller keeps it up to date.
+    fn network_map(&self) -> &SharedMap;
 
-    /// The exits of devices, for the caller to keep up to date; `None` if the data plane cannot send
-    /// packets to them.
-    fn exits(&self) -> Option<&Exits> {
-        None
+    /// Returns true if the data plane can send the packets of devices to exit nodes.
+    fn supports_exit_nodes(&self) -> bool {
+        false
     }
 
     /// By what packets between peers are judged; `None`: all pass. False if the data plane cannot judge them.
@@ -106,12 +101,12 @@ impl<G: GatewayPlane> GatewayPlane for Watched<G> {
         self.plane.patch(patch).await
     }
 
-    fn names(&self) -> Option<&Names> {
-        self.plane.names()
+    fn network_map(&self) -> &SharedMap {
+        self.plane.network_map()
     }
 
-    fn exits(&self) -> Option<&Exits> {
-        self.plane.exits()
+    fn supports_exit_nodes(&self) -> bool {
+        self.plane.supports_exit_nodes()
     }
 
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {

@@ -8,7 +8,7 @@ use crate::gateway::Gateway;
 use crate::gateway_plane::Watched;
 use crate::shared_key;
 use crate::status::GatewayStatus;
-use cvlan_client::cvland::key_load;
+use cvlan_dataplane::files::key_load;
 use cvlan_link::store::{Store, StoreError};
 use cvlan_proto::v1::VRouterGateway;
 use cvlan_tunnel::PeerStats;

@@ -11,8 +11,8 @@ use crate::status::Status;
 use crate::tools::Tools;
 use crate::vpp::Vpp;
 use anyhow::{Context, Result, bail};
-use cvlan_client::{ended, notify};
 use cvlan_link::controller::ControllerClient;
+use cvlan_link::daemon::{ended, ready};
 use cvlan_link::enrol::{EnrolError, identity_tls};
 use cvlan_link::local;
 use cvlan_link::renew::renew_vrouter;
@@ -89,7 +89,7 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
             let done = match timeout(READY_MAX, &mut joining).await {
                 Ok(done) => done,
                 Err(_) => {
-                    notify::ready();
+                    ready();
                     joining.await
                 }
             };
@@ -154,7 +154,7 @@ async fn play(
     let running = gateways.running();
     let tools = Tools { common: common.clone(), running: running.clone(), vpp };
     tracing::info!(vrouter = %identity.node_id, gateways = gateways.count(), "started");
-    notify::ready();
+    ready();
     let end = tokio::select! {
         end = gateway_list::follow(&common, &mut gateways) => end,
         error = renew_vrouter(&common.controller, &common.store) => Ended::Store(error),

@@ -1,9 +1,9 @@
 //! The software data plane: one WireGuard hub in this process for each gateway.
 
-use crate::dns::{Names, Resolvers};
-use crate::exits::Exits;
+use crate::dns::Resolvers;
 use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
+use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{
     Config, DropReason, Filter, FilterReport, Hub, HubPlace, Patch, PeerStats, PrefixTable,
     PublicKey, TunnelError,
@@ -43,12 +43,12 @@ impl GatewayPlane for SoftwareGateway {
         self.hub.patch(patch).await
     }
 
-    fn names(&self) -> Option<&Names> {
-        Some(self.switch.names())
+    fn network_map(&self) -> &SharedMap {
+        self.switch.network_map()
     }
 
-    fn exits(&self) -> Option<&Exits> {
-        Some(self.switch.exits())
+    fn supports_exit_nodes(&self) -> bool {
+        true
     }
 
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {

@@ -6,10 +6,11 @@
 //! To its machines a CVLAN is one network, so a packet keeps its hop limit. It cannot go round in
 //! circles: a peer is sent only what is for its own addresses.
 
-use crate::dns::{Dns, Names, Resolvers};
-use crate::exits::Exits;
+use crate::dns::{Dns, Resolvers};
+use crate::exits::exit_for;
 use crate::icmp::{Unreachable, is_icmp_error, pong, unreachable};
 use cvlan_core::address::names_ipv4;
+use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
     Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PrefixTable,
@@ -32,7 +33,6 @@ pub struct CvlanSwitch {
     errors: Arc<Mutex<Errors>>,
     drops: Arc<DropCounters>,
     dns: Dns,
-    exits: Exits,
 }
 
 /// Who has which address.
@@ -62,14 +62,9 @@ impl CvlanSwitch {
         Self { dns: Dns::new(resolvers), ..Self::default() }
     }
 
-    /// The names that it answers.
-    pub fn names(&self) -> &Names {
-        self.dns.names()
-    }
-
-    /// The exits that devices use.
-    pub fn exits(&self) -> &Exits {
-        &self.exits
+    /// The source of its DNS answers and of the devices' exit nodes.
+    pub fn network_map(&self) -> &SharedMap {
+        self.dns.network_map()
     }
 
     /// These addresses and peers, and no others.
@@ -130,9 +125,13 @@ impl CvlanSwitch {
         let Some(filter) = &table.filter else { return true };
         let ends = source(packet).into_iter().chain(destination(packet));
         // Hosts on the internet count as the exit of the device that they are connected with.
-        let exit = |ip| ends.clone().find_map(|device| self.exits.find(device, ip));
+        let exit =
+            |ip| ends.clone().find_map(|device| exit_for(&self.network_map().read(), device, ip));
         // A router beyond an exit node may report an error from a private address.
-        let hop = || self.exits.of_device(destination(packet).filter(|_| is_icmp_error(packet))?);
+        let hop = || {
+            let device = destination(packet).filter(|_| is_icmp_error(packet))?;
+            self.network_map().read().exit_node_of(device).map(|exit| exit.public_key)
+        };
         let peer = |ip: IpAddr| {
             let owner = table.owners.get(&ip).copied();
             owner.or_else(|| table.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
@@ -190,7 +189,9 @@ impl Switch for CvlanSwitch {
             return ruled(Verdict::Forward);
         }
         let is_here = table.own.iter().any(|own| own.contains(&to));
-        let exit = source(packet).filter(|_| !is_here).and_then(|from| self.exits.find(from, to));
+        let exit = source(packet)
+            .filter(|_| !is_here)
+            .and_then(|from| exit_for(&self.network_map().read(), from, to));
         if let Some(exit) = exit {
             return ruled(Verdict::ForwardTo(exit));
         }

@@ -16,10 +16,11 @@ mod peers;
 mod uplink;
 mod wanted;
 
-use crate::dns::{Names, Resolvers};
+use crate::dns::Resolvers;
 use crate::endpoint::Endpoint;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::show::GatewayView;
+use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{Number, Step};
 use driver::{Driver, Request};
@@ -206,8 +207,8 @@ impl GatewayPlane for VppGateway {
         done.map_err(TunnelError::WireGuard)
     }
 
-    fn names(&self) -> Option<&Names> {
-        Some(self.names.names())
+    fn network_map(&self) -> &SharedMap {
+        self.names.network_map()
     }
 
     fn external_networks_set(&mut self, networks: ExternalNetworks) {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_client::cvland::{Daemon, RunMark, serve};
-use cvlan_client::userspace::{Dialer, MachineNames, Proxy, Publish, Publisher, Stack};
+use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
@@ -206,12 +206,11 @@ async fn proxy_start(
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!("cannot raise the limit for open files: {error}");
     }
-    let names = MachineNames::default();
-    let dialer = Dialer::new(stack.clone(), names.clone(), published);
+    let dialer = Dialer::new(stack.clone(), cvland.machine_names(), published);
     let proxy = Proxy::listen(listen, dialer).await?;
     let address = proxy.address()?;
     tracing::info!(%address, "the proxy listens, for SOCKS5 and HTTP");
-    cvland.proxy_set(address, names, stack.clone());
+    cvland.proxy_set(address, stack.clone());
     tokio::spawn(stack.run());
     tokio::spawn(publisher.run());
     tokio::spawn(proxy.run());

@@ -3,80 +3,58 @@
 //! is on.
 
 use super::config::Peer;
-use cvlan_link::networks::is_gateway;
-use cvlan_proto::v1;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use cvlan_link::network_map::{MapDiff, MapPeer, NetworkMap, PeerKind};
 use uuid::Uuid;
 
-/// The gateway, and the devices behind it.
-#[derive(Default)]
-pub(super) struct Devices {
-    gateway: Option<Peer>,
-    devices: BTreeMap<Uuid, Vec<IpAddr>>,
+/// All peers, as the tunnel is to have them.
+pub(super) fn tunnel_peers(map: &NetworkMap) -> Vec<Peer> {
+    let direct = map.peers().filter(|peer| peer.kind == PeerKind::Direct);
+    gateway_peer(map).into_iter().chain(direct.map(peer_of)).collect()
 }
 
-impl Devices {
-    /// The node that is the gateway.
-    pub fn gateway(&self) -> Option<Uuid> {
-        self.gateway.as_ref().map(|gateway| gateway.node_id)
-    }
-
-    /// All peers, as the tunnel is to have them.
-    pub fn whole(&mut self, peers: &[v1::Peer]) -> Vec<Peer> {
-        *self = Self::default();
-        self.patch(peers, &mut Vec::new())
-    }
-
-    /// New and changed peers, as the tunnel is to have them; `removed` are those that it is to forget.
-    pub fn patch(&mut self, upserts: &[v1::Peer], removed: &mut Vec<Uuid>) -> Vec<Peer> {
-        let (mut peers, mut changed) = (Vec::with_capacity(upserts.len()), false);
-        for id in removed.iter() {
-            changed |= self.devices.remove(id).is_some();
-            self.gateway.take_if(|gateway| gateway.node_id == *id);
-        }
-        for upsert in upserts {
-            let peer = peer_of(upsert);
-            if upsert.behind_gateway() {
-                let before = self.devices.insert(peer.node_id, peer.addresses);
-                changed = true;
-                // It may have been a peer of its own.
-                removed.extend(before.is_none().then_some(peer.node_id));
-                continue;
-            }
-            changed |= self.devices.remove(&peer.node_id).is_some();
-            if is_gateway(upsert) {
-                (self.gateway, changed) = (Some(peer), true);
-            } else {
-                peers.push(peer);
-            }
-        }
-        if let Some(gateway) = self.gateway.as_ref().filter(|_| changed) {
-            let mut gateway = gateway.clone();
-            gateway.addresses.extend(self.devices.values().flatten());
-            // First: an address that it had may be another peer's now.
-            peers.insert(0, gateway);
-        }
-        peers
-    }
+/// New and changed peers, as the tunnel is to have them.
+pub(super) fn tunnel_upserts(map: &NetworkMap, diff: &MapDiff) -> Vec<Peer> {
+    let mut touched = diff.peers.iter().flat_map(|peer| peer.before.iter().chain(&peer.after));
+    let affects_gateway = touched.any(|peer| peer.kind != PeerKind::Direct);
+    let gateway = if affects_gateway { gateway_peer(map) } else { None };
+    let direct = diff.upserts().filter(|peer| peer.kind == PeerKind::Direct);
+    // First: an address that it had may be another peer's now.
+    gateway.into_iter().chain(direct.map(peer_of)).collect()
 }
 
-/// Leaves out what makes no sense: an endpoint by name, an address of an unknown kind.
-fn peer_of(peer: &v1::Peer) -> Peer {
+/// The nodes that the tunnel is to forget: deleted nodes, and new devices, which may have been peers of their own.
+pub(super) fn tunnel_removals(diff: &MapDiff) -> Vec<Uuid> {
+    let removals = diff.peers.iter().filter_map(|peer| match &peer.after {
+        None => peer.before.as_ref(),
+        Some(after) if after.kind == PeerKind::Device => {
+            peer.changes(|peer| peer.kind).then_some(after)
+        }
+        Some(_) => None,
+    });
+    removals.map(|peer| peer.id).collect()
+}
+
+fn gateway_peer(map: &NetworkMap) -> Option<Peer> {
+    let mut gateway = peer_of(map.gateway()?);
+    gateway.addresses.extend(map.devices().flat_map(|device| &device.addresses));
+    Some(gateway)
+}
+
+fn peer_of(peer: &MapPeer) -> Peer {
     Peer {
-        node_id: Uuid::parse_str(&peer.node_id).unwrap_or_default(),
-        public_key: peer.wg_public_key.as_slice().try_into().unwrap_or_default(),
-        addresses: [&peer.ipv4, &peer.ipv6]
-            .into_iter()
-            .filter_map(|text| text.parse().ok())
-            .collect(),
-        endpoints: peer.endpoints.iter().filter_map(|text| text.parse().ok()).collect(),
+        node_id: peer.id,
+        public_key: peer.public_key,
+        addresses: peer.addresses.clone(),
+        endpoints: peer.endpoints.clone(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_link::network_map::SharedMap;
+    use cvlan_proto::v1;
+    use std::net::IpAddr;
 
     fn peer(n: u8) -> v1::Peer {
         v1::Peer {
@@ -106,17 +84,18 @@ mod tests {
 
     #[test]
     fn devices_are_addresses_of_the_gateway() {
-        let mut behind = Devices::default();
+        let map = SharedMap::default();
         let all = [peer(5), phone(7), gateway(), phone(8)];
-        assert_eq!(shown(&behind.whole(&all)), [(1, vec![1, 7, 8]), (5, vec![5])]);
+        map.apply_full(None, &all);
+        assert_eq!(shown(&tunnel_peers(&map.read())), [(1, vec![1, 7, 8]), (5, vec![5])]);
 
         let id = |n| Uuid::from_bytes([n; 16]);
-        let mut check =
-            |upserts: &[v1::Peer], gone: &[u8], wanted: &[(u8, Vec<u8>)], out: &[u8]| {
-                let mut removed: Vec<_> = gone.iter().copied().map(id).collect();
-                assert_eq!(shown(&behind.patch(upserts, &mut removed)), wanted);
-                assert_eq!(removed, out.iter().copied().map(id).collect::<Vec<_>>());
-            };
+        let check = |upserts: &[v1::Peer], gone: &[u8], wanted: &[(u8, Vec<u8>)], out: &[u8]| {
+            let removed: Vec<_> = gone.iter().copied().map(id).collect();
+            let diff = map.apply_delta(None, upserts, &removed);
+            assert_eq!(shown(&tunnel_upserts(&map.read(), &diff)), wanted);
+            assert_eq!(tunnel_removals(&diff), out.iter().copied().map(id).collect::<Vec<_>>());
+        };
         check(&[peer(6)], &[], &[(6, vec![6])], &[]);
         // A machine's peer becomes a device behind the gateway, and the other way round.
         check(&[phone(6)], &[], &[(1, vec![1, 6, 7, 8])], &[6]);

@@ -6,9 +6,7 @@
 //!  start  ─► saved ─────────────────────────────────────────────► Tunnel
 //! ```
 
-mod access;
 mod config;
-mod connections;
 mod devices;
 mod files;
 mod forward;
@@ -21,9 +19,12 @@ mod save;
 pub mod serve;
 mod status;
 
-use crate::userspace::{MachineNames, PeerChange, Stack};
+use crate::userspace::{MachineNames, Stack};
+use cvlan_dataplane::access::AccessTable;
+use cvlan_dataplane::connections::ConnectionFile;
+use cvlan_dataplane::files::{FileError, key_load};
 use cvlan_link::local::{self, Reply, Request, Warning};
-use cvlan_proto::v1;
+use cvlan_link::network_map::{MapDiff, SharedMap};
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -35,19 +36,13 @@ use tokio::sync::watch;
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-pub use access::{AccessTable, dropped};
-pub use connections::ConnectionFile;
-pub use files::{FileError, key_load};
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use relay::Connector;
 pub use run_mark::RunMark;
-pub use status::{connection_counts, drop_counters};
 
 use config::{Config, Patch, Peer, Routes};
-use devices::Devices;
 use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
-use networks::Networks;
 use relay::Relays;
 use routes::{ByRouter, by_router, prefix_table};
 
@@ -79,9 +74,8 @@ pub struct Daemon<T> {
     relay: watch::Receiver<String>,
     /// Networks behind machines.
     routes: Routes,
-    /// What the peers are besides, as it was told since the start.
-    devices: Devices,
-    networks: Networks,
+    /// Until the first configuration since the start, it has only what the filter needs.
+    map: SharedMap,
     access: AccessTable,
     connections: ConnectionFile,
     /// Networks behind this machine, for the [`Forwarder`].
@@ -94,7 +88,7 @@ pub struct Daemon<T> {
     host_network: HostNetwork,
     controllers: Vec<IpAddr>,
     /// In the place of a TUN device.
-    proxy: Option<(SocketAddr, MachineNames)>,
+    proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
     tunnel: T,
 }
@@ -160,8 +154,7 @@ impl<T: Tunnel> Daemon<T> {
             relays: watch::channel(None).0,
             relay: watch::channel(String::new()).1,
             routes,
-            devices: Devices::default(),
-            networks: Networks::default(),
+            map: access.network_map().clone(),
             access,
             connections,
             forwarding: watch::Sender::default(),
@@ -201,9 +194,14 @@ impl<T: Tunnel> Daemon<T> {
         ForwardingRefusal::new(self.forwarding.subscribe(), troubles_tx)
     }
 
-    /// Programs of this machine reach the CVLAN by a proxy at `address`, which has to know `names`.
-    pub fn proxy_set(&mut self, address: SocketAddr, names: MachineNames, stack: Arc<Stack>) {
-        (self.proxy, self.stack) = (Some((address, names)), Some(stack));
+    /// The resolver of the proxy. It follows the network map.
+    pub fn machine_names(&self) -> MachineNames {
+        MachineNames::new(self.map.clone())
+    }
+
+    /// Programs of this machine reach the CVLAN by a proxy at `address`.
+    pub fn proxy_set(&mut self, address: SocketAddr, stack: Arc<Stack>) {
+        (self.proxy, self.stack) = (Some(address), Some(stack));
     }
 
     /// Answers a request. [`Reply::Done`] means running, and durable but for where peers are.
@@ -230,51 +228,37 @@ impl<T: Tunnel> Daemon<T> {
             self.relays_set(&relays);
         }
         let exit = exit.and_then(|exit| exit.parse().ok());
-        let addresses = own.as_ref().map(addresses_of);
-        if let Some((_, names)) = &self.proxy {
-            let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
-            match &base {
-                Some(_) => names.patch(own.as_ref(), &peers, &removed),
-                None => names.whole(own.as_ref(), &peers),
-            }
-        }
+        let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
+        let diff = match base {
+            Some(_) => self.map.apply_delta(own.as_ref(), &peers, &removed),
+            None => self.map.apply_full(own.as_ref(), &peers),
+        };
+        self.behind |= self.access.invalidate(&diff);
+        self.update_filter();
+        let routes = networks::routes(&self.map.read(), exit);
+        self.update_stack(&diff, &routes);
+        let addresses = self.map.read().own_addresses();
         if base.is_none() {
-            self.behind |= self.access.whole(own.as_ref(), &peers);
-            self.update_filter();
-            self.networks.whole(own.as_ref(), &peers);
-            self.update_stack(true, &peers, &[], exit);
             // Whatever fails here, the whole configuration mends.
-            let _ = self.routes_set(self.networks.routes(exit), now).await;
-            let peers = self.devices.whole(&peers);
-            let addresses = addresses.unwrap_or_default();
+            let _ = self.routes_set(routes, now).await;
+            let peers = devices::tunnel_peers(&self.map.read());
             self.configure(Config { checkpoint, addresses, peers }, now).await?;
         } else {
-            let mut removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
-            self.behind |= self.access.patch(own.as_ref(), &peers, &removed);
-            self.update_filter();
-            self.networks.patch(own.as_ref(), &peers, &removed);
-            self.update_stack(false, &peers, &removed, exit);
-            let upserts = self.devices.patch(&peers, &mut removed);
-            // Rules are told with them.
+            let upserts = devices::tunnel_upserts(&self.map.read(), &diff);
+            let removed = devices::tunnel_removals(&diff);
             let is_new = |new: &Vec<IpNet>| self.config.iter().any(|known| known.addresses != *new);
-            let addresses = addresses.filter(is_new);
+            let addresses = Some(addresses).filter(is_new);
             self.patch(Patch { checkpoint, addresses, upserts, removed }, now).await?;
-            self.routes_set(self.networks.routes(exit), now).await?;
+            self.routes_set(routes, now).await?;
         }
         Ok(known?)
     }
 
     /// In userspace mode, ends the connections of peers and routes that are gone.
-    fn update_stack(
-        &self,
-        is_whole: bool,
-        upserts: &[v1::Peer],
-        removed: &[Uuid],
-        exit: Option<Uuid>,
-    ) {
+    fn update_stack(&self, diff: &MapDiff, routes: &Routes) {
         if let Some(stack) = &self.stack {
-            let networks = by_router(&self.networks.routes(exit)).into_values().flatten().collect();
-            stack.update_peers(PeerChange { is_whole, upserts, removed, networks });
+            let networks = by_router(routes).into_values().flatten().collect();
+            stack.update_peers(&self.map.read(), diff, networks);
         }
     }
 
@@ -481,11 +465,10 @@ impl<T: Tunnel> Daemon<T> {
         (self.config, self.unsaved, self.behind) = (None, None, false);
         self.stop().await;
         // Not before: packets would pass until then.
-        self.access.whole(None, &[]);
+        let diff = self.map.apply_full(None, &[]);
+        self.access.invalidate(&diff);
         self.update_filter();
-        if let Some((_, names)) = &self.proxy {
-            names.whole(None, &[]);
-        }
+        self.update_stack(&diff, &self.routes);
         Ok(removed?)
     }
 }
@@ -554,10 +537,6 @@ impl Refusal {
             Refusal::OutOfStep => "out_of_step",
         }
     }
-}
-
-fn addresses_of(own: &v1::Self_) -> Vec<IpNet> {
-    own.addresses.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
 fn done(result: Result<(), Refusal>) -> Reply {

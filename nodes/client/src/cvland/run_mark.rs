@@ -1,7 +1,7 @@
 //! Until when this machine ran, by its own clock: the time of its key's file. Handshakes carry the time, and peers take none
 //! from before the last one. So a clock that is behind that time keeps the machine away from them.
 
-use super::files::KEY;
+use cvlan_dataplane::files::KEY;
 use cvlan_link::https::utc;
 use cvlan_link::local::{AWAY, CLOCK_LATE, PeerState, UNREACHED, Warning};
 use std::fs::File;

@@ -1,7 +1,8 @@
 //! When the daemon saves its configuration, and what it remembers of where peers are.
 
-use super::files::{FileError, SavedState};
+use super::files::SavedState;
 use super::{Daemon, Running};
+use cvlan_dataplane::files::FileError;
 use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,18 +1,19 @@
 //! What the daemon says about itself and its peers.
 
+use super::Daemon;
 use super::config::Peer;
-use super::{Daemon, access};
 use cvlan_core::fault::IPV6_OFF;
+use cvlan_dataplane::report::{connection_counts, drop_counters, dropped, rule_count};
 use cvlan_link::local::{
-    AWAY, ConnectionCounts, DIRECT, DropCounter, PeerState, RELAYED, Status, StatusQuestion,
-    UNREACHED, Warning,
+    AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuestion, UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
-use cvlan_tunnel::{self as tunnel, Conflict, DropReason, Tunnel};
+use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
+use uuid::Uuid;
 
 impl<T: Tunnel> Daemon<T> {
     pub(super) async fn status(&self, question: StatusQuestion) -> Status {
@@ -39,16 +40,16 @@ impl<T: Tunnel> Daemon<T> {
                 .chain(self.ipv6_off())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion()))
                 .collect(),
-            dropped: filter.dropped.iter().map(access::dropped).collect(),
-            rules: filter.rules.iter().map(access::rule_count).collect(),
+            dropped: filter.dropped.iter().map(dropped).collect(),
+            rules: filter.rules.iter().map(rule_count).collect(),
             connections: (!question.without_peers).then(|| connection_counts(&filter)),
             keeps_rules: true,
             drop_counters: match question.without_peers {
                 true => Vec::new(),
                 false => drop_counters(&self.tunnel.drops()),
             },
-            gateway: self.devices.gateway().map(|id| id.to_string()).unwrap_or_default(),
-            proxy: self.proxy.as_ref().map(|(at, _)| at.to_string()).unwrap_or_default(),
+            gateway: self.gateway_id().map(|id| id.to_string()).unwrap_or_default(),
+            proxy: self.proxy.map(|at| at.to_string()).unwrap_or_default(),
         }
     }
 
@@ -66,9 +67,13 @@ impl<T: Tunnel> Daemon<T> {
         })
     }
 
+    fn gateway_id(&self) -> Option<Uuid> {
+        self.map.read().gateway().map(|gateway| gateway.id)
+    }
+
     async fn gateway_state(&self) -> Option<PeerState> {
         let config = self.config.as_ref().filter(|_| self.up)?;
-        let gateway = config.peers.get(&self.devices.gateway()?)?;
+        let gateway = config.peers.get(&self.gateway_id()?)?;
         Some(peer_state(gateway, &self.tunnel.peer_stats(&gateway.public_key).await?))
     }
 
@@ -85,21 +90,6 @@ impl<T: Tunnel> Daemon<T> {
         let peers = peers.filter_map(|peer| Some(peer_state(peer, by_key.get(&peer.public_key)?)));
         Some((config.checkpoint.clone(), peers.collect()))
     }
-}
-
-/// A tunnel's drop counters, as the local socket carries them.
-pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
-    let counter = |&(reason, packets): &(DropReason, u64)| DropCounter {
-        reason: reason.code().to_owned(),
-        packets,
-        meaning: reason.meaning().to_owned(),
-    };
-    drops.iter().map(counter).collect()
-}
-
-/// The size of a connection table, as the local socket carries it.
-pub fn connection_counts(report: &tunnel::FilterReport) -> ConnectionCounts {
-    ConnectionCounts { tracked: report.tracked, evicted: report.evicted }
 }
 
 fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {

@@ -1,9 +1,13 @@
 //! The daemon with a tunnel that only keeps what it was told.
 
+mod deltas;
+
 use super::save::ENDPOINTS_AGE_MAX;
 use super::*;
 use cvlan_core::id::{TenantId, TokenId};
+use cvlan_dataplane::connections;
 use cvlan_link::local::{Challenge, Proof};
+use cvlan_proto::v1;
 use cvlan_testkit::until;
 use cvlan_tunnel::Conflict;
 use std::sync::{Arc, Mutex};

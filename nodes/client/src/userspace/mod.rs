@@ -32,7 +32,6 @@ mod stream;
 
 pub use dial::Dialer;
 pub use machine_names::MachineNames;
-pub(crate) use owners::PeerChange;
 pub use proxy::Proxy;
 pub use publish::{Publish, Publisher};
 pub use stack::Stack;

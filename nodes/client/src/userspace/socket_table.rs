@@ -1,10 +1,11 @@
 //! The TCP connections of this machine in the CVLAN. The caller supplies the time and the packets.
 
 use super::link::{Egress, Ends, Flow, Link, PacketSink};
-use super::owners::{Owners, PeerChange};
+use super::owners::Owners;
 use super::pages::mapped_buffer;
 use super::segment::Segment;
 use super::sender::Sender;
+use cvlan_link::network_map::{MapDiff, NetworkMap};
 use cvlan_tunnel::MTU_MIN;
 use ipnet::IpNet;
 use smoltcp::iface::{Config, Interface, PollResult, SocketHandle, SocketSet};
@@ -350,10 +351,10 @@ impl SocketTable {
     }
 
     /// Ends the connections of peers and routes that this change removes.
-    pub fn update_peers(&mut self, change: PeerChange<'_>) {
+    pub fn update_peers(&mut self, map: &NetworkMap, diff: &MapDiff, networks: Vec<IpNet>) {
         let in_use: BTreeSet<IpAddr> =
             self.egress.flows.keys().map(|(_, peer)| peer.ip()).collect();
-        let lost = self.owners.update(change, &Vec::from_iter(in_use));
+        let lost = self.owners.update(map, diff, networks, &Vec::from_iter(in_use));
         self.abort_if(|(_, peer), _, _| lost.contains(&peer.ip()));
     }
 

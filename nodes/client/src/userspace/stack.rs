@@ -2,10 +2,10 @@
 //!
 //! It has no thread. Each caller that brings packets or bytes polls the table, and [`Stack::run`] does for timers.
 
-use super::owners::PeerChange;
 use super::socket_table::{Arrival, CONNECTIONS_MAX, SocketTable};
 use cvlan_core::fault::CONNECTIONS_EXHAUSTED;
 use cvlan_link::local::Warning;
+use cvlan_link::network_map::{MapDiff, NetworkMap};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
 use cvlan_tunnel::{PacketPort, UserStack};
 use ipnet::IpNet;
@@ -79,9 +79,9 @@ impl Stack {
 
     /// Ends the connections of removed peers and routes. To be called before the tunnel changes: the resets still reach
     /// the old peer, and no retransmission reaches the next owner of its address.
-    pub(crate) fn update_peers(&self, change: PeerChange<'_>) {
+    pub(crate) fn update_peers(&self, map: &NetworkMap, diff: &MapDiff, networks: Vec<IpNet>) {
         let mut connections = self.lock();
-        connections.update_peers(change);
+        connections.update_peers(map, diff, networks);
         self.work(&mut connections);
     }
 

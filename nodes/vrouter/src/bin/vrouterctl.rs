@@ -3,9 +3,9 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::CompleteEnv;
-use cvlan_client::tool::{Format, print, print_json};
 use cvlan_core::rejection::with_causes;
 use cvlan_core::version;
+use cvlan_link::output::{Format, print, print_json};
 use cvlan_vrouter::settings::SOCKET;
 use cvlan_vrouter::status::{self, Question, Show};
 use std::io::Write;

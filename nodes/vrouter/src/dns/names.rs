@@ -3,31 +3,9 @@
 //! back to names here, too: no other server knows private addresses (RFC 6303).
 
 use cvlan_core::address::names_ipv4;
-use cvlan_core::name::DOMAIN;
-use cvlan_proto::v1;
+use cvlan_link::network_map::NetworkMap;
 use ipnet::IpNet;
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, PoisonError, RwLock};
-use uuid::Uuid;
-
-/// The names of one CVLAN. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub struct Names(Arc<RwLock<Table>>);
-
-#[derive(Debug, Default)]
-struct Table {
-    /// Endings of the names.
-    domains: Vec<String>,
-    /// The name and the addresses of each machine.
-    machines: HashMap<Uuid, (String, Vec<IpAddr>)>,
-    /// A name or an address that two machines have, while it goes from one to the other, is that of the machine
-    /// that came last.
-    names: HashMap<String, Uuid>,
-    owners: HashMap<IpAddr, Uuid>,
-    /// The CVLAN's own, each with the gateway's address.
-    ranges: Vec<IpNet>,
-}
 
 /// The answer of a CVLAN to a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,98 +20,44 @@ pub enum Found {
     Named(String),
 }
 
-impl Names {
-    /// The names of the gateway itself and its peers, and no others.
-    pub fn replace(&self, own: Option<&v1::Self_>, peers: &[v1::Peer]) {
-        let mut table = Table::default();
-        table.change(own, peers, &[]);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = table;
+/// Looks a name up, which is written in small letters and without a dot at its end.
+pub(super) fn find(map: &NetworkMap, name: &str) -> Found {
+    if let Some(network) = reverse(name) {
+        return find_reverse(map, network);
     }
-
-    /// Changes what is known, as a delta says it.
-    pub fn change(&self, own: Option<&v1::Self_>, upserts: &[v1::Peer], removed: &[Uuid]) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).change(own, upserts, removed);
-    }
-
-    /// Looks a name up, which is written in small letters and without a dot at its end.
-    pub fn find(&self, name: &str) -> Found {
-        let table = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(network) = reverse(name) {
-            return table.find_reverse(network);
-        }
-        let mut found = Found::Elsewhere;
-        for domain in &table.domains {
-            let Some(rest) = name.strip_suffix(domain.as_str()) else { continue };
-            if rest.is_empty() {
-                return Found::Here(Vec::new());
-            }
-            let Some(machine) = rest.strip_suffix('.') else { continue };
-            let machine = table.names.get(machine).and_then(|node| table.machines.get(node));
-            if let Some((_, addresses)) = machine {
-                return Found::Here(addresses.clone());
-            }
-            found = Found::Unknown;
-        }
-        found
-    }
-}
-
-impl Table {
-    fn change(&mut self, own: Option<&v1::Self_>, upserts: &[v1::Peer], removed: &[Uuid]) {
-        removed.iter().for_each(|node| self.remove(*node));
-        for peer in upserts {
-            let addresses = [&peer.ipv4, &peer.ipv6].into_iter().filter_map(|ip| ip.parse().ok());
-            self.upsert(&peer.node_id, &peer.name, addresses.collect());
-        }
-        if let Some(own) = own {
-            let v1::Self_ { cvlan, tenant, .. } = own;
-            self.domains = vec![format!("{cvlan}.{DOMAIN}"), format!("{cvlan}.{tenant}.{DOMAIN}")];
-            let nets: Vec<IpNet> =
-                own.addresses.iter().filter_map(|text| text.parse().ok()).collect();
-            self.upsert(&own.node_id, &own.name, nets.iter().map(IpNet::addr).collect());
-            self.ranges = nets;
-        }
-    }
-
-    /// A network that is only a part of a name leads to the names below it.
-    fn find_reverse(&self, network: IpNet) -> Found {
-        if !self.ranges.iter().any(|range| range.contains(&network)) {
-            return Found::Elsewhere;
-        }
-        if network.prefix_len() < network.max_prefix_len() {
+    let mut found = Found::Elsewhere;
+    for zone in map.zones() {
+        let Some(rest) = name.strip_suffix(zone.as_str()) else { continue };
+        if rest.is_empty() {
             return Found::Here(Vec::new());
         }
-        // Devices ask who their name server is.
-        let is_server = |range: &&IpNet| match range {
-            IpNet::V4(range) => network.addr() == names_ipv4(*range),
-            IpNet::V6(_) => false,
-        };
-        let address = self.ranges.iter().find(is_server).unwrap_or(&network).addr();
-        let machine = self.owners.get(&address).and_then(|node| self.machines.get(node));
-        match machine.zip(self.domains.first()) {
-            Some(((name, _), domain)) => Found::Named(format!("{name}.{domain}")),
-            None => Found::Unknown,
+        let Some(machine) = rest.strip_suffix('.') else { continue };
+        if let Some(addresses) = map.resolve_name(machine) {
+            return Found::Here(addresses);
         }
+        found = Found::Unknown;
     }
+    found
+}
 
-    fn upsert(&mut self, node: &str, name: &str, addresses: Vec<IpAddr>) {
-        let node = node.parse().unwrap_or_default();
-        self.remove(node);
-        self.owners.extend(addresses.iter().map(|address| (*address, node)));
-        self.names.insert(name.to_owned(), node);
-        self.machines.insert(node, (name.to_owned(), addresses));
+/// A network that is only a part of a name leads to the names below it.
+fn find_reverse(map: &NetworkMap, network: IpNet) -> Found {
+    let ranges = map.own_addresses();
+    if !ranges.iter().any(|range| range.contains(&network)) {
+        return Found::Elsewhere;
     }
-
-    fn remove(&mut self, node: Uuid) {
-        let Some((name, addresses)) = self.machines.remove(&node) else { return };
-        if self.names.get(&name) == Some(&node) {
-            self.names.remove(&name);
-        }
-        for address in addresses {
-            if self.owners.get(&address) == Some(&node) {
-                self.owners.remove(&address);
-            }
-        }
+    if network.prefix_len() < network.max_prefix_len() {
+        return Found::Here(Vec::new());
+    }
+    // Devices ask who their name server is.
+    let is_server = |range: &&IpNet| match range {
+        IpNet::V4(range) => network.addr() == names_ipv4(*range),
+        IpNet::V6(_) => false,
+    };
+    let address = ranges.iter().find(is_server).unwrap_or(&network).addr();
+    match map.resolve_address(address).zip(map.zones().first()) {
+        Some((name, zone)) => Found::Named(format!("{name}.{zone}")),
+        None => Found::Unknown,
     }
 }
 
@@ -160,6 +84,9 @@ fn reverse(name: &str) -> Option<IpNet> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_link::network_map::SharedMap;
+    use cvlan_proto::v1;
+    use uuid::Uuid;
 
     fn own(cvlan: &str) -> v1::Self_ {
         v1::Self_ {
@@ -177,19 +104,19 @@ mod tests {
         v1::Peer { node_id, name, ipv4: ipv4.into(), ..v1::Peer::default() }
     }
 
-    fn check(names: &Names, name: &str, wanted: Option<&[&str]>) {
+    fn check(names: &SharedMap, name: &str, wanted: Option<&[&str]>) {
         let wanted = match wanted {
             Some(all) => Found::Here(all.iter().map(|ip| ip.parse().unwrap()).collect()),
             None => Found::Unknown,
         };
-        assert_eq!(names.find(name), wanted, "{name}");
+        assert_eq!(find(&names.read(), name), wanted, "{name}");
     }
 
     #[test]
     fn names_are_those_of_the_hosts_file() {
-        let names = Names::default();
-        assert_eq!(names.find("db.office.internal"), Found::Elsewhere);
-        names.replace(Some(&own("office")), &[peer(2, "db", "10.9.0.2")]);
+        let names = SharedMap::default();
+        assert_eq!(find(&names.read(), "db.office.internal"), Found::Elsewhere);
+        names.apply_full(Some(&own("office")), &[peer(2, "db", "10.9.0.2")]);
         check(&names, "db.office.internal", Some(&["10.9.0.2"]));
         check(&names, "db.office.acme.internal", Some(&["10.9.0.2"]));
         check(&names, "gateway.office.internal", Some(&["10.9.0.1", "fd09::1"]));
@@ -197,14 +124,14 @@ mod tests {
         check(&names, "web.office.internal", None);
         check(&names, "a.db.office.internal", None);
         for name in ["db.backoffice.internal", "db.lab.internal", "internal", "example.com", ""] {
-            assert_eq!(names.find(name), Found::Elsewhere, "{name}");
+            assert_eq!(find(&names.read(), name), Found::Elsewhere, "{name}");
         }
     }
 
     #[test]
     fn addresses_lead_back_to_names() {
-        let names = Names::default();
-        names.replace(
+        let names = SharedMap::default();
+        names.apply_full(
             Some(&own("office")),
             &[v1::Peer { ipv6: "fd09::2".into(), ..peer(2, "db", "10.9.0.2") }],
         );
@@ -224,34 +151,34 @@ mod tests {
             ("1.2.0.9.10.in-addr.arpa", Found::Elsewhere),
             ("in-addr.arpa", Found::Elsewhere),
         ] {
-            assert_eq!(names.find(name), wanted, "{name}");
+            assert_eq!(find(&names.read(), name), wanted, "{name}");
         }
-        names.change(None, &[peer(2, "web", "10.9.0.3")], &[]);
-        assert_eq!(names.find("2.0.9.10.in-addr.arpa"), Found::Unknown);
-        assert_eq!(names.find("3.0.9.10.in-addr.arpa"), named("web"));
+        names.apply_delta(None, &[peer(2, "web", "10.9.0.3")], &[]);
+        assert_eq!(find(&names.read(), "2.0.9.10.in-addr.arpa"), Found::Unknown);
+        assert_eq!(find(&names.read(), "3.0.9.10.in-addr.arpa"), named("web"));
     }
 
     #[test]
     fn changes_move_names_between_machines() {
-        let names = Names::default();
-        names.replace(
+        let names = SharedMap::default();
+        names.apply_full(
             Some(&own("office")),
             &[peer(2, "db", "10.9.0.2"), peer(3, "web", "10.9.0.3")],
         );
-        names.change(None, &[peer(3, "db", "10.9.0.3"), peer(2, "old", "10.9.0.2")], &[]);
+        names.apply_delta(None, &[peer(3, "db", "10.9.0.3"), peer(2, "old", "10.9.0.2")], &[]);
         check(&names, "db.office.internal", Some(&["10.9.0.3"]));
         check(&names, "old.office.internal", Some(&["10.9.0.2"]));
         check(&names, "web.office.internal", None);
-        names.change(Some(&own("lab")), &[], &[Uuid::from_u128(2)]);
+        names.apply_delta(Some(&own("lab")), &[], &[Uuid::from_u128(2)]);
         check(&names, "db.lab.internal", Some(&["10.9.0.3"]));
         check(&names, "old.lab.internal", None);
-        assert_eq!(names.find("db.office.internal"), Found::Elsewhere);
+        assert_eq!(find(&names.read(), "db.office.internal"), Found::Elsewhere);
     }
 
     #[test]
     fn a_cvlan_may_have_the_name_of_its_tenant() {
-        let names = Names::default();
-        names.replace(Some(&own("acme")), &[peer(2, "db", "10.9.0.2")]);
+        let names = SharedMap::default();
+        names.apply_full(Some(&own("acme")), &[peer(2, "db", "10.9.0.2")]);
         check(&names, "db.acme.internal", Some(&["10.9.0.2"]));
         check(&names, "db.acme.acme.internal", Some(&["10.9.0.2"]));
     }

@@ -1,6 +1,7 @@
 //! What a gateway says to a DNS message. No I/O.
 
-use super::names::{Found, Names};
+use super::names::{Found, find};
+use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::MTU;
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::AnswerBuilder;
@@ -36,7 +37,7 @@ pub(super) enum Reply {
 }
 
 /// Answers queries about the names of a CVLAN.
-pub(super) fn reply(message: &[u8], names: &Names) -> Reply {
+pub(super) fn reply(message: &[u8], map: &SharedMap) -> Reply {
     let Ok(query) = Message::from_slice(message) else { return Reply::Nothing };
     if query.header().qr() {
         return Reply::Nothing;
@@ -56,7 +57,8 @@ pub(super) fn reply(message: &[u8], names: &Names) -> Reply {
     if question.qclass() != Class::IN {
         return Reply::Elsewhere;
     }
-    match names.find(&question.qname().to_string().to_ascii_lowercase()) {
+    let found = find(&map.read(), &question.qname().to_string().to_ascii_lowercase());
+    match found {
         Found::Elsewhere => Reply::Elsewhere,
         Found::Unknown => now(answer(query, Rcode::NXDOMAIN, &AnswerData::Nothing)),
         Found::Named(name) => {

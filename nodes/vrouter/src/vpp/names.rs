@@ -7,9 +7,10 @@
 //! So it takes no privilege, and nothing of VPP's operator. VPP's uplink has to be reachable from here.
 
 use super::Vpp;
-use crate::dns::{Names, Resolvers};
+use crate::dns::Resolvers;
 use crate::switch::CvlanSwitch;
 use cvlan_core::address::names_ipv4;
+use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Config, Hub, Patch, Peer, PublicKey, TunnelError};
 use hkdf::Hkdf;
 use ipnet::IpNet;
@@ -61,9 +62,9 @@ impl NameServer {
         Self { hub, switch, gateway, port, called: None }
     }
 
-    /// The names that it answers.
-    pub fn names(&self) -> &Names {
-        self.switch.names()
+    /// The source of its answers.
+    pub fn network_map(&self) -> &SharedMap {
+        self.switch.network_map()
     }
 
     /// The gateway has these addresses.

@@ -1,11 +1,12 @@
 //! Names for devices: queries to a gateway, with a resolver of the test's own for other names.
 
 use crate::devices::{Device, GATEWAY, free_port, loopback, public};
+use cvlan_link::network_map::SharedMap;
 use cvlan_proto::v1;
 use cvlan_testkit::{PATIENCE, until};
 use cvlan_tunnel::{Config, Hub, Peer, Switch, Verdict};
 use cvlan_vrouter::data_plane::VRouterPlane;
-use cvlan_vrouter::dns::{Names, Resolvers, Source};
+use cvlan_vrouter::dns::{Resolvers, Source};
 use cvlan_vrouter::gateway_plane::GatewayPlane;
 use cvlan_vrouter::software::Software;
 use cvlan_vrouter::switch::CvlanSwitch;
@@ -33,7 +34,7 @@ fn addresses() -> Vec<ipnet::IpNet> {
 }
 
 /// The CVLAN `office` of `acme`: the gateway and `db`.
-fn fill(names: &Names) {
+fn fill(map: &SharedMap) {
     let own = v1::Self_ {
         node_id: uuid::Uuid::from_u128(1).to_string(),
         name: "gateway".into(),
@@ -49,7 +50,7 @@ fn fill(names: &Names) {
         ipv6: "fd09::2".into(),
         ..v1::Peer::default()
     };
-    names.replace(Some(&own), &[db]);
+    map.apply_full(Some(&own), &[db]);
 }
 
 pub fn builder() -> MessageBuilder<Buffer> {
@@ -100,7 +101,7 @@ fn found(message: &Message<[u8]>) -> Vec<IpAddr> {
 fn switch() -> CvlanSwitch {
     let switch = CvlanSwitch::default();
     switch.configure(&Config { addresses: addresses(), peers: Vec::new() });
-    fill(switch.names());
+    fill(switch.network_map());
     switch
 }
 
@@ -229,7 +230,7 @@ async fn stage() -> (impl GatewayPlane, Device, UdpSocket) {
         endpoints: Vec::new(),
     };
     hub.configure(&Config { addresses: addresses(), peers: vec![peer] }).await.unwrap();
-    fill(hub.names().unwrap());
+    fill(hub.network_map());
     let mut device = Device::new([2; 32], "10.9.0.9", public(key), loopback(port)).await;
     device.answered(GATEWAY).await;
     (hub, device, resolver)

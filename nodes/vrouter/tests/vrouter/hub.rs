@@ -206,7 +206,7 @@ async fn each_device_has_its_own_way_into_the_internet() {
     let hub = gateway(KEY, port, phones.into_iter().chain(exits).collect()).await;
     let internet = ["0.0.0.0/0"];
     let told = [uses_exit(2, 4), uses_exit(3, 5), leads_to(4, &internet), leads_to(5, &internet)];
-    hub.exits().unwrap().replace(&told);
+    hub.network_map().apply_full(None, &told);
     let at = loopback(port);
     let mut a = Device::new([2; 32], "10.9.0.2", public(KEY), at).await;
     let mut b = Device::new([3; 32], "10.9.0.3", public(KEY), at).await;

@@ -2,7 +2,7 @@
 
 use crate::devices::{self, destination, public};
 use crate::process::{self, leads_to, uses_exit};
-use cvlan_client::cvland::AccessTable;
+use cvlan_dataplane::access::AccessTable;
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Patch, Peer, PrefixAction, Switch, Verdict};
 use cvlan_vrouter::switch::CvlanSwitch;
@@ -215,7 +215,7 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
 
     let exits = [leads_to(3, &["0.0.0.0/0", "::/0"]), leads_to(4, &["0.0.0.0/0", "10.0.0.0/8"])];
     let phone = |exit| v1::Peer { ipv6: "fd09::2".into(), ..uses_exit(2, exit) };
-    switch.exits().replace(&[&exits[..], &[phone(3)]].concat());
+    switch.network_map().apply_full(None, &[&exits[..], &[phone(3)]].concat());
     for to in ["8.8.8.8", "203.0.113.9"] {
         check("10.9.0.2", to, Some(3));
         check("10.9.0.4", to, None);
@@ -224,15 +224,15 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
     for to in ["10.9.0.3", "10.9.0.77", "192.168.1.1", "169.254.169.254", "10.9.0.1"] {
         check("10.9.0.2", to, None);
     }
-    switch.exits().change(&[phone(4)], &[]);
+    switch.network_map().apply_delta(None, &[phone(4)], &[]);
     check("10.9.0.2", "8.8.8.8", Some(4));
     check("fd09::2", "2606:4700::1111", None);
     // The exit is deleted.
-    switch.exits().change(&[], &[uuid::Uuid::from_bytes([4; 16])]);
+    switch.network_map().apply_delta(None, &[], &[uuid::Uuid::from_bytes([4; 16])]);
     check("10.9.0.2", "8.8.8.8", None);
-    assert!(switch.exits().are_used());
-    switch.exits().change(&[process::peer(2)], &[]);
-    assert!(!switch.exits().are_used());
+    assert!(switch.network_map().read().has_exit_users());
+    switch.network_map().apply_delta(None, &[process::peer(2)], &[]);
+    assert!(!switch.network_map().read().has_exit_users());
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_prefix_without_a_router_goes_neither_to_a_wider_route_nor_to_an_exit() {
     let networks = vec!["192.168.0.0/16".parse().unwrap()];
     let upserts = vec![Peer { networks, ..peer(3, &["10.9.0.3"]) }];
     switch.patch(&Patch { upserts, ..Patch::default() });
-    switch.exits().replace(&[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
+    switch.network_map().apply_full(None, &[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
     let prefixes = ["192.168.0.0/16", "192.168.5.0/24", "203.0.113.0/24"];
     switch.prefixes_set(
         prefixes.iter().map(|it| (it.parse().unwrap(), PrefixAction::Route)).collect(),
@@ -260,7 +260,7 @@ fn access_rules_hold_back_packets_between_peers() {
     let networks = vec!["192.168.1.0/24".parse().unwrap()];
     let router = Peer { public_key: public([3; 32]), networks, ..peer(3, &["10.9.0.3"]) };
     switch.patch(&Patch { upserts: vec![router], ..Patch::default() });
-    switch.exits().replace(&[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
+    switch.network_map().apply_full(None, &[leads_to(3, &["0.0.0.0/0"]), uses_exit(2, 3)]);
     let end = |label: &[u8]| {
         Some(v1::AccessEnd { any_of: vec![label.to_vec()], ..v1::AccessEnd::default() })
     };
@@ -273,9 +273,10 @@ fn access_rules_hold_back_packets_between_peers() {
     };
     let access = Some(v1::AccessRules { rules: vec![rule], ..v1::AccessRules::default() });
     let own = v1::Self_ { access, ..v1::Self_::default() };
-    let logs = v1::Peer { labels: Some(vec![3; 8]), ..process::peer(3) };
-    let mut table = AccessTable::of_gateway();
-    table.whole(Some(&own), &[process::peer(2), logs]);
+    let logs = v1::Peer { labels: Some(vec![3; 8]), ..leads_to(3, &["0.0.0.0/0"]) };
+    let map = switch.network_map();
+    let mut table = AccessTable::of_gateway(map.clone());
+    table.invalidate(&map.apply_delta(Some(&own), &[logs], &[]));
     table.update_filter(|filter| switch.filter_set(filter));
 
     let exit = || Verdict::ForwardTo(public([3; 32]));
@@ -305,7 +306,7 @@ fn access_rules_hold_back_packets_between_peers() {
     }
     // The gateway itself answers all machines.
     answer(&switch, &ping("10.9.0.3", "10.9.0.1"));
-    table.whole(None, &[]);
+    table.invalidate(&map.apply_delta(Some(&v1::Self_::default()), &[], &[]));
     table.update_filter(|filter| switch.filter_set(filter));
     assert_eq!(switch.pass(&udp("10.9.0.3", "10.9.0.2")), Verdict::Forward);
 }

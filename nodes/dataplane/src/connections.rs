@@ -2,7 +2,7 @@
 //!
 //! A start empties the file, so a crash never brings back an old table.
 
-use super::files::replace;
+use crate::files::replace;
 use cvlan_system::tcp_sockets::tcp_connections;
 use cvlan_tunnel::{FilterMemory, SAVED_TABLE_BYTES_MAX, uptime_ms};
 use std::fs::{File, OpenOptions};
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub(super) const CONNECTIONS: &str = "connections.bin";
+/// The name of the file in the state directory.
+pub const CONNECTIONS: &str = "connections.bin";
 /// The first ephemeral port of most systems.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
@@ -55,7 +56,7 @@ impl ConnectionFile {
 
     /// Takes the untracked connections of `addresses` from the kernel, as after a crash or an upgrade from an older version.
     /// Mid-stream pickup alone would end an allowed connection whose reverse direction is denied.
-    pub(super) fn adopt_sockets(&self, addresses: &[IpAddr]) {
+    pub fn adopt_sockets(&self, addresses: &[IpAddr]) {
         if addresses.is_empty() {
             return;
         }
@@ -87,7 +88,7 @@ impl ConnectionFile {
     }
 
     /// Forgets all connections, as when the machine leaves its CVLAN.
-    pub(super) fn clear(&self) {
+    pub fn clear(&self) {
         self.memory.clear_table();
     }
 }

@@ -1,21 +1,20 @@
-//! Whom the access rules are about: this machine and the others, as a controller tells them. Gateways use it, too.
+//! The packet filter, derived from the network map.
 
 use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::Access;
-use cvlan_link::local;
+use cvlan_link::network_map::{MapDiff, MapPeer, SharedMap};
 use cvlan_proto::{Message as _, v1};
-use cvlan_tunnel::{Dropped, Filter, FilterMember, FilterMemory, RuleCount};
+use cvlan_tunnel::{Filter, FilterMember, FilterMemory};
 use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use uuid::Uuid;
 
 /// Makes a [`Filter`] for the tunnel.
 #[derive(Default)]
 pub struct AccessTable {
-    input: AccessInput,
+    map: SharedMap,
     memory: Arc<FilterMemory>,
     /// The tunnel has had a filter. It needs one also without rules, for connection tracking.
     has_filter: bool,
@@ -28,64 +27,36 @@ pub struct AccessTable {
     ends_ms: Option<u64>,
 }
 
-/// What a controller says about them.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct AccessInput {
-    own: FilterMember,
-    /// `None` while the tenant has none of its own.
-    rules: Option<v1::AccessRules>,
-    others: BTreeMap<NodeId, FilterMember>,
-}
-
 impl AccessTable {
     /// For a gateway: its filter judges the packets that it passes on.
-    pub fn of_gateway() -> Self {
-        Self { is_gateway: true, ..Self::default() }
+    pub fn of_gateway(map: SharedMap) -> Self {
+        Self { map, is_gateway: true, ..Self::default() }
+    }
+
+    /// The map that its filters are derived from. Pass each update of it to [`Self::invalidate`].
+    pub fn network_map(&self) -> &SharedMap {
+        &self.map
     }
 
     /// Sets the addresses of this machine's network interfaces. An exit node must not treat them as the internet.
-    pub(super) fn set_host_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
-        let has_subnets = self.input.rules.as_ref().is_some_and(|rules| rules.subnets.is_some());
+    pub fn set_host_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
+        let map = self.map.read();
+        let has_subnets = rules_of(map.own()).is_some_and(|rules| rules.subnets.is_some());
         self.is_new |= has_subnets && addresses != self.host_addresses;
         self.host_addresses = addresses;
     }
 
-    /// Forgets what it was told before. True if packets are to be judged anew.
-    pub fn whole(&mut self, own: Option<&v1::Self_>, peers: &[v1::Peer]) -> bool {
-        let (before, was_new) = (std::mem::take(&mut self.input), self.is_new);
-        self.patch(own, peers, &[]);
-        let has_rules = before.rules.is_some() || self.input.rules.is_some();
-        let changes = has_rules && before != self.input;
-        self.is_new = was_new || changes;
-        changes
-    }
-
-    /// Takes new and changed peers, and `own` if it has changed. True if packets are to be judged anew.
-    pub fn patch(
-        &mut self,
-        own: Option<&v1::Self_>,
-        upserts: &[v1::Peer],
-        removed: &[Uuid],
-    ) -> bool {
-        let input = &mut self.input;
-        let (had_rules, mut changes) = (input.rules.is_some(), false);
-        if let Some(own) = own {
-            let rules = own.access.clone();
-            let own = own_member(own);
-            changes = input.own != own || input.rules != rules;
-            (input.own, input.rules) = (own, rules);
+    /// Marks the filter as stale if this update of the map affects it. Returns true in that case.
+    pub fn invalidate(&mut self, diff: &MapDiff) -> bool {
+        let had_rules =
+            diff.own.as_ref().is_some_and(|own| rules_of(own.before.as_deref()).is_some());
+        if !had_rules && rules_of(self.map.read().own()).is_none() {
+            return false;
         }
-        for id in removed {
-            changes |= input.others.remove(&NodeId(*id)).is_some();
-        }
-        for peer in upserts {
-            let member = member(peer);
-            let known = input.others.insert(member.node, member.clone());
-            changes |= known != Some(member);
-        }
-        changes &= had_rules || input.rules.is_some();
-        self.is_new |= changes;
-        changes
+        let is_stale = diff.own.iter().any(|own| own.changes(|own| (own_member(own), &own.access)))
+            || diff.peers.iter().any(|peer| peer.changes(member));
+        self.is_new |= is_stale;
+        is_stale
     }
 
     /// Gives the tunnel another filter, if that changes anything. Returns after how long to
@@ -95,11 +66,7 @@ impl AccessTable {
         let now_ms = since.unwrap_or_default().as_millis() as u64;
         self.is_new |= !std::mem::replace(&mut self.has_filter, true);
         if std::mem::take(&mut self.is_new) || self.ends_ms.is_some_and(|end_ms| end_ms <= now_ms) {
-            let rules = self.input.rules.iter().flat_map(|sent| {
-                sent.subnets.as_ref().map_or(&sent.rules, |subnets| &subnets.rules)
-            });
-            let ends = rules.map(|rule| rule.until_ms);
-            self.ends_ms = ends.filter(|end_ms| *end_ms > now_ms).min();
+            self.ends_ms = self.next_expiry_ms(now_ms);
             filter_set(Some(self.filter(now_ms)));
         }
         let after_ms = self.ends_ms.map(|end_ms| end_ms.saturating_sub(now_ms));
@@ -111,36 +78,50 @@ impl AccessTable {
         self.memory.clone()
     }
 
+    fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
+        let map = self.map.read();
+        let sent = rules_of(map.own())?;
+        let rules = sent.subnets.as_ref().map_or(&sent.rules, |subnets| &subnets.rules);
+        rules.iter().map(|rule| rule.until_ms).filter(|end_ms| *end_ms > now_ms).min()
+    }
+
     fn filter(&self, now_ms: u64) -> Arc<Filter> {
-        let AccessInput { own, rules, others } = &self.input;
-        let memory = self.memory();
-        let Some(rules) = rules else { return Arc::new(Filter::without_rules(memory)) };
+        let (map, memory) = (self.map.read(), self.memory());
+        let Some(rules) = rules_of(map.own()) else {
+            return Arc::new(Filter::without_rules(memory));
+        };
         let access = Access::from_rules(rules, &self.host_addresses, now_ms);
-        let own = (!self.is_gateway).then_some(own);
-        Arc::new(Filter::new(access, own, others.values(), memory))
+        let own = map.own().filter(|_| !self.is_gateway).map(own_member);
+        let peers: Vec<FilterMember> = map.peers().map(member).collect();
+        Arc::new(Filter::new(access, own.as_ref(), &peers, memory))
     }
 
     /// For the next start; empty while there are no rules.
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
-        let AccessInput { own, rules, others } = &self.input;
-        let Some(rules) = rules.clone() else { return Vec::new() };
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let map = self.map.read();
+        let Some(own) = map.own().filter(|own| own.access.is_some()) else { return Vec::new() };
         let own = v1::Self_ {
-            node_id: own.node.text(),
-            addresses: own.addresses.iter().map(|ip| IpNet::from(*ip).to_string()).collect(),
-            access: Some(rules),
+            node_id: own.node_id.clone(),
+            addresses: own.addresses.clone(),
+            access: own.access.clone(),
             ..v1::Self_::default()
         };
-        let peers = others.values().map(peer).collect();
+        let peers = map.peers().map(saved_peer).collect();
         v1::Map { self_: Some(own), peers, ..v1::Map::default() }.encode_to_vec()
     }
 
-    /// `None` if the bytes are damaged.
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    /// `None` if the bytes are damaged. Its map has only the fields that the filter reads: no names and no routes.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let map = v1::Map::decode(bytes).ok()?;
         let mut table = Self::default();
-        table.whole(map.self_.as_ref(), &map.peers);
+        let diff = table.map.apply_full(map.self_.as_ref(), &map.peers);
+        table.invalidate(&diff);
         Some(table)
     }
+}
+
+fn rules_of(own: Option<&v1::Self_>) -> Option<&v1::AccessRules> {
+    own?.access.as_ref()
 }
 
 fn own_member(own: &v1::Self_) -> FilterMember {
@@ -153,51 +134,52 @@ fn own_member(own: &v1::Self_) -> FilterMember {
     }
 }
 
-fn member(peer: &v1::Peer) -> FilterMember {
+fn member(peer: &MapPeer) -> FilterMember {
     FilterMember {
-        node: NodeId::of(&peer.node_id),
-        public_key: peer.wg_public_key.as_slice().try_into().unwrap_or_default(),
-        addresses: [&peer.ipv4, &peer.ipv6].iter().filter_map(|text| text.parse().ok()).collect(),
-        labels: peer.labels.clone().unwrap_or_default(),
+        node: NodeId(peer.id),
+        public_key: peer.public_key,
+        addresses: peer.addresses.clone(),
+        labels: peer.labels.clone(),
     }
 }
 
 /// What [`member`] reads.
-fn peer(member: &FilterMember) -> v1::Peer {
+fn saved_peer(peer: &MapPeer) -> v1::Peer {
     let address = |is_ipv4: bool| {
-        let of_family = member.addresses.iter().find(|ip| ip.is_ipv4() == is_ipv4);
+        let of_family = peer.addresses.iter().find(|ip| ip.is_ipv4() == is_ipv4);
         of_family.map(ToString::to_string).unwrap_or_default()
     };
     v1::Peer {
-        node_id: member.node.text(),
-        wg_public_key: member.public_key.to_vec(),
+        node_id: peer.id.to_string(),
+        wg_public_key: peer.public_key.to_vec(),
         ipv4: address(true),
         ipv6: address(false),
-        labels: Some(member.labels.clone()),
+        labels: Some(peer.labels.clone()),
         ..v1::Peer::default()
     }
-}
-
-/// As tools are told of it.
-pub fn dropped(dropped: &Dropped) -> local::Dropped {
-    local::Dropped {
-        from: dropped.from.to_string(),
-        to: dropped.to.to_string(),
-        port: dropped.port.to_string(),
-        rule: dropped.rule.as_deref().map(str::to_owned),
-        packets: dropped.packets,
-        seconds: dropped.quiet_ms / 1_000,
-    }
-}
-
-/// The same for a rule.
-pub(super) fn rule_count(rule: &RuleCount) -> local::RuleCount {
-    local::RuleCount { name: rule.name.to_string(), opened: rule.opened, dropped: rule.dropped }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use uuid::Uuid;
+
+    impl AccessTable {
+        fn whole(&mut self, own: Option<&v1::Self_>, peers: &[v1::Peer]) -> bool {
+            let diff = self.map.apply_full(own, peers);
+            self.invalidate(&diff)
+        }
+
+        fn patch(
+            &mut self,
+            own: Option<&v1::Self_>,
+            upserts: &[v1::Peer],
+            removed: &[Uuid],
+        ) -> bool {
+            let diff = self.map.apply_delta(own, upserts, removed);
+            self.invalidate(&diff)
+        }
+    }
 
     #[test]
     fn packets_are_judged_anew_where_rules_or_machines_change() {
@@ -252,7 +234,7 @@ mod tests {
         }
         let mut again = AccessTable::from_bytes(&table.to_bytes()).unwrap();
         assert_eq!(told(&mut again).0, Some(true));
-        assert_eq!(again.input, table.input);
+        assert_eq!(*again.map.read(), *table.map.read());
         assert!(!again.whole(Some(&own(Some(&rules))), &[named(2, Some(&[7; 8]))]));
         assert_eq!(told(&mut again).0, None);
         assert!(again.whole(None, &[]));

@@ -1,0 +1,121 @@
+//! The files of a data daemon: 0600, and replaced atomically. `wg.key` is as `wg genkey` makes it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use x25519_dalek::StaticSecret;
+
+/// The file with the WireGuard private key.
+pub const KEY: &str = "wg.key";
+
+/// What can go wrong with the files.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// The file system.
+    #[error("{path}: {source}")]
+    Io {
+        /// Which file.
+        path: String,
+        /// What the kernel said.
+        source: io::Error,
+    },
+    /// No key in it.
+    #[error(
+        "{0} is not a WireGuard private key (44 characters of base64); restore it, or remove it and enrol anew"
+    )]
+    Key(String),
+    /// No configuration in it.
+    #[error("{path} is damaged: {what}; cvlan-ctrl brings it again")]
+    Config {
+        /// Which file.
+        path: String,
+        /// What is wrong.
+        what: String,
+    },
+    /// No randomness for a key.
+    #[error("no randomness: {0}")]
+    Random(String),
+}
+
+impl FileError {
+    /// Stable name of the kind of error.
+    pub fn code(&self) -> &'static str {
+        match self {
+            FileError::Io { .. } => "file_io",
+            FileError::Key(_) => "key_damaged",
+            FileError::Config { .. } => "config_damaged",
+            FileError::Random(_) => "no_randomness",
+        }
+    }
+}
+
+/// The WireGuard key of `folder`, made at the first call.
+pub fn key_load(folder: &Path) -> Result<StaticSecret, FileError> {
+    let path = folder.join(KEY);
+    if let Some(text) = read(&path)? {
+        let bytes =
+            BASE64.decode(text.trim()).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+        return bytes
+            .map(StaticSecret::from)
+            .ok_or_else(|| FileError::Key(path.display().to_string()));
+    }
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|error| FileError::Random(error.to_string()))?;
+    replace(&path, format!("{}\n", BASE64.encode(bytes)).as_bytes())?;
+    Ok(StaticSecret::from(bytes))
+}
+
+/// Returns `None` if the file does not exist.
+pub fn read(path: &Path) -> Result<Option<String>, FileError> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(FileError::Io { path: path.display().to_string(), source }),
+    }
+}
+
+/// After it, the old bytes or the new ones, whatever happens: new file, fsync, rename, fsync of the
+/// folder.
+pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let new = path.with_extension("new");
+    let write = || {
+        let mut file =
+            OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&new)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&new, path)?;
+        folder_sync(path)
+    };
+    write().map_err(|source| FileError::Io { path: path.display().to_string(), source })
+}
+
+/// Makes the directory entry of `path` durable.
+pub fn folder_sync(path: &Path) -> io::Result<()> {
+    match path.parent() {
+        Some(folder) => File::open(folder)?.sync_all(),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_key_is_made_once_and_private() {
+        let folder = tempfile::tempdir().unwrap();
+        let key = key_load(folder.path()).unwrap().to_bytes();
+        assert_eq!(key_load(folder.path()).unwrap().to_bytes(), key);
+        let path = folder.path().join(KEY);
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_to_string(&path).unwrap().len(), 45);
+        for text in ["", "x", "AAAA"] {
+            fs::write(&path, text).unwrap();
+            assert_eq!(key_load(folder.path()).err().unwrap().code(), "key_damaged", "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The counters of a tunnel and its filter, converted for the local socket.
+
+use cvlan_link::local::{self, ConnectionCounts, DropCounter};
+use cvlan_tunnel::{DropReason, Dropped, FilterReport, RuleCount};
+
+/// A tunnel's drop counters, as the local socket carries them.
+pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
+    let counter = |&(reason, packets): &(DropReason, u64)| DropCounter {
+        reason: reason.code().to_owned(),
+        packets,
+        meaning: reason.meaning().to_owned(),
+    };
+    drops.iter().map(counter).collect()
+}
+
+/// The size of a connection table, as the local socket carries it.
+pub fn connection_counts(report: &FilterReport) -> ConnectionCounts {
+    ConnectionCounts { tracked: report.tracked, evicted: report.evicted }
+}
+
+/// As tools are told of it.
+pub fn dropped(dropped: &Dropped) -> local::Dropped {
+    local::Dropped {
+        from: dropped.from.to_string(),
+        to: dropped.to.to_string(),
+        port: dropped.port.to_string(),
+        rule: dropped.rule.as_deref().map(str::to_owned),
+        packets: dropped.packets,
+        seconds: dropped.quiet_ms / 1_000,
+    }
+}
+
+/// The same for a rule.
+pub fn rule_count(rule: &RuleCount) -> local::RuleCount {
+    local::RuleCount { name: rule.name.to_string(), opened: rule.opened, dropped: rule.dropped }
+}
