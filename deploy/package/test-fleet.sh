@@ -113,7 +113,7 @@ new=9${old:1}
 build_package good raise_version
 build_package no-ctrl replace_program cvlan-ctrl 'exit 1'
 
-is_connected="cvlan-ctrl status -o json | grep '\"connected\": true'"
+is_connected="cvlan-ctrl status -o json | grep -q '\"connected\": true'"
 await_phase() { until_on "$1" "grep -q '^$2' /var/lib/cvlan-update/trial"; }
 start_update() { on "$1" "cvlancli update /shared/$2.deb" >"$work/$1.out" 2>&1 || true; }
 power_cycle() { container_crash "$1"; container_start "$1"; }
