@@ -100,6 +100,7 @@ mod tests {
     use crate::member::MemberCommand;
     use crate::node::NodeCommand;
     use crate::presence::PresenceCommand;
+    use crate::rollout::RolloutCommand;
     use crate::route::RouteCommand;
     use crate::rules::Rules;
     use crate::site::SiteCommand;
@@ -218,6 +219,13 @@ mod tests {
                 life_ms: 60_000,
             }),
             Command::ApiKey(ApiKeyCommand::Delete { tenant, id: ApiKeyId::default() }),
+            Command::Rollout(RolloutCommand::Create {
+                tenant,
+                id: Default::default(),
+                nodes: vec![],
+                request: Default::default(),
+            }),
+            Command::Rollout(RolloutCommand::Cancel { tenant, id: Default::default() }),
             Command::System(SystemCommand::CaReplace(Default::default())),
             Command::System(SystemCommand::CaRetire { force: false }),
             Command::System(SystemCommand::KeyReplace(Default::default())),
@@ -344,7 +352,7 @@ mod tests {
         assert_eq!(places.iter().map(String::as_str).collect::<Vec<_>>(), PLACES);
     }
 
-    const PLACES: [&str; 58] = [
+    const PLACES: [&str; 60] = [
         "0.0 system.bootstrap",
         "0.1 system.advertise",
         "0.2 system.fact",
@@ -370,6 +378,8 @@ mod tests {
         "13.0 api_key.create",
         "13.1 api_key.delete",
         "13.2 api_key.report_use",
+        "15.0 rollout.create",
+        "15.1 rollout.cancel",
         "2.0 cvlan.create",
         "2.1 cvlan.update",
         "2.2 cvlan.delete",

@@ -75,6 +75,8 @@ uuid_id! {
     SiteId,
     /// What a script proves itself by.
     ApiKeyId,
+    /// A staged update of a tenant's machines.
+    RolloutId,
     /// A command, chosen at random at the door: a retry is the same command.
     CommandId,
 }
@@ -137,6 +139,8 @@ pub enum Key {
     ApiKey(TenantId, ApiKeyId),
     /// The access rules of a tenant.
     Policy(TenantId),
+    /// A rollout of a tenant.
+    Rollout(TenantId, RolloutId),
 }
 
 impl Key {
@@ -156,6 +160,7 @@ impl Key {
             Self::Site(..) => "site",
             Self::ApiKey(..) => "api_key",
             Self::Policy(_) => "policy",
+            Self::Rollout(..) => "rollout",
         }
     }
 
@@ -174,6 +179,7 @@ impl Key {
             Self::Route(_, id) => id.0,
             Self::Site(_, id) => id.0,
             Self::ApiKey(_, id) => id.0,
+            Self::Rollout(_, id) => id.0,
         }
     }
 
@@ -190,6 +196,7 @@ impl Key {
             | Self::Gateway(tenant, _)
             | Self::Route(tenant, _)
             | Self::Site(tenant, _)
+            | Self::Rollout(tenant, _)
             | Self::ApiKey(tenant, _) => *tenant,
             Self::Member(_) | Self::Vrouter(_) => TenantId::default(),
         }

@@ -62,6 +62,7 @@ pub mod rejection;
 pub mod relay;
 mod rng;
 mod role;
+mod rollout_record;
 pub mod rules;
 mod saved_row;
 pub mod seal;

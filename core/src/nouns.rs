@@ -25,6 +25,8 @@ mod on_vpp;
 pub mod policy;
 pub mod presence;
 mod registration;
+pub mod rollout;
+mod rollout_plan;
 pub mod route;
 mod route_change;
 mod route_choice;
@@ -39,7 +41,7 @@ pub mod user;
 pub mod vrouter;
 
 use crate::event::{
-    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, HEALTH_LEVEL, Stamp, tenant_of,
+    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, HEALTH_LEVEL, LEVEL_8, Stamp, tenant_of,
 };
 use crate::forward_policy::TrustedSender;
 use crate::id::{CvlanId, Key, TenantId};
@@ -219,4 +221,6 @@ nouns! {
     ApiKey: api_key::ApiKeyCommand from HEALTH_LEVEL,
     /// Access rules.
     Policy: policy::PolicyCommand from HEALTH_LEVEL,
+    /// Rollouts.
+    Rollout: rollout::RolloutCommand from LEVEL_8,
 }

@@ -33,6 +33,7 @@ use crate::idempotency::UsedKeys;
 use crate::name::DOMAIN;
 use crate::node_details::NodeDetails;
 use crate::policy::rule::Policy;
+use crate::rollout_record::Rollout;
 use crate::shared_index::SharedIndex;
 use crate::site_record::Site;
 use cvlan_proto::v1::Sealed;
@@ -122,6 +123,8 @@ pub struct TenantState {
     pub sites: OrdMap<SiteId, Arc<Site>>,
     /// The access rules; `None` = those that every tenant begins with.
     pub policy: Option<Arc<Policy>>,
+    /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
+    pub rollouts: Vec<Arc<Rollout>>,
 }
 
 impl TenantState {
@@ -146,6 +149,7 @@ impl TenantState {
             route_machines: OrdMap::new(),
             sites: OrdMap::new(),
             policy: None,
+            rollouts: Vec::new(),
         }
     }
 }
@@ -237,6 +241,7 @@ impl State {
             Key::Route(_, id) => tenant?.routes.get(id).map(|route| route.revision),
             Key::Site(_, id) => tenant?.sites.get(id).map(|site| site.revision),
             Key::ApiKey(_, id) => self.api_keys.get(*id).map(|key| key.revision),
+            Key::Rollout(_, id) => tenant?.rollout(*id).map(|rollout| rollout.revision),
             Key::Policy(_) => tenant.map(|tenant| tenant.policy().revision),
         }
     }

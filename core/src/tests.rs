@@ -137,7 +137,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
     }
 }
 
-const ALL_EVENTS: [&str; 52] = [
+const ALL_EVENTS: [&str; 55] = [
     "advertisementChanged",
     "apiKeyCreated",
     "apiKeyDeleted",
@@ -168,6 +168,9 @@ const ALL_EVENTS: [&str; 52] = [
     "presenceChanged",
     "presenceDevicesHeard",
     "presenceFaultsChanged",
+    "rolloutCreated",
+    "rolloutFinished",
+    "rolloutProgressed",
     "routeCreated",
     "routeDeleted",
     "routeUpdated",

@@ -79,6 +79,7 @@ macro_rules! tables {
                 | Key::Vrouter(_)
                 | Key::Gateway(..)
                 | Key::Site(..)
+                | Key::Rollout(..)
                 | Key::Policy(_) => Ok(()),
             }
         }

@@ -70,6 +70,8 @@ mod proof;
 mod qr;
 mod refusal;
 mod revocation;
+mod rollout;
+mod rollout_progress;
 mod route;
 mod similar_name;
 mod site;
@@ -149,6 +151,9 @@ enum Command {
     /// Manage nodes, the machines and devices in a CVLAN
     #[command(subcommand)]
     Node(node::Verb),
+    /// Watch and cancel rollouts, the staged updates that `node upgrade` starts
+    #[command(subcommand)]
+    Rollout(rollout::Verb),
     /// Manage registration tokens, which admit machines
     #[command(subcommand)]
     Token(token::Verb),
@@ -254,6 +259,7 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Tenant(verb) => verb.run(global).await,
         Command::Cvlan(verb) => verb.run(global).await,
         Command::Node(verb) => verb.run(global).await,
+        Command::Rollout(verb) => verb.run(global).await,
         Command::Token(verb) => verb.run(global).await,
         Command::User(verb) => verb.run(global).await,
         Command::ApiKey(verb) => verb.run(global).await,

@@ -189,7 +189,9 @@ Examples:
 
 Machines that were installed from a package fetch the new one from their controller. The version \
 stays if the machine is connected for 10 seconds and reaches its peers; otherwise the old one \
-comes back. After two failures no further machine is asked.")]
+comes back. After two failures no further machine is asked.
+
+The controller runs the rollout, so it continues after Ctrl-C. See `cvlanctl rollout --help`.")]
     Upgrade(Upgrade),
     /// Delete nodes: their connections end and the other nodes forget them
     #[command(after_help = "\
@@ -267,7 +269,7 @@ impl Verb {
             }
             Self::Import(import) => return import.run(client, global, &home).await,
             Self::Config(reissue) => return reissue.run(client, global, &home).await,
-            Self::Upgrade(upgrade) => return upgrade.run(client, &home).await,
+            Self::Upgrade(upgrade) => return upgrade.run(client, global, &home).await,
             Self::Delete(nodes) => return delete(client, &home, nodes).await,
             Self::Create {
                 name,

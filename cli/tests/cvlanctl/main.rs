@@ -16,6 +16,7 @@ mod policy_file;
 mod policy_import;
 mod proof;
 mod restart;
+mod rollout;
 mod route;
 mod session;
 mod support_bundle;

@@ -126,6 +126,12 @@ fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<Strin
             format!("{} does not run cvlan-ctrl, so it has no version to upgrade", node.name);
         return Err(Rejection::conflict("node_without_agent", detail));
     }
+    version_check(version)?;
+    level_needed(ctx.level, HEALTH_LEVEL)?;
+    Ok(Some(version.to_owned()))
+}
+
+pub(super) fn version_check(version: &str) -> Result<(), Rejection> {
     let is_known = |c: char| c.is_ascii_alphanumeric() || "+-.~".contains(c);
     if version.len() > VERSION_MAX || !version.chars().all(is_known) {
         let detail = format!(
@@ -133,8 +139,7 @@ fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<Strin
         );
         return Err(Rejection::invalid("version_invalid", detail));
     }
-    level_needed(ctx.level, HEALTH_LEVEL)?;
-    Ok(Some(version.to_owned()))
+    Ok(())
 }
 
 /// Whether peers are to reach the node through the gateway, if that is new. A machine knows all of its

@@ -8,6 +8,7 @@ mod cluster;
 mod names;
 mod network;
 mod parts;
+mod rollout;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +51,7 @@ fn render_body(body: &Body) -> Option<Rendered> {
         Body::Gateway(e) => network::gateway(e.kind.as_ref()?),
         Body::Route(e) => network::route(e.kind.as_ref()?),
         Body::Site(e) => network::site(e.kind.as_ref()?),
+        Body::Rollout(e) => rollout::rollout(e.kind.as_ref()?),
     })
 }
 

@@ -73,6 +73,10 @@ fn a_sentence_has_the_names_from_before_its_event() {
             json!({"policy": {"changed": {"trialEnd": "taken_back", "added": (["a", "b", "c", "d", "e", "f"].map(rule))}}}),
             "access rules rolled back: 6 added",
         ),
+        (
+            json!({"rollout": {"progressed": {"rolloutId": "33334444-0000", "nodes": [{"nodeId": nas, "state": "updated"}]}}}),
+            "rollout 33334444: nas updated",
+        ),
         (json!({"policy": {"changed": {"trialEnd": "kept"}}}), "access rules confirmed"),
         (
             json!({"member": {"admitted": {"memberId": "7", "name": "m2"}}}),

@@ -4,6 +4,7 @@
 use crate::http::exposition::header;
 use cvlan_core::State;
 use cvlan_core::gateway::Gateway;
+use cvlan_core::rollout::RolloutState;
 use cvlan_core::state::TenantState;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -32,6 +33,23 @@ fn gateways(out: &mut String, state: &State) {
     }
 }
 
+fn rollouts(out: &mut String, state: &State) {
+    let newest = state.tenants.values().filter_map(|t| Some((&t.record.slug, t.rollouts.last()?)));
+    let mut newest = newest.peekable();
+    if newest.peek().is_some() {
+        header(out, "cvlan_rollout_state", "1 for the state of the newest rollout.", "gauge");
+    }
+    for (tenant, rollout) in newest {
+        for state in RolloutState::ALL {
+            let (name, value) = (state.as_str(), u8::from(rollout.state == *state));
+            let _ = writeln!(
+                out,
+                "cvlan_rollout_state{{tenant=\"{tenant}\",state=\"{name}\"}} {value}"
+            );
+        }
+    }
+}
+
 /// Writes them.
 pub(super) fn health(out: &mut String, state: &State) {
     let help =
@@ -42,6 +60,7 @@ pub(super) fn health(out: &mut String, state: &State) {
         let _ = writeln!(out, "cvlan_machines{{state=\"{machines}\"}} {count}");
     }
     gateways(out, state);
+    rollouts(out, state);
     let mut tenants = state.tenants.values().filter(|home| !home.routes.is_empty()).peekable();
     if tenants.peek().is_some() {
         let help = "Networks with routes of which none leads there.";

@@ -7,8 +7,8 @@ use crate::http::peer::certificates;
 use crate::process::config::Options;
 use crate::security::ca::Live;
 use crate::service::{
-    App, acme, api_key, archive, backup, ca, disk, partition, policy, presence, sinks, step_ca,
-    takeover, token, warnings,
+    App, acme, api_key, archive, backup, ca, disk, partition, policy, presence, rollout, sinks,
+    step_ca, takeover, token, warnings,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,7 @@ pub fn start(app: &Arc<App>, options: &Options, shown: Certificates) -> Vec<Join
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
         tokio::spawn(takeover::keep(app.clone())),
         tokio::spawn(policy::keep(app.clone())),
+        tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
         tokio::spawn(disk::watch(app.clone())),
         tokio::spawn(warnings::watch(app.clone())),

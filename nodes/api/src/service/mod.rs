@@ -49,6 +49,7 @@ pub mod refusals;
 pub mod register;
 pub mod replay;
 pub mod restored_ca;
+pub mod rollout;
 pub mod route;
 pub mod sentence;
 pub mod sinks;

@@ -236,17 +236,22 @@ pub async fn bulk_change(
     mut request: v1::NodeBulkChangeRequest,
 ) -> Result<Output<()>, Problem> {
     check_bulk_change(app.log.head().feature_level, &request)?;
-    let id = |name: &String| match find(home, name) {
+    let ids = find_ids(home, &std::mem::take(&mut request.nodes))?;
+    let tenant = home.record.id;
+    let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
+    let answer = policy_test::write(app, caller, tenant, command).await?;
+    Ok(app.written(&answer, ()))
+}
+
+/// Resolves names or ids. An error names the entry that failed.
+pub(super) fn find_ids(tenant: &TenantState, names: &[String]) -> Result<Vec<NodeId>, Problem> {
+    let id = |name: &String| match find(tenant, name) {
         Ok(node) => Ok(node.id),
         Err(problem) => {
             Err(Problem { detail: format!("{name:?}: {}", problem.detail).into(), ..problem })
         }
     };
-    let ids = std::mem::take(&mut request.nodes).iter().map(id).collect::<Result<_, _>>()?;
-    let tenant = home.record.id;
-    let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
-    let answer = policy_test::write(app, caller, tenant, command).await?;
-    Ok(app.written(&answer, ()))
+    names.iter().map(id).collect()
 }
 
 /// Other tags.

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 fn path(route: &Route, tenant: &str) -> String {
     let mut path =
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
-    for name in
-        ["cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site", "api_key"]
-    {
+    for name in [
+        "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site", "api_key",
+        "rollout",
+    ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
     path
@@ -277,7 +278,8 @@ async fn every_write_leaves_the_event_that_its_line_says() {
     // people trust another one: `ca.rs` has that. Another cluster key ends all sessions: `cluster/cluster_key.rs` has that.
     let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
     let here = ROUTES.iter().filter(|r| !r.audit.is_empty() && !elsewhere.contains(&r.path));
-    for route in here {
+    // Rollouts need packages and connected agents: `rollout.rs` checks their events.
+    for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);
         // Each thing by the name that its own POST gave it, each tenant by one that is empty for
         // its DELETE.

@@ -32,6 +32,7 @@ mod proxy;
 mod record;
 mod relay;
 mod rest;
+mod rollout;
 mod route;
 mod sink;
 mod site;

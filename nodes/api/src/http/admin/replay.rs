@@ -210,6 +210,15 @@ fn answer(
             let (revision, body) = (known.revision.0, known.to_proto(now));
             sent(route, past, format!("/tenants/{t}/sites/{id}"), revision, body)
         }
+        Key::Rollout(t, id) => {
+            // Node names are the current ones.
+            let body = home(t)?.rollout(*id)?.to_proto(now, now.tenants.get(t)?);
+            let revision = body.revision;
+            if route.request.is_empty() {
+                return Some(reply::ok(past.output(body).revision(revision)));
+            }
+            sent(route, past, format!("/tenants/{t}/rollouts/{id}"), revision, body)
+        }
         Key::Policy(t) => {
             let body = policy?;
             if route.answer == "PolicySeparation" {

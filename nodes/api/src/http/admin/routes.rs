@@ -270,6 +270,14 @@ pub static ROUTES: &[Route] = routes! {
     GET "/tenants/{t}/sites/{site}" May(P::NetworkRead, Tenant), &[], "" => "Site" "" c reply::ok(service::site::get(&c.head, c.home()?, c.param("site"))?);
     DELETE "/tenants/{t}/sites/{site}" May(P::NetworkWrite, Tenant), &[], "" => "" "site.deleted" c reply::none(service::site::delete(&c.app, c.caller()?, c.home()?, c.param("site")).await?);
 
+    GET "/tenants/{t}/rollouts" May(P::NetworkRead, Tenant), FEW, "" => "RolloutList" "" c reply::ok(service::rollout::list(&c.head, c.home()?, &c.query)?);
+    POST "/tenants/{t}/rollouts" May(P::NetworkWrite, Tenant), &[], "RolloutCreateRequest" => "Rollout" "rollout.created" c {
+        let made = service::rollout::create(&c.app, c.caller()?, c.home()?, c.json()?).await?;
+        reply::created(below(&c, "rollouts", &made.body.id), made)
+    };
+    GET "/tenants/{t}/rollouts/{rollout}" May(P::NetworkRead, Tenant), &[], "" => "Rollout" "" c reply::ok(service::rollout::get(&c.head, c.home()?, c.param("rollout"))?);
+    POST "/tenants/{t}/rollouts/{rollout}/cancel" May(P::NetworkWrite, Tenant), &[], "" => "Rollout" "rollout.finished" c reply::ok(service::rollout::cancel(&c.app, c.caller()?, c.home()?, c.param("rollout")).await?);
+
     GET "/users" May(P::PeopleRead, Cluster), LIST, "" => "UserList" "" c reply::ok(service::user::list(&c.app, TenantId::default(), &c.wanted()).await?);
     POST "/users" May(P::PeopleWrite, Cluster), &[], "UserCreateRequest" => "User" "user.created" c {
         let made = service::user::create(&c.app, c.caller()?, TenantId::default(), c.json()?).await?;

@@ -9,6 +9,7 @@ import type { MemberEvent } from "./member";
 import type { NodeEvent } from "./node";
 import type { PolicyEvent } from "./policy";
 import type { PresenceEvent } from "./presence";
+import type { RolloutEvent } from "./rollout";
 import type { RouteEvent } from "./route";
 import type { SiteEvent } from "./site";
 import type { SystemEvent } from "./system";
@@ -96,6 +97,7 @@ export interface Event {
   site?: SiteEvent | undefined;
   apiKey?: ApiKeyEvent | undefined;
   policy?: PolicyEvent | undefined;
+  rollout?: RolloutEvent | undefined;
 }
 
 /** EventList is a page of events in the API, oldest first. */

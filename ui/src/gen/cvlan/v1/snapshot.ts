@@ -7,6 +7,7 @@ import type { DeviceConfig } from "./node";
 import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTest } from "./policy";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, Sealed } from "./system";
+import type { Maker } from "./user";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -19,8 +20,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
- * groups, gateways, routes, sites and policy; then users; then members; then vrouters; then API keys; then used keys by
- * seq.
+ * groups, gateways, routes, sites, policy and rollouts; then users; then members; then vrouters; then API keys; then used
+ * keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -40,6 +41,7 @@ export interface SavedRow {
   site?: SavedSite | undefined;
   apiKey?: SavedApiKey | undefined;
   policy?: SavedPolicy | undefined;
+  rollout?: SavedRollout | undefined;
 }
 
 export interface SavedSystem {
@@ -377,4 +379,31 @@ export interface SavedPolicy {
   /** As in Policy. */
   subnets?: PolicySubnets | undefined;
   routers?: string | undefined;
+}
+
+/** SavedRollout has the fields of Rollout. A tenant's rows are in the order of creation. */
+export interface SavedRollout {
+  id: Uint8Array;
+  version: string;
+  state: string;
+  stepSize: number;
+  maxFailures: number;
+  retryFailed: boolean;
+  /** In the order of their update. */
+  nodes: SavedRolloutNode[];
+  deadlineMs: string;
+  author?: Maker | undefined;
+  createdMs: string;
+  updatedMs: string;
+  revision: string;
+}
+
+export interface SavedRolloutNode {
+  nodeId: Uint8Array;
+  state: string;
+  reason: string;
+  detail: string;
+  /** An administrator has changed the node's desired version, and the rollout has yet to skip the node. */
+  overridden: boolean;
+  changedMs: string;
 }
