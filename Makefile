@@ -15,7 +15,7 @@ DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) den
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen sqlx released ui audit clean
+.PHONY: help build release dist demo demo-ready cluster test soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same check fix bench sim gen docs sqlx released ui audit clean
 
 # Each target works in a fresh clone: its prerequisites list everything that it needs.
 
@@ -124,6 +124,9 @@ sim: ## one simulated history: make sim SEED=42
 
 gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files
 	@cd ui && $(NPM) run --silent gen
+
+docs: build ## regenerate the tables in docs/reference from the code
+	@CVLAN_WRITE_DOCS=1 $(CARGO) test -q -p cvlan-api --test reference
 
 sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
 	@CARGO=$(CARGO) deploy/sqlx.sh

@@ -26,7 +26,7 @@ version=$(version_of "$programs/cvlan-api")
 name=cvlan-$version-linux-$arch
 tree=$work/$name
 bash=share/bash-completion/completions zsh=share/zsh/site-functions fish=share/fish/vendor_completions.d
-mkdir -p "$tree"/{bin,lib/systemd/system,$bash,$zsh,$fish,share/doc/cvlan/docs/{adr,images}} "$out"
+mkdir -p "$tree"/{bin,lib/systemd/system,$bash,$zsh,$fish,share/doc/cvlan/docs/{adr,images,reference}} "$out"
 commit_time=$(git log -1 --format=%ct 2>/dev/null || echo 0)
 [ -z "$native_archive" ] || tar -C "$tree" --strip-components=1 --exclude='*/bin/*' -xzf "$native_archive"
 for program in cvlan-api cvlanctl cvlan-machine vrouterd vrouterctl; do
@@ -53,6 +53,7 @@ done
 install -m 644 README.md CHANGELOG.md LICENSE "$tree/share/doc/cvlan"
 install -m 644 docs/*.md "$tree/share/doc/cvlan/docs"
 install -m 644 docs/adr/*.md "$tree/share/doc/cvlan/docs/adr"
+install -m 644 docs/reference/*.md "$tree/share/doc/cvlan/docs/reference"
 install -m 644 docs/images/*.png "$tree/share/doc/cvlan/docs/images"
 chmod -R u=rwX,go=rX "$tree"
 

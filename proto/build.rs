@@ -73,6 +73,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.Map",
         ".cvlan.v1.Node",
         ".cvlan.v1.Peer",
+        ".cvlan.v1.ProblemLocation",
         ".cvlan.v1.Redirect",
         ".cvlan.v1.Refusal",
         ".cvlan.v1.RefusalList",

@@ -10,6 +10,7 @@
 
 use crate::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use crate::event::LEVEL_8;
+use crate::fault_record::describe;
 use crate::id::{MemberId, NodeId, TenantId};
 use crate::ipv6_off::is_switched;
 use crate::name::text_shown;
@@ -19,10 +20,9 @@ use cvlan_proto::v1;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::fault_record::{
-    AGENT_OLD, CONNECTIONS_EXHAUSTED, DUPLICATE_IDENTITY, Fault, GATEWAY_UNREACHED, IPV6_OFF,
-    RULES_UNENFORCED, SUBNETS_UNSUPPORTED, UPGRADE_FAILED,
-};
+pub use crate::fault_record::{Fault, new_fault, severity_of};
+pub use crate::fault_table::*;
+pub use crate::released_text::NOT_PACKAGED;
 
 /// The feature of agents that report their faults.
 pub const HEALTH: &str = "health";
@@ -37,10 +37,6 @@ const NETWORKS_MAX: usize = 32;
 /// Bytes of a code, and of a sentence.
 const CODE_MAX: usize = 32;
 const DETAIL_MAX: usize = 300;
-/// Only said in answers: the node is not connected.
-const OFFLINE: &str = "node_offline";
-/// No route leads there, so a fault of this network keeps no packet from passing.
-const NOWHERE: &str = "255.255.255.255/32";
 /// Machines that a sentence names.
 const NAMED_MAX: usize = 5;
 /// Precedes the number in the text of a `std::io::Error`.
@@ -87,7 +83,8 @@ fn clean(said: &v1::Fault, room: &mut usize) -> Option<v1::Fault> {
         Some(left) => *room = left,
         None => networks = everywhere().into(),
     }
-    Some(v1::Fault { code, detail, networks: networks.iter().map(IpNet::to_string).collect() })
+    let networks = networks.iter().map(IpNet::to_string).collect();
+    Some(v1::Fault { code, detail, networks, ..v1::Fault::default() })
 }
 
 fn everywhere() -> [IpNet; 2] {
@@ -100,51 +97,37 @@ pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     let lacks = |feature: &str| features.iter().all(|known| known != feature);
     let detail = "its agent is too old to forward packets into networks, and to reach devices behind a gateway; \
                   upgrade CVLAN on this machine";
-    let old = lacks(GATEWAYS).then(|| v1::Fault {
-        code: AGENT_OLD.to_owned(),
-        detail: detail.to_owned(),
-        networks: everywhere().iter().map(IpNet::to_string).collect(),
-    });
+    let old = lacks(GATEWAYS).then(|| new_fault(AGENT_OLD, detail));
     let unruled =
         lacks(POLICY).then(|| rules_unenforced("the agent is too old; upgrade CVLAN there"));
     let detail = "the agent cannot tell subnets apart; upgrade CVLAN there";
-    let coarse =
-        (lacks(SUBNETS) && !lacks(POLICY)).then(|| without_networks(SUBNETS_UNSUPPORTED, detail));
+    let coarse = (lacks(SUBNETS) && !lacks(POLICY)).then(|| new_fault(SUBNETS_UNSUPPORTED, detail));
     old.into_iter().chain(unruled).chain(coarse).collect()
 }
 
 /// What is said of a machine that does not keep to access rules; `why` also names the remedy.
 pub fn rules_unenforced(why: &str) -> v1::Fault {
-    without_networks(RULES_UNENFORCED, why)
+    new_fault(RULES_UNENFORCED, why)
 }
 
 /// The fault of a machine that other machines reach, and devices behind the gateway do not; `why` also names the remedy.
 pub fn gateway_unreached(why: &str) -> v1::Fault {
-    without_networks(GATEWAY_UNREACHED, why)
+    new_fault(GATEWAY_UNREACHED, why)
 }
-
-/// Why a machine cannot upgrade itself.
-pub const NOT_PACKAGED: &str =
-    "CVLAN was not installed from a package on this machine; upgrade it by hand";
 
 /// The fault of a machine that runs its old version, although another one was asked for; `why` says what happened.
 pub fn upgrade_failed(why: &str) -> v1::Fault {
-    without_networks(UPGRADE_FAILED, why)
+    new_fault(UPGRADE_FAILED, why)
 }
 
 /// The fault of a node that has a clone; `detail` names the clone and the remedy. Routes stay with the node.
 pub fn duplicate_identity(detail: &str) -> v1::Fault {
-    without_networks(DUPLICATE_IDENTITY, detail)
+    new_fault(DUPLICATE_IDENTITY, detail)
 }
 
 /// The fault of a machine that has IPv6 switched off.
 pub fn ipv6_off() -> v1::Fault {
-    without_networks(IPV6_OFF, "IPv6 is switched off on this machine")
-}
-
-/// A fault that keeps no packet from passing through the machine.
-fn without_networks(code: &str, why: &str) -> v1::Fault {
-    v1::Fault { code: code.to_owned(), detail: why.to_owned(), networks: vec![NOWHERE.to_owned()] }
+    new_fault(IPV6_OFF, "IPv6 is switched off on this machine")
 }
 
 impl State {
@@ -152,7 +135,7 @@ impl State {
     pub fn machine_counts(&self) -> [(&'static str, usize); 3] {
         let known: usize = self.tenants.values().map(|home| home.presence.len()).sum();
         let is_faulty = |home: &TenantState, node: &NodeId, faults: &[Fault]| {
-            is_online(home, *node) && faults.iter().any(|fault| fault.networks.is_empty())
+            is_online(home, *node) && faults.iter().any(Fault::is_critical)
         };
         let faulty = self.tenants.values().map(|home| {
             home.faults.iter().filter(|(node, faults)| is_faulty(home, node, faults)).count()
@@ -170,14 +153,14 @@ impl TenantState {
 
     /// The same as people are told. A fault of networks says nothing about a node that has no route there.
     pub fn faults_shown(&self, node: NodeId) -> Vec<v1::Fault> {
-        let concerns = |fault: &&Fault| {
-            let mut routes = self.routes_via(node).filter(|(route, _)| !route.waits);
-            fault.networks.is_empty()
-                || routes.any(|(route, _)| fault.covers(&route.prefix))
-                || [AGENT_OLD, DUPLICATE_IDENTITY, GATEWAY_UNREACHED, UPGRADE_FAILED]
-                    .contains(&&*fault.code)
+        let concerns = |fault: &&Fault| match fault.listed() {
+            Listed::Always => true,
+            Listed::IfRouted => {
+                self.routes_via(node).any(|(route, _)| !route.waits && fault.covers(&route.prefix))
+            }
+            Listed::Never => false,
         };
-        self.faults(node).iter().filter(concerns).map(Fault::to_proto).collect()
+        self.faults(node).iter().filter(concerns).map(Fault::to_response).collect()
     }
 
     /// The machines that do not keep to access rules, of those that `counts` accepts: a sentence for each reason.
@@ -239,15 +222,15 @@ impl TenantState {
 
     /// Why no packet passes through the node at all.
     pub fn fault_of(&self, node: NodeId) -> Option<v1::Fault> {
-        self.fault_if(node, |fault| fault.networks.is_empty())
+        self.fault_if(node, |fault| fault.is_critical())
     }
 
     fn fault_if(&self, node: NodeId, is_in_way: impl Fn(&&Fault) -> bool) -> Option<v1::Fault> {
         if is_online(self, node) {
-            return self.faults(node).iter().find(is_in_way).map(Fault::to_proto);
+            return self.faults(node).iter().find(is_in_way).map(Fault::to_response);
         }
         let detail = offline_detail(self.nodes.get(&node)?);
-        Some(v1::Fault { code: OFFLINE.to_owned(), detail, networks: Vec::new() })
+        Some(describe(new_fault(NODE_OFFLINE, detail)))
     }
 }
 
@@ -350,7 +333,12 @@ mod tests {
 
     pub(crate) fn fault(code: &str, networks: &[&str]) -> v1::Fault {
         let networks = networks.iter().map(|&net| net.to_owned()).collect();
-        v1::Fault { code: code.to_owned(), detail: "mend it".to_owned(), networks }
+        v1::Fault {
+            code: code.to_owned(),
+            detail: "mend it".to_owned(),
+            networks,
+            ..v1::Fault::default()
+        }
     }
 
     fn online(w: &mut World, member: MemberId) {
@@ -423,6 +411,53 @@ mod tests {
     }
 
     #[test]
+    fn the_wire_format_carries_the_severity_of_each_kind() {
+        for kind in FAULT_KINDS {
+            assert_eq!(FaultKind::find(kind.code).unwrap().title, kind.title, "a duplicate code");
+            let read = faults_read(&[new_fault(kind.code, "x")]);
+            assert_eq!(Fault::of(&read[0]).severity, kind.severity, "{}", kind.code);
+        }
+        assert_eq!(
+            upgrade_failed("x").networks,
+            ["255.255.255.255/32"],
+            "released programs need it"
+        );
+    }
+
+    #[test]
+    fn responses_have_a_severity_and_a_title_and_the_log_has_neither() {
+        let mut w = given();
+        w.register(machine(1)).unwrap();
+        online(&mut w, A);
+        for (code, networks, expected) in [
+            (TUNNEL_DOWN, &[][..], Some(("critical", "Tunnel down"))),
+            (UPGRADE_FAILED, &["255.255.255.255/32"], Some(("warning", "Upgrade failed"))),
+            (UPGRADE_NOT_PACKAGED, &["255.255.255.255/32"], None),
+            ("upgrade_rolled_back", &["255.255.255.255/32"], None),
+            (NETWORK_DOWN, &["10.0.0.0/8"], None),
+            ("later_code", &[], Some(("critical", "later code"))),
+            ("later_code", &["255.255.255.255/32"], Some(("warning", "later code"))),
+        ] {
+            let reported = [describe(fault(code, networks))];
+            assert_eq!(faults_read(&reported), [fault(code, networks)]);
+            tells(&mut w, A, &reported);
+            let shown = w.state.tenants[&tenant(1)].faults_shown(node(1));
+            let shown = shown.first().map(|fault| (fault.severity(), fault.title()));
+            assert_eq!(shown, expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn a_machine_without_a_package_is_recognised_by_code_or_by_released_text() {
+        let faults = [
+            new_fault(UPGRADE_NOT_PACKAGED, "x"),
+            upgrade_failed(&format!("x: {NOT_PACKAGED}")),
+            upgrade_failed("x"),
+        ];
+        assert_eq!(faults.map(|fault| Fault::of(&fault).is_not_packaged()), [true, true, false]);
+    }
+
+    #[test]
     fn a_fault_has_no_error_number() {
         for (reported, shown) in [
             ("no socket (os error 2); start it", "no socket; start it"),
@@ -430,7 +465,7 @@ mod tests {
             ("a (os error none) (b)", "a (os error none) (b)"),
         ] {
             let (code, detail) = ("tunnel_down".to_owned(), reported.to_owned());
-            let read = faults_read(&[v1::Fault { code, detail, networks: Vec::new() }]);
+            let read = faults_read(&[v1::Fault { code, detail, ..v1::Fault::default() }]);
             assert_eq!(read[0].detail, shown);
         }
     }
@@ -452,7 +487,12 @@ mod tests {
             ("Not a code", &[], None),
         ] {
             let networks: Vec<String> = networks.iter().map(|&net| net.to_owned()).collect();
-            let said = v1::Fault { networks, detail: "é\n".repeat(200), code: code.to_owned() };
+            let said = v1::Fault {
+                networks,
+                detail: "é\n".repeat(200),
+                code: code.to_owned(),
+                ..v1::Fault::default()
+            };
             let read = faults_read(&[said.clone(), said]);
             let found = read.first().map(|f| f.networks.iter().map(String::as_str).collect());
             assert_eq!(found, wanted, "{code}");

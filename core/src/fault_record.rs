@@ -1,24 +1,46 @@
 //! A fault, as the state has it.
 
+use crate::fault_table::{
+    AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
+    UPGRADE_NOT_PACKAGED,
+};
+use crate::released_text::NOT_PACKAGED;
 use cvlan_proto::v1;
 use ipnet::IpNet;
 
-/// The agent is too old to be told of routes.
-pub const AGENT_OLD: &str = "agent_old";
-/// The machine does not keep to access rules.
-pub const RULES_UNENFORCED: &str = "rules_unenforced";
-/// The agent treats the addresses behind a router as that router, and so gets less access than the rules allow.
-pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
-/// The machine does not reach the gateway of its CVLAN.
-pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
-/// The machine was to install another version, and runs the old one.
-pub const UPGRADE_FAILED: &str = "upgrade_failed";
-/// A clone of the machine is being refused. Packets still pass through the machine that is connected.
-pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
-/// A machine in userspace mode has no room for another connection.
-pub const CONNECTIONS_EXHAUSTED: &str = "connections_exhausted";
-/// IPv6 is switched off on the machine, so its name has no IPv6 address.
-pub const IPV6_OFF: &str = "ipv6_off";
+/// Agents, events and snapshots encode the severity in `networks`, because released programs read it there. A warning
+/// lists only this network, to which no route leads.
+const WARNING_NETWORK: &str = "255.255.255.255/32";
+
+/// Creates a fault of the table in its wire format. A major fault covers every network.
+pub fn new_fault(code: &str, detail: impl Into<String>) -> v1::Fault {
+    let networks: &[&str] = match FaultKind::find(code).map(|kind| kind.severity) {
+        Some(Severity::Critical) => &[],
+        Some(Severity::Major) => &["0.0.0.0/0", "::/0"],
+        Some(Severity::Warning) | None => &[WARNING_NETWORK],
+    };
+    let networks = networks.iter().map(|&network| network.to_owned()).collect();
+    v1::Fault { code: code.to_owned(), detail: detail.into(), networks, ..v1::Fault::default() }
+}
+
+/// Decodes the severity from the wire format. This also works for codes that this version does not know.
+pub fn severity_of(networks: &[String]) -> Severity {
+    match networks {
+        [] => Severity::Critical,
+        [only] if only == WARNING_NETWORK => Severity::Warning,
+        _ => Severity::Major,
+    }
+}
+
+/// Adds severity and title for a response. Events must not have them: released programs would refuse the export.
+pub(crate) fn describe(fault: v1::Fault) -> v1::Fault {
+    let title = FaultKind::find(&fault.code).map(|kind| kind.title.to_owned());
+    v1::Fault {
+        severity: Some(severity_of(&fault.networks).as_str().to_owned()),
+        title: title.or_else(|| Some(fault.code.replace('_', " "))),
+        ..fault
+    }
+}
 
 /// Something that keeps packets from passing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +51,7 @@ pub struct Fault {
     pub detail: Box<str>,
     /// The networks that packets do not reach through the node; empty: no packet passes at all.
     pub networks: Box<[IpNet]>,
+    pub severity: Severity,
 }
 
 impl Fault {
@@ -38,6 +61,7 @@ impl Fault {
             code: said.code.as_str().into(),
             detail: said.detail.as_str().into(),
             networks: said.networks.iter().filter_map(|net| net.parse().ok()).collect(),
+            severity: severity_of(&said.networks),
         }
     }
 
@@ -47,16 +71,47 @@ impl Fault {
             code: self.code.to_string(),
             detail: self.detail.to_string(),
             networks: self.networks.iter().map(IpNet::to_string).collect(),
+            ..v1::Fault::default()
+        }
+    }
+
+    /// The fault with its severity and title.
+    pub fn to_response(&self) -> v1::Fault {
+        describe(self.to_proto())
+    }
+
+    pub fn is_critical(&self) -> bool {
+        self.severity == Severity::Critical
+    }
+
+    /// Returns true if the machine cannot upgrade itself. Released agents report that only in the detail.
+    pub fn is_not_packaged(&self) -> bool {
+        *self.code == *UPGRADE_NOT_PACKAGED
+            || *self.code == *UPGRADE_FAILED && self.detail.contains(NOT_PACKAGED)
+    }
+
+    pub(crate) fn listed(&self) -> Listed {
+        match (self.severity, FaultKind::find(&self.code)) {
+            (Severity::Warning, None) if self.code.starts_with(UPGRADE_CAUSE_PREFIX) => {
+                Listed::Never
+            }
+            (Severity::Critical, _) | (Severity::Warning, None) => Listed::Always,
+            (Severity::Major, None) => Listed::IfRouted,
+            (_, Some(kind)) => kind.listed,
         }
     }
 
     /// True if no packet gets into this network through the node.
     pub(crate) fn covers(&self, prefix: &IpNet) -> bool {
-        self.networks.is_empty() || self.networks.iter().any(|net| net.contains(prefix))
+        match self.severity {
+            Severity::Critical => true,
+            Severity::Major => self.networks.iter().any(|net| net.contains(prefix)),
+            Severity::Warning => false,
+        }
     }
 
     /// True if no packet gets into any network through the node.
     pub(crate) fn is_total(&self) -> bool {
-        self.networks.is_empty() || *self.code == *AGENT_OLD
+        self.is_critical() || *self.code == *AGENT_OLD
     }
 }

@@ -106,6 +106,7 @@ impl UsedKeys {
                 detail: format!(
                     "this Idempotency-Key was used for another request (event {seq}); choose a new one"
                 ),
+                location: None,
             }),
         }
     }
@@ -121,7 +122,7 @@ impl UsedKeys {
             let detail = format!(
                 "{what} Idempotency-Keys are in use, each for 24 h; nothing was done, send it without one, or later"
             );
-            Err(Rejection { kind: Kind::Full, code: "idempotency_keys_full", detail })
+            Err(Rejection::new(Kind::Full, "idempotency_keys_full", detail))
         };
         let own_full = own.is_some_and(|own| own.len() >= most.tenant);
         if own_full && !over(own.and_then(OrdSet::get_min)) {
@@ -280,6 +281,7 @@ pub(crate) fn before(
             kind: Kind::Repeated(seq),
             code: "idempotency_repeated",
             detail: format!("this request was carried out as event {seq}"),
+            location: None,
         }),
     }
 }

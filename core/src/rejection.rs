@@ -2,6 +2,10 @@
 //! door's status.
 
 use crate::id::Seq;
+use crate::released_text::{
+    UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_PATH, item_at, item_detail, parse_location,
+};
+use cvlan_proto::v1;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,6 +43,63 @@ pub struct Rejection {
     pub code: &'static str,
     /// What happened and what to do.
     pub detail: String,
+    /// The item of the request that is at fault. Members exchange rejections in a released format that lacks it.
+    #[serde(skip)]
+    pub location: Option<Box<v1::ProblemLocation>>,
+}
+
+impl Rejection {
+    pub fn new(kind: Kind, code: &'static str, detail: impl Into<String>) -> Self {
+        Self { kind, code, detail: detail.into(), location: None }
+    }
+}
+
+/// Returns the detail and the location of an error about one of several devices.
+pub fn locate_device(
+    position: usize,
+    count: usize,
+    message: &str,
+) -> (String, Option<Box<v1::ProblemLocation>>) {
+    let location = v1::ProblemLocation {
+        kind: "device".to_owned(),
+        position: position as u32,
+        message: message.to_owned(),
+        ..Default::default()
+    };
+    (item_detail(&item_at("device", position, count), message), Some(Box::new(location)))
+}
+
+/// The part of a request that a controller does not know. Its error code is shared with other causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unknown {
+    Path,
+    Field,
+    Parameter,
+}
+
+impl Unknown {
+    /// The value of `cause` in an error response.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Path => "unknown_path",
+            Self::Field => "unknown_field",
+            Self::Parameter => "unknown_parameter",
+        }
+    }
+
+    pub fn parse(cause: &str) -> Option<Self> {
+        [Self::Path, Self::Field, Self::Parameter].into_iter().find(|it| it.as_str() == cause)
+    }
+
+    /// Recovers the cause from the error of a released controller, which sends none.
+    pub fn from_released(code: &str, detail: &str) -> Option<Self> {
+        match code {
+            "route_not_found" if detail.starts_with(UNKNOWN_PATH) => Some(Self::Path),
+            "body_invalid" if detail.contains(UNKNOWN_FIELD) => Some(Self::Field),
+            "query_invalid" if detail.contains(UNKNOWN_PARAMETER) => Some(Self::Parameter),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Rejection {
@@ -58,7 +119,8 @@ const CODES_MAX: (usize, usize) = (1024, 64);
 impl<'de> Deserialize<'de> for Rejection {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let (kind, text, detail) = <(Kind, String, String)>::deserialize(from)?;
-        Ok(Self { kind, code: code(text), detail })
+        let location = parse_location(&detail).map(Box::new);
+        Ok(Self { kind, code: code(text), detail, location })
     }
 }
 
@@ -81,7 +143,7 @@ macro_rules! kinds {
         impl Rejection {$(
             #[doc = concat!("A refusal of kind [`Kind::", stringify!($kind), "`].")]
             pub fn $name(code: &'static str, detail: impl Into<String>) -> Self {
-                Self { kind: Kind::$kind, code, detail: detail.into() }
+                Self::new(Kind::$kind, code, detail)
             }
         )*}
     };
@@ -133,6 +195,19 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("it does not start")]
     struct Start(#[source] File);
+
+    #[test]
+    fn a_location_survives_the_released_format_between_members() {
+        let (detail, location) = locate_device(2, 3, "a: b");
+        let sent = Rejection { location, ..Rejection::conflict("node_exists", detail) };
+        let config = bincode::config::standard();
+        let bytes = bincode::serde::encode_to_vec(&sent, config).unwrap();
+        let released = (sent.kind, sent.code, &sent.detail);
+        assert_eq!(bytes, bincode::serde::encode_to_vec(released, config).unwrap());
+        let (received, _): (Rejection, _) =
+            bincode::serde::decode_from_slice(&bytes, config).unwrap();
+        assert_eq!(received, sent);
+    }
 
     #[test]
     fn a_cause_is_said_once() {

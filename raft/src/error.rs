@@ -4,6 +4,7 @@ use crate::log_store::LogStore;
 use crate::status::LostEvents;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::Unreadable;
+use cvlan_core::released_text::DISK_FULL;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Display};
 
@@ -151,7 +152,7 @@ pub enum WriteError<R: Debug + Display> {
         limit: usize,
     },
     /// The log has no room to grow; nothing was appended.
-    #[error("the disk is full")]
+    #[error("the {DISK_FULL}")]
     DiskFull,
     /// This replica's state differs from the leader's: it serves no more.
     #[error("the state of this member differs from the leader's")]

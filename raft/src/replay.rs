@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::log::{EntryError, Hash, entry_decode, leaf_hash};
 use cvlan_core::machine::{Machine, SystemFact, Unreadable};
+use cvlan_core::released_text::FEATURE_LEVEL;
 use openraft::{BasicNode, EntryPayload, StoredMembership};
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ pub(crate) enum Fault {
     Event { seq: u64, source: Unreadable },
     /// The log goes on at a level of features that this version does not know.
     #[error(
-        "it raises the feature level to {level}, and this version knows level {known}: it has to be upgraded first"
+        "it raises the {FEATURE_LEVEL} to {level}, and this version knows level {known}: it has to be upgraded first"
     )]
     Level { level: u32, known: u32 },
     /// An event is numbered otherwise than its entry says.

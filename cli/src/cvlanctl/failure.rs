@@ -1,6 +1,9 @@
 //! What goes wrong, as one line with a stable code, and a hint what to do.
 
+use cvlan_core::rejection::Unknown;
+use cvlan_core::released_text::parse_location;
 use cvlan_link::https::RequestError;
+use cvlan_proto::v1;
 use reqwest::StatusCode;
 use serde::Deserialize;
 use std::fmt;
@@ -26,6 +29,12 @@ pub struct Failure {
     pub exit: u8,
     /// Seconds after which the controller wants to be asked again.
     pub retry_after: Option<u64>,
+    /// The part of the request that the controller does not know.
+    pub cause: Option<Unknown>,
+    /// The item of the request that the controller refused.
+    pub location: Option<Box<v1::ProblemLocation>>,
+    /// The detail already repeats the unknown name.
+    pub names_target: bool,
 }
 
 impl Failure {
@@ -37,7 +46,17 @@ impl Failure {
             hint: String::new(),
             exit: FAILED,
             retry_after: None,
+            cause: None,
+            location: None,
+            names_target: false,
         }
+    }
+
+    /// The error of a released controller, which has its cause and its location only in the detail.
+    pub fn from_released(code: &str, detail: &str) -> Self {
+        let (cause, location) =
+            (Unknown::from_released(code, detail), parse_location(detail).map(Box::new));
+        Self { cause, location, ..Self::new(code, detail) }
     }
 
     /// It was asked the wrong way.
@@ -85,9 +104,16 @@ impl Failure {
         struct Problem {
             code: String,
             detail: String,
+            cause: Option<String>,
+            location: Option<v1::ProblemLocation>,
         }
         let failure = match serde_json::from_slice::<Problem>(body) {
-            Ok(Problem { code, detail }) => Self::new(&code, detail),
+            Ok(Problem { code, detail, cause: None, location: None }) => Self::from_released(&code, &detail),
+            Ok(Problem { code, detail, cause, location }) => Self {
+                cause: cause.as_deref().and_then(Unknown::parse),
+                location: location.map(Box::new),
+                ..Self::new(&code, detail)
+            },
             Err(_) => Self::new("not_a_controller", format!("{url} answered {status}, not as a CVLAN controller does"))
                 .hint("give the URL of the controller's UI and API, port 8443 where nothing else was chosen"),
         };
@@ -174,6 +200,21 @@ impl fmt::Display for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cause_and_location_do_not_depend_on_the_wording() {
+        let read = |body: &str| {
+            Failure::answered("https://c", StatusCode::BAD_REQUEST, body.as_bytes(), None)
+        };
+        let unknown =
+            read(r#"{"code": "route_not_found", "detail": "x", "cause": "unknown_path"}"#);
+        assert_eq!(unknown.cause, Some(Unknown::Path));
+        let later = r#"{"code": "x", "detail": "x", "cause": "later", "location": {"position": 2, "later": 1}}"#;
+        let released = r#"{"code": "x", "detail": "device 2 of 3: x"}"#;
+        for failure in [later, released].map(read) {
+            assert_eq!((failure.cause, failure.location.unwrap().position), (None, 2));
+        }
+    }
 
     #[test]
     fn a_failure_is_one_line_with_its_code() {

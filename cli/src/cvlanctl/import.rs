@@ -11,6 +11,7 @@ use crate::print::{Format, document, talk, text};
 use crate::target::{find_whole, only};
 use clap::Args;
 use cvlan_core::node::DRY_RUN_DEVICES_MAX;
+use cvlan_core::released_text::refuses_field;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -182,7 +183,7 @@ async fn check(client: &mut Client, home: &str, devices: Vec<Device>) -> Result<
         match client.post(&format!("{home}/nodes:bulk"), Some(body)).await {
             Ok(_) => {}
             // An older controller does not know the field.
-            Err(failure) if failure.detail.contains("dryRun") => {
+            Err(failure) if refuses_field(&failure.detail, "dryRun") => {
                 talk(
                     "warning: this controller is older, and checks devices only when they are added",
                 );
@@ -243,10 +244,10 @@ fn refused(failure: Failure, lot: &[Device], made: usize, all: usize) -> Failure
 
 /// The controller counts the devices of one request. People look for a line of their file.
 fn placed(failure: Failure, lot: &[Device]) -> Failure {
-    let refused = failure.detail.strip_prefix("device ").and_then(|rest| {
-        let (numbers, why) = rest.split_once(": ")?;
-        let number: usize = numbers.split_once(" of ")?.0.parse().ok()?;
-        Some(format!("{}: {why}", lot.get(number.checked_sub(1)?)?.place()))
+    let device = failure.location.as_deref().filter(|location| location.kind == "device");
+    let refused = device.and_then(|device| {
+        let place = lot.get((device.position as usize).checked_sub(1)?)?.place();
+        Some(format!("{place}: {}", device.message))
     });
     let detail = refused.unwrap_or_else(|| failure.detail.clone());
     Failure { detail, ..failure }

@@ -229,7 +229,7 @@ fn main() -> ExitCode {
 async fn tenant_explained(global: &Global, failure: Failure) -> Failure {
     let Ok(mut client) = Client::open(global) else { return failure };
     let named = client.tenant(global).to_owned();
-    if named.is_empty() || failure.detail.starts_with("there is no tenant \"") {
+    if named.is_empty() || failure.names_target {
         return failure;
     }
     target::unknown(&mut client, &tenant::NOUN, "", &named, failure).await

@@ -1,6 +1,7 @@
 //! What is shown of a node: by `node.rs`, and by the commands that add devices.
 
 use crate::print::{Column, Names, Noun, text, time, with_fault};
+use cvlan_core::fault::Severity;
 use cvlan_core::node_state::set_state;
 use cvlan_proto::v1::Node;
 use serde::Deserialize;
@@ -37,6 +38,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
         Column { name: "config", wide: true, value: |i, _| config(i) },
+        Column { name: "severity", wide: true, value: |i, _| severity(i) },
     ],
 };
 
@@ -121,10 +123,28 @@ fn faults(item: &Value) -> String {
     faults.map(|fault| text(fault, "detail")).collect::<Vec<_>>().join("; ")
 }
 
+/// The highest severity of its faults. Released controllers report none.
+fn severity(item: &Value) -> String {
+    let faults = || item.get("faults").and_then(Value::as_array).into_iter().flatten();
+    let levels = [Severity::Critical, Severity::Major, Severity::Warning].map(Severity::as_str);
+    let highest =
+        levels.into_iter().find(|level| faults().any(|fault| text(fault, "severity") == *level));
+    highest.unwrap_or_default().to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_highest_severity_is_shown() {
+        let node = json!({"faults": [{"severity": "warning"}, {"severity": "major"}]});
+        assert_eq!(
+            [node, json!({"faults": [{"code": "x"}]})].map(|node| severity(&node)),
+            ["major", ""]
+        );
+    }
 
     #[test]
     fn a_device_is_offline_only_if_its_gateway_says_so() {

@@ -3,26 +3,17 @@
 use crate::context_store::Context;
 use crate::failure::Failure;
 use crate::print::text;
+use cvlan_core::rejection::Unknown;
 use serde_json::Value;
 
 /// The controller has no such route or method. cvlanctl asks for none that its own version lacks.
 fn is_unknown_route(failure: &Failure) -> bool {
-    match failure.code.as_str() {
-        // The code is also that of a route between networks.
-        "route_not_found" => failure.detail.starts_with("there is nothing at /"),
-        "method_not_allowed" => true,
-        _ => false,
-    }
+    failure.cause == Some(Unknown::Path) || failure.code == "method_not_allowed"
 }
 
 /// The controller does not know all of a request: it may be of an older version.
 pub fn is_unknown_request(failure: &Failure) -> bool {
-    let unknown = match failure.code.as_str() {
-        "body_invalid" => "unknown field",
-        "query_invalid" => "takes no parameter",
-        _ => return is_unknown_route(failure),
-    };
-    failure.detail.contains(unknown)
+    failure.cause.is_some() || is_unknown_route(failure)
 }
 
 /// Says of an unknown request which member is too old for it. `status`: what that member says of the cluster; null
@@ -88,7 +79,7 @@ mod tests {
             ("body_invalid", "unknown field `x`", &new, ""),
             ("body_invalid", "it is cut off", &old, ""),
         ] {
-            let failure = Failure::new(code, detail);
+            let failure = Failure::from_released(code, detail);
             let is_named = is_unknown_request(&failure)
                 && explained(failure.clone(), &context, status) != failure;
             assert_eq!(is_named, !names.is_empty(), "{failure}");

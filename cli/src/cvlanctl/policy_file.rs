@@ -5,6 +5,7 @@ use crate::failure::Failure;
 use crate::print::{number, text};
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
+use cvlan_proto::v1::ProblemLocation;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -405,28 +406,27 @@ impl PolicyFile {
 
     /// The controller counts rules and tests. People look for a line of their file.
     pub fn placed(&self, failure: Failure) -> Failure {
-        let detail = match self.line(&failure.detail) {
+        let detail = match failure.location.as_deref().and_then(|location| self.line(location)) {
             Some(line) => format!("{}, line {line}: {}", self.name, failure.detail),
             None => failure.detail.clone(),
         };
         Failure { detail, ..failure }
     }
 
-    /// The line of `rule 3 of 7, …`, `test 2 of 5 …` or `service "web": …`.
-    fn line(&self, detail: &str) -> Option<u64> {
-        let (kind, rest) = detail.split_once(' ')?;
-        let lines = match kind {
+    fn line(&self, location: &ProblemLocation) -> Option<u64> {
+        let lines = match location.kind.as_str() {
             "rule" => &self.rules,
             "test" => &self.tests,
-            "service" | "subnet" => {
+            kind @ ("service" | "subnet") => {
                 let named = if kind == "service" { &self.services } else { &self.subnets };
-                let is_it = |name: &str| rest.starts_with(&format!("{name:?}: "));
-                return named.iter().find(|(name, _)| is_it(name)).map(|(_, line)| *line);
+                return named
+                    .iter()
+                    .find(|(name, _)| **name == location.name)
+                    .map(|(_, line)| *line);
             }
             _ => return None,
         };
-        let number: usize = rest.split_once(" of ")?.0.parse().ok()?;
-        lines.get(number.checked_sub(1)?).copied()
+        lines.get((location.position as usize).checked_sub(1)?).copied()
     }
 }
 
@@ -536,7 +536,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             assert_eq!(file.needs_subnets(), !section.is_empty());
         }
         let file = PolicyFile::parse("p", "rules: []\nsubnets:\n  a: x\n  b: y").unwrap();
-        let placed = file.placed(Failure::new("policy_invalid", "subnet \"b\": why"));
+        let placed = file.placed(Failure::from_released("policy_invalid", "subnet \"b\": why"));
         assert!(placed.detail.starts_with("p, line 4: "), "{placed}");
     }
 
@@ -573,7 +573,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("there is no leader", None),
         ] {
             let begins = line.map_or(String::new(), |line| format!("p.yaml, line {line}: "));
-            let said = file.placed(Failure::new("policy_invalid", detail)).detail;
+            let said = file.placed(Failure::from_released("policy_invalid", detail)).detail;
             assert_eq!(said, format!("{begins}{detail}"));
         }
     }

@@ -7,6 +7,7 @@ use crate::policy_file::PolicyFile;
 use crate::print::number;
 use crate::token::seconds_parse;
 use clap::Args;
+use cvlan_core::released_text::refuses_field;
 use serde_json::{Value, json};
 
 /// Options of every command that changes the policy.
@@ -86,7 +87,7 @@ const STALE_HINT: &str =
 
 /// An earlier controller does not compare revisions, and refuses the field.
 fn refuses_base(failure: &Failure) -> bool {
-    is_unknown_request(failure) && failure.detail.contains("unknown field `base`")
+    is_unknown_request(failure) && refuses_field(&failure.detail, "base")
 }
 
 /// Adds the line of the file, or another cause, to a failure.

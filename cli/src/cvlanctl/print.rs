@@ -7,6 +7,7 @@ use crate::failure::Failure;
 pub use crate::global::Format;
 use comfy_table::{ContentArrangement, Table, presets};
 use cvlan_core::name::{hidden_characters, text_shown};
+use cvlan_core::released_text::COLUMNS_FOLLOW;
 use rustix::termios::tcgetwinsize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -122,7 +123,9 @@ impl Noun {
             self.columns.iter().find(|c| c.name.eq_ignore_ascii_case(wanted.trim())).ok_or_else(
                 || {
                     let known = self.columns.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-                    Failure::usage(format!("there is no column {wanted:?}; there are {known}"))
+                    Failure::usage(format!(
+                        "there is no column {wanted:?}; {COLUMNS_FOLLOW} {known}"
+                    ))
                 },
             )
         };

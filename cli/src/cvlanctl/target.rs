@@ -183,7 +183,7 @@ fn named(
     );
     let list =
         if noun.name == "member" { "cluster status" } else { &format!("{} list", noun.name) };
-    Failure { detail, ..failure }.hint(format!("`cvlanctl {list}` shows them"))
+    Failure { detail, names_target: true, ..failure }.hint(format!("`cvlanctl {list}` shows them"))
 }
 
 fn ambiguous(noun: &Noun, wanted: &str, several: &[&Value]) -> Failure {

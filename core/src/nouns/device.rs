@@ -10,7 +10,7 @@ use crate::name::{endpoints_check, name_check, tags_check, text_check};
 use crate::node_details::NodeDetails;
 use crate::nouns::device_exit;
 use crate::public_key::{check_wg_key, masked, other_encoding};
-use crate::rejection::{Rejection, check_limit};
+use crate::rejection::{Rejection, check_limit, locate_device};
 use crate::state::{CvlanState, State, TenantState, WgKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -191,7 +191,10 @@ fn check_count(devices: usize) -> Result<(), Rejection> {
 fn naming(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
     move |refused| match all {
         1 => refused,
-        _ => Rejection { detail: format!("device {n} of {all}: {refused}"), ..refused },
+        _ => {
+            let (detail, location) = locate_device(n, all, &refused.detail);
+            Rejection { detail, location, ..refused }
+        }
     }
 }
 

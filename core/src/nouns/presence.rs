@@ -346,7 +346,7 @@ impl Noun for PresenceCommand {
             0 => vec!["192.168.1.0/24".to_owned()],
             _ => Vec::new(),
         };
-        let fault = v1::Fault { code: "tunnel_down".into(), detail: String::new(), networks };
+        let fault = v1::Fault { code: "tunnel_down".into(), networks, ..v1::Fault::default() };
         let faults = rng.one_in(2).then_some(fault).into_iter().collect();
         let nodes = vec![v1::NodeFaults { node_id: node.text(), faults, peer_changed: None }];
         let nodes = v1::PresenceFaultsChanged { nodes };

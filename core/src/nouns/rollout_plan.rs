@@ -5,7 +5,7 @@
 //!     └── a failure: one node per step ─► more than max_failures: the rollout fails
 //! ```
 
-use crate::fault::{NOT_PACKAGED, UPGRADE_FAILED};
+use crate::fault::{Fault, UPGRADE_FAILED};
 use crate::id::NodeId;
 use crate::rollout_record::{NodeProgress, Reason, Rollout, RolloutState, Transition, UpdateState};
 use cvlan_proto::v1;
@@ -35,7 +35,7 @@ impl Observation {
             is_online,
             is_disabled,
             failure: failure.map(|fault| fault.detail.clone()),
-            is_not_packaged: failure.is_some_and(|fault| fault.detail.contains(NOT_PACKAGED)),
+            is_not_packaged: faults.iter().any(|fault| Fault::of(fault).is_not_packaged()),
         }
     }
 }

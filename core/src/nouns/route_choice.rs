@@ -191,7 +191,7 @@ mod tests {
     /// This machine has such a fault, or none.
     fn says(w: &mut World, n: u128, code: &str, networks: &[&str]) {
         let networks = networks.iter().map(|&net| net.to_owned()).collect();
-        let fault = v1::Fault { code: code.to_owned(), detail: String::new(), networks };
+        let fault = v1::Fault { code: code.to_owned(), networks, ..v1::Fault::default() };
         let faults = Some(fault).filter(|_| !code.is_empty()).into_iter().collect();
         let nodes = vec![v1::NodeFaults { node_id: node(n).text(), faults, peer_changed: None }];
         let (tenant, member) = (tenant(1), MemberId::FOUNDER);

@@ -2,7 +2,10 @@
 //! so that every member says the same.
 
 use crate::event::Fact;
-use crate::fault::{AGENT_OLD, Fault};
+use crate::fault::{
+    AGENT_OLD, Fault, VROUTER_DRAINING, VROUTER_FAILING, VROUTER_OFFLINE, new_fault,
+};
+use crate::fault_record::describe;
 use crate::gateway::{Gateway, Heard, fact, played};
 use crate::id::{CvlanId, TenantId, VRouterId};
 use crate::state::{State, TenantState};
@@ -11,10 +14,6 @@ use serde::{Deserialize, Serialize};
 
 /// A vrouter that the leader has not heard for so long counts as off. A restart takes less.
 pub const OFFLINE_MS: u64 = 5_000;
-const OFFLINE: &str = "vrouter_offline";
-const FAILING: &str = "vrouter_failing";
-/// Only in answers: the vrouter itself has this state.
-const DRAINING: &str = "vrouter_draining";
 
 /// What the leader has to say about a standby.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +38,8 @@ pub fn standby_news(state: &State, listened_ms: u64, heard: &impl Heard) -> Vec<
         let fault = match silent_ms >= OFFLINE_MS {
             // A new leader has to listen first.
             true if listened_ms < OFFLINE_MS => return None,
-            true => OFFLINE,
-            false if heard.fails(vrouter, cvlan) => FAILING,
+            true => VROUTER_OFFLINE,
+            false if heard.fails(vrouter, cvlan) => VROUTER_FAILING,
             false => "",
         };
         let is_new = *gateway.standby_fault != *fault;
@@ -67,7 +66,7 @@ impl State {
     pub(super) fn vrouter_seen(&self, vrouter: VRouterId) -> Option<(bool, Option<u64>)> {
         let seen = played(self, vrouter).filter_map(|(home, gateway)| {
             if gateway.active() != Some(vrouter) {
-                return Some((*gateway.standby_fault != *OFFLINE, None));
+                return Some((*gateway.standby_fault != *VROUTER_OFFLINE, None));
             }
             let last = home.presence.get(&gateway.node?)?;
             Some((last.online, Some(last.since_ms)))
@@ -82,20 +81,20 @@ impl Gateway {
     pub(super) fn standby_fault_shown(&self, state: &State) -> Option<v1::Fault> {
         let vrouter = state.vrouters.get(&self.standby()?)?;
         let name = &vrouter.name;
-        let code = if vrouter.is_draining { DRAINING } else { &*self.standby_fault };
+        let code = if vrouter.is_draining { VROUTER_DRAINING } else { &*self.standby_fault };
         let detail = match code {
             "" => return None,
-            DRAINING => {
+            VROUTER_DRAINING => {
                 format!("vrouter {name} is draining, and takes over no gateway; end its draining")
             }
-            OFFLINE => format!(
+            VROUTER_OFFLINE => format!(
                 "vrouter {name} is not connected to a controller; see that it is switched on and runs vrouterd"
             ),
             _ => format!(
                 "vrouter {name} cannot play this gateway; `vrouterctl status` on its host says why"
             ),
         };
-        Some(v1::Fault { code: code.to_owned(), detail, networks: Vec::new() })
+        Some(describe(new_fault(code, detail)))
     }
 
     /// Machines whose agents are too old to reach devices behind the gateway.
@@ -142,7 +141,7 @@ mod tests {
         w.ok(says(true));
         check(&w, [Some(true), Some(true)], [false; 2]);
         let vrouter = crate::testing::vrouter(2);
-        let news = StandbyNews { tenant, cvlan, vrouter, fault: OFFLINE.to_owned() };
+        let news = StandbyNews { tenant, cvlan, vrouter, fault: VROUTER_OFFLINE.to_owned() };
         w.ok(Command::Gateway(GatewayCommand::Standby(news)));
         check(&w, [Some(true), Some(false)], [false; 2]);
         w.ok(says(false));

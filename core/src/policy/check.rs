@@ -14,7 +14,9 @@ use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::topology::Topology;
 use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;
+use crate::released_text::item_at;
 use crate::state::TenantState;
+use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -345,12 +347,13 @@ pub fn check_change(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Resul
         }
     });
     let Some((at, why)) = first else { return Ok(()) };
-    let detail = format!(
-        "test {} of {} would fail: {why}; nothing was changed; change the rules, or the test",
-        at + 1,
-        after.policy.tests.len()
-    );
-    Err(Rejection::conflict("policy_test_fails", detail))
+    let item = item_at("test", at + 1, after.policy.tests.len());
+    let detail =
+        format!("{item} would fail: {why}; nothing was changed; change the rules, or the test");
+    let (kind, position) = ("test".to_owned(), at as u32 + 1);
+    let location = v1::ProblemLocation { kind, position, message: why, ..Default::default() };
+    let location = Some(Box::new(location));
+    Err(Rejection { location, ..Rejection::conflict("policy_test_fails", detail) })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 use crate::id::Seq;
 use crate::name::name_check;
+use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::names::Names;
 use crate::policy::port::Ports;
 use crate::policy::replace::is_expired;
@@ -41,16 +42,11 @@ pub struct Draft {
     tests: Arc<[Test]>,
 }
 
-/// A fault, and where it is.
-fn invalid(place: &str, fault: String) -> Rejection {
-    Rejection::invalid("policy_invalid", format!("{place}{fault}"))
-}
-
 fn check_count(things: &str, count: usize, most: usize) -> Result<(), Rejection> {
     if count <= most {
         return Ok(());
     }
-    Err(invalid("", format!("{count} {things}; a tenant has at most {most}")))
+    Err(invalid(format!("{count} {things}; a tenant has at most {most}")))
 }
 
 impl Draft {
@@ -71,20 +67,22 @@ impl Draft {
             None => names.policy.subnets.clone(),
         };
         let routers = request.routers.as_deref().map_or(Ok(names.policy.routers), Routers::parse);
-        let routers = routers.map_err(|fault| invalid("", fault))?;
+        let routers = routers.map_err(invalid)?;
         let reader = Reader::new(names, &services, &subnets, now_ms);
         let (mut read, mut known) = (Vec::with_capacity(rules.len()), BTreeSet::new());
         for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
-            let place = format!("rule {} of {}, {:?}: ", at + 1, rules.len(), rule.name);
-            let rule = reader.rule(rule).map_err(|fault| invalid(&place, fault))?;
+            let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&rule.name));
+            let rule = reader.rule(rule).map_err(locate)?;
             if !known.insert(rule.name.clone()) {
-                return Err(invalid(&place, "another rule has this name; choose a new one".into()));
+                return Err(locate(FieldError::new(
+                    "name",
+                    "another rule has this name; choose a new one",
+                )));
             }
             read.push(Arc::new(rule));
         }
         let test = |(at, test): (usize, &v1::PolicyTest)| {
-            let place = format!("test {} of {}: ", at + 1, tests.len());
-            reader.test(test).map_err(|fault| invalid(&place, fault))
+            reader.test(test).map_err(|error| error.at("test", (at, tests.len()), None))
         };
         let tests = tests.iter().enumerate().map(test).collect::<Result<_, Rejection>>()?;
         let draft = Self { rules: read, services: Arc::new(services), subnets, routers, tests };
@@ -150,12 +148,14 @@ impl Draft {
         let ends_ms = (ends_ms > 0).then(|| now_ms.saturating_add(ends_ms));
         for request in set_rules {
             let is_new = request.name.is_empty();
-            let place = if is_new { String::new() } else { format!("rule {:?}: ", request.name) };
             let mut request = request.clone();
             if is_new {
                 request.name = free_name(&rules, policy.last_number);
             }
-            let mut rule = reader.rule(&request).map_err(|fault| invalid(&place, fault))?;
+            let mut rule = reader.rule(&request).map_err(|error| match is_new {
+                true => error.unlocated(),
+                false => error.named("rule", &request.name),
+            })?;
             rule.until_ms = rule.until_ms.or(ends_ms);
             // The same command again adds nothing.
             let is_known =
@@ -178,7 +178,7 @@ impl Draft {
 
     fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
         let size = Size::measure(self.rules.iter(), &self.services, &self.subnets, &self.tests);
-        size.check(current).map_err(|fault| invalid("", fault))
+        size.check(current).map_err(invalid)
     }
 
     /// Refuses to delete a subnet that a rule or a test names.
@@ -272,17 +272,23 @@ fn free_name(rules: &[Arc<Rule>], last_number: u32) -> String {
 fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
     let mut read = Services::new();
     for v1::PolicyService { name, ports } in services {
-        let place = format!("service {name:?}: ");
-        let fault = |fault| invalid(&place, fault);
-        name_check("service", name).map_err(|refusal| fault(refusal.detail))?;
+        let fault = |field, message: String| FieldError::new(field, message).named("service", name);
+        name_check("service", name).map_err(|refusal| fault("name", refusal.detail))?;
         if PORT_WORDS.contains(&name.as_str()) {
-            return Err(fault("this word stands for ports; choose another name".to_owned()));
+            return Err(fault(
+                "name",
+                "this word stands for ports; choose another name".to_owned(),
+            ));
         }
-        check_list("ports", ports, "name ports, as tcp/443").map_err(fault)?;
+        check_list("ports", ports, "name ports, as tcp/443")
+            .map_err(|error| error.named("service", name))?;
         let ports = ports.iter().map(|text| Ports::qualify(text));
-        let ports = ports.collect::<Result<_, _>>().map_err(fault)?;
+        let ports = ports.collect::<Result<_, _>>().map_err(|message| fault("ports", message))?;
         if read.insert(name.clone(), ports).is_some() {
-            return Err(fault("another service has this name; choose a new one".to_owned()));
+            return Err(fault(
+                "name",
+                "another service has this name; choose a new one".to_owned(),
+            ));
         }
     }
     Ok(read)
@@ -292,22 +298,27 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
 fn with_subnets(mut subnets: Subnets, set: &[v1::PolicySubnet]) -> Result<Arc<Subnets>, Rejection> {
     let mut seen = BTreeSet::new();
     for subnet in set {
-        let fault = |fault| invalid(&format!("subnet {:?}: ", subnet.name), fault);
+        let fault =
+            |field, message: String| FieldError::new(field, message).named("subnet", &subnet.name);
         if !seen.insert(&subnet.name) {
-            return Err(fault("another subnet has this name; choose a new one".to_owned()));
+            return Err(fault("name", "another subnet has this name; choose a new one".to_owned()));
         }
-        subnets.insert(subnet.name.clone(), parse_subnet(subnet).map_err(fault)?);
+        name_check("subnet", &subnet.name).map_err(|refusal| fault("name", refusal.detail))?;
+        let prefixes = parse_subnet(subnet).map_err(|message| fault("prefixes", message))?;
+        subnets.insert(subnet.name.clone(), prefixes);
     }
     check_count("subnets", subnets.len(), SUBNETS_MAX)?;
     Ok(Arc::new(subnets))
 }
 
 /// Refuses a list that is empty, or too long.
-fn check_list(field: &str, list: &[String], hint: &str) -> Result<(), String> {
+fn check_list(field: &'static str, list: &[String], hint: &str) -> Result<(), FieldError> {
     match list.len() {
-        0 => Err(format!("{field} is empty; {hint}")),
+        0 => Err(FieldError::new(field, format!("{field} is empty; {hint}"))),
         1..=LIST_MAX => Ok(()),
-        many => Err(format!("{field} has {many} items; at most {LIST_MAX}")),
+        many => {
+            Err(FieldError::new(field, format!("{field} has {many} items; at most {LIST_MAX}")))
+        }
     }
 }
 
@@ -330,16 +341,21 @@ impl<'r> Reader<'r> {
         Self { names, services, subnets, shorthand: Shorthand::new(names, subnets), now_ms }
     }
 
-    fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, String> {
+    fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, FieldError> {
         let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
-        name_check("rule", name).map_err(|refusal| refusal.detail)?;
+        name_check("rule", name).map_err(|refusal| FieldError::new("name", refusal.detail))?;
         let (effect, ports) = match (allow.is_empty(), deny.is_empty()) {
             (false, true) => (Effect::Allow, allow),
             (true, false) => (Effect::Deny, deny),
             (true, true) => {
-                return Err("it neither allows nor denies; add allow or deny, with ports".into());
+                return Err(FieldError::new(
+                    "",
+                    "it neither allows nor denies; add allow or deny, with ports",
+                ));
             }
-            (false, false) => return Err("it allows and denies; make two rules of it".into()),
+            (false, false) => {
+                return Err(FieldError::new("", "it allows and denies; make two rules of it"));
+            }
         };
         let pairs = Pairs {
             from: self.end(("from", from), ("except", except))?,
@@ -347,28 +363,32 @@ impl<'r> Reader<'r> {
         };
         let until_ms = until.as_ref().map(crate::event::timestamp_ms);
         if until_ms.is_some_and(|until_ms| until_ms <= self.now_ms) {
-            return Err("until is in the past; choose a later time, or leave the rule out".into());
+            return Err(FieldError::new(
+                "until",
+                "until is in the past; choose a later time, or leave the rule out",
+            ));
         }
         let ports = self.ports(effect.as_str(), ports)?;
         Ok(Rule { name: name.as_str().into(), effect, ports, pairs, until_ms })
     }
 
-    fn test(&self, test: &v1::PolicyTest) -> Result<Test, String> {
+    fn test(&self, test: &v1::PolicyTest) -> Result<Test, FieldError> {
         let v1::PolicyTest { from, to, ports, expect } = test;
         let pairs = Pairs {
             from: self.end(("from", from), ("", &[]))?,
             to: self.end(("to", to), ("", &[]))?,
         };
-        let expect = Effect::of(expect)
-            .ok_or_else(|| format!("expect is {expect:?}; write allow or deny"))?;
+        let expect = Effect::of(expect).ok_or_else(|| {
+            FieldError::new("expect", format!("expect is {expect:?}; write allow or deny"))
+        })?;
         Ok(Test { pairs, ports: self.ports("ports", ports)?, expect })
     }
 
-    fn ports(&self, field: &str, names: &[String]) -> Result<Vec<String>, String> {
+    fn ports(&self, field: &'static str, names: &[String]) -> Result<Vec<String>, FieldError> {
         check_list(field, names, "name ports, as tcp/443")?;
         let qualify = |name: &String| match self.services.contains_key(name) {
             true => Ok(name.clone()),
-            false => Ports::qualify(name).map_err(|fault| format!("{field}: {fault}")),
+            false => Ports::qualify(name).map_err(|message| FieldError::in_list(field, message)),
         };
         names.iter().map(qualify).collect()
     }
@@ -398,18 +418,18 @@ impl<'r> Reader<'r> {
     /// Two lists, each with the name of its field.
     fn end(
         &self,
-        (field, any_of): (&str, &[String]),
-        (except_field, except): (&str, &[String]),
-    ) -> Result<End, String> {
+        (field, any_of): (&'static str, &[String]),
+        (except_field, except): (&'static str, &[String]),
+    ) -> Result<End, FieldError> {
         check_list(field, any_of, "write any for all machines")?;
         if !except.is_empty() {
             check_list(except_field, except, "")?;
         }
-        let read = |field: &str, texts: &[String]| -> Result<Vec<Selector>, String> {
+        let read = |field: &'static str, texts: &[String]| -> Result<Vec<Selector>, FieldError> {
             let is_source = matches!(field, "from" | "except");
             let selector = |text: &String| self.selector(text, is_source);
             let all = texts.iter().map(selector).collect::<Result<Vec<_>, String>>();
-            all.map_err(|fault| format!("{field}: {fault}"))
+            all.map_err(|message| FieldError::in_list(field, message))
         };
         Ok(End { any_of: read(field, any_of)?, except: read(except_field, except)? })
     }
@@ -471,6 +491,37 @@ mod tests {
         ] {
             let error = Draft::of(&names(&w, &policy), &wanted, 2000).unwrap_err();
             assert!(error.code == "policy_invalid" && error.detail.contains(part), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn an_error_has_its_item_and_field_as_a_location() {
+        let (w, policy) = (world(), Policy::default());
+        let service = |name: &str, port: &str| v1::PolicySetRequest {
+            services: vec![v1::PolicyService { name: name.into(), ports: vec![port.into()] }],
+            ..request(&[])
+        };
+        let subnet = |name: &str, prefix: &str| {
+            let items = vec![v1::PolicySubnet { name: name.into(), prefixes: vec![prefix.into()] }];
+            v1::PolicySetRequest { subnets: Some(v1::PolicySubnets { items }), ..request(&[]) }
+        };
+        let valid = "a allow all from any to any";
+        for (wanted, expected) in [
+            (request(&[valid, "b deny x from any to any"]), ("rule", 2, "b", "deny")),
+            (request(&["a deny all from any to any except x"]), ("rule", 1, "a", "toExcept")),
+            (request(&[valid, valid]), ("rule", 2, "a", "name")),
+            (service("web", "80/tcp"), ("service", 0, "web", "ports")),
+            (service("tcp", "tcp/1"), ("service", 0, "tcp", "name")),
+            (subnet("lan", "x"), ("subnet", 0, "lan", "prefixes")),
+            (subnet("Lan", "10.0.0.0/8"), ("subnet", 0, "Lan", "name")),
+        ] {
+            let error = Draft::of(&names(&w, &policy), &wanted, 0).unwrap_err();
+            let at = error.location.unwrap();
+            assert_eq!((&*at.kind, at.position, &*at.name, &*at.field), expected);
+            assert!(error.detail.ends_with(&format!(": {}", at.message)), "{}", error.detail);
+            // Released clients parse the detail.
+            let parsed = crate::released_text::parse_location(&error.detail).unwrap();
+            assert_eq!((parsed.kind, parsed.position), (at.kind, at.position));
         }
     }
 

@@ -26,6 +26,7 @@ pub mod enforcement;
 pub mod explain;
 pub mod external;
 mod fallback;
+mod invalid;
 mod memo;
 pub mod names;
 pub mod pieces;

@@ -1,6 +1,5 @@
 //! Named subnets, and the setting that decides whether a router's selectors include its subnets.
 
-use crate::name::name_check;
 use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -60,7 +59,6 @@ pub fn parse_prefix(text: &str) -> Option<Result<IpNet, String>> {
 
 /// Validates a subnet of a request, and returns its prefixes.
 pub(crate) fn parse_subnet(subnet: &v1::PolicySubnet) -> Result<Vec<IpNet>, String> {
-    name_check("subnet", &subnet.name).map_err(|refusal| refusal.detail)?;
     let parse = |text: &String| {
         let unknown =
             || Err(format!("{text:?} is not a prefix or an address; write 192.168.1.0/24"));

@@ -12,6 +12,7 @@ use cvlan_api::process::config::{ConfigError, Settings};
 use cvlan_api::process::reach::{Reach, settings_missing};
 use cvlan_api::process::start::{Ended, Options, Running, StartError, start_with};
 use cvlan_core::rejection::with_causes;
+use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};
 use cvlan_core::version;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::IsTerminal;
@@ -406,10 +407,10 @@ fn announce(running: &Running, has_proxy: bool) {
     }
     println!("  UI and API     {ui}");
     if let Some(password) = running.password() {
-        println!("  superadmin     {}  {password}", cvlan_api::cluster::bootstrap::ADMIN);
+        println!("  {BANNER_SUPERADMIN}     {}  {password}", cvlan_api::cluster::bootstrap::ADMIN);
         println!("                 shown once; also in keys/bootstrap until it is changed");
     }
-    println!("  log in with    cvlanctl login {ui} --ca-pin {}", running.ca_pin());
+    println!("  {BANNER_LOGIN}    cvlanctl login {ui} --ca-pin {}", running.ca_pin());
     println!("  machines       {}", app.site.node_urls.join(", "));
     let missing = settings_missing(&ports(running), has_proxy);
     if !missing.is_empty() {
@@ -419,7 +420,7 @@ fn announce(running: &Running, has_proxy: bool) {
         println!("                 {}", missing.join(" "));
         println!("                 where HOST is the name or address of this computer");
     }
-    println!("  metrics        http://{}/metrics", running.metrics_address());
+    println!("  {BANNER_METRICS}        http://{}/metrics", running.metrics_address());
 }
 
 /// Those that people and machines connect to.

@@ -21,6 +21,7 @@ use crate::store::room::Behind;
 use crate::sync::Effect;
 use crate::{PEERS_MAX, URLS_MAX};
 use cvlan_core::id::Checkpoint;
+use cvlan_core::released_text::HAS_LEFT;
 use cvlan_proto::Message;
 use cvlan_proto::v1;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, Transaction, params};
@@ -39,7 +40,11 @@ pub use hosts::HostsBlock;
 /// Name of the database in the state folder.
 pub const FILE: &str = "state.db";
 /// What is said of a machine after [`Store::leave`].
-pub const HAS_LEFT: &str = "this machine has left its CVLAN: to join one, start cvlan-ctrl with a token that it has not had";
+pub fn has_left_message() -> String {
+    format!(
+        "this machine {HAS_LEFT}: to join one, start cvlan-ctrl with a token that it has not had"
+    )
+}
 const LOCK: &str = "lock";
 /// Format of the database, in `user_version`.
 const FORMAT: i64 = 1;
@@ -382,7 +387,7 @@ impl Store {
         tx.execute("DELETE FROM offer", [])?;
         tx.execute("DELETE FROM peer", [])?;
         tx.execute("DELETE FROM refusal", [])?;
-        tx.execute("INSERT INTO refusal VALUES (?)", [HAS_LEFT])?;
+        tx.execute("INSERT INTO refusal VALUES (?)", [has_left_message()])?;
         tx.execute("UPDATE position SET checkpoint = '', own = NULL", [])?;
         Ok(tx.commit()?)
     }

@@ -4,6 +4,7 @@ use crate::machine::AgentListener;
 use crate::process::{Process, free_ports, program};
 use crate::wait::{PATIENCE, until_blocking};
 use anyhow::{Context, bail};
+use cvlan_core::released_text::BANNER_METRICS;
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -28,7 +29,7 @@ pub fn start(command: &mut Command) -> anyhow::Result<(Process, Vec<String>)> {
     let mut lines = Vec::new();
     for line in BufReader::new(process.0.stdout.take().context("no output")?).lines() {
         lines.push(line?);
-        if lines.last().is_some_and(|line| line.contains("  metrics ")) {
+        if lines.last().is_some_and(|line| line.trim_start().starts_with(BANNER_METRICS)) {
             return Ok((process, lines));
         }
     }

@@ -17,6 +17,7 @@ use crate::status::GatewayStatus;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::fault::rules_unenforced;
+use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_core::id::{Checkpoint, CvlanId, VRouterId};
 use cvlan_core::state::WgKey;
 use cvlan_core::vrouter::key_proof_make;
@@ -102,7 +103,7 @@ pub(crate) struct GatewayFault {
 impl From<GatewayFault> for Fault {
     fn from(GatewayFault { code, mut detail }: GatewayFault) -> Self {
         detail.truncate(detail.floor_char_boundary(DETAIL_MAX));
-        Self { code: code.to_owned(), detail, networks: Vec::new() }
+        new_fault(code, detail)
     }
 }
 
@@ -314,7 +315,7 @@ impl Gateway {
     pub fn fault_set(&self, error: Option<&TunnelError>) {
         self.fault.replace(error.map(|error| {
             let is_port = matches!(error, TunnelError::Port { .. });
-            let code = if is_port { "port_taken" } else { "tunnel_down" };
+            let code = if is_port { PORT_TAKEN } else { TUNNEL_DOWN };
             GatewayFault { code, detail: error.to_string() }
         }));
     }
@@ -342,7 +343,7 @@ impl Gateway {
             return Some(fault);
         }
         if let Some(vpp) = &self.common.vpp {
-            return vpp.fault(self.port).map(|detail| GatewayFault { code: "tunnel_down", detail });
+            return vpp.fault(self.port).map(|detail| GatewayFault { code: TUNNEL_DOWN, detail });
         }
         if self.is_active.get() != Some(false) {
             return None;
@@ -354,7 +355,7 @@ impl Gateway {
             "cannot listen on UDP port {}: {source}; end the program that holds it, which `ss -ulpn` shows",
             self.port
         );
-        Some(GatewayFault { code: "port_taken", detail })
+        Some(GatewayFault { code: PORT_TAKEN, detail })
     }
 
     /// This vrouter begins to forward the packets, or does not.

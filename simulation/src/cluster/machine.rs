@@ -21,6 +21,7 @@ use cvlan_core::Rules;
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{CvlanId, MemberId, Seq, TenantId};
 use cvlan_core::network_map::scopes;
+use cvlan_core::released_text::FEATURE_LEVEL;
 use cvlan_core::sync::SharedPeers;
 use cvlan_raft::types::Cfg;
 use cvlan_raft::{Applied, Member, Options, Role, Status, Timing};
@@ -433,7 +434,7 @@ impl Cluster {
             }
             let stopped = status.fatal.is_some() || status.role == Role::Stopped;
             if stopped
-                && status.fatal.as_ref().is_some_and(|why| why.contains("feature level"))
+                && status.fatal.as_ref().is_some_and(|why| why.contains(FEATURE_LEVEL))
                 && self.older_refuses(machine, "older_stopped")
             {
                 return "an older version";

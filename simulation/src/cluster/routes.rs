@@ -9,7 +9,7 @@ use super::Cluster;
 use super::gateways::{CVLANS, TENANT};
 use super::presence::Stream;
 use crate::runtime::{now_us, sleep_us};
-use cvlan_core::fault::faults_due;
+use cvlan_core::fault::{TUNNEL_DOWN, faults_due, new_fault};
 use cvlan_core::generator::Rng;
 use cvlan_core::id::{NodeId, RouteId, TokenId};
 use cvlan_core::node::{Machine, NodeCommand, Register};
@@ -164,11 +164,7 @@ impl Cluster {
         let member = Some(last.member.0);
         let machine = self.machines.iter().find(|machine| machine.now().member == member);
         let Some(up) = machine.and_then(|machine| machine.up()) else { return };
-        let fault = Fault {
-            code: "tunnel_down".to_owned(),
-            detail: "start cvland".to_owned(),
-            networks: Vec::new(),
-        };
+        let fault = new_fault(TUNNEL_DOWN, "start cvland");
         let faults: Vec<Fault> = has_fault.then_some(fault).into_iter().collect();
         let due = faults_due(&up.member.head().machine, last.member, node, &faults);
         let Some((tenant, changed)) = due else { return };

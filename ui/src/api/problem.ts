@@ -1,5 +1,5 @@
 /** API errors (RFC 9457, `application/problem+json`). */
-import type { Problem as ProblemBody } from "../gen/cvlan/v1/user";
+import type { Problem as ProblemBody, ProblemLocation } from "../gen/cvlan/v1/user";
 
 export class Problem extends Error {
   constructor(
@@ -11,6 +11,8 @@ export class Problem extends Error {
     readonly detail: string,
     /** The Retry-After header, in seconds. */
     readonly retryAfter: number | undefined = undefined,
+    /** The item of the request that is invalid. */
+    readonly location: ProblemLocation | undefined = undefined,
   ) {
     super(detail || title);
     this.name = "Problem";
@@ -27,7 +29,9 @@ export async function problemRead(response: Response): Promise<Problem> {
     const body: unknown = await response.json().catch(() => undefined);
     if (isObject(body) && (body.code || body.title || body.detail)) {
       const title = body.title || `HTTP ${response.status}`;
-      return new Problem(response.status, body.code || "unknown", title, detailShown(body.detail || ""), retryAfter);
+      const detail = detailShown(body.detail || "");
+      const location = body.location && { ...body.location, message: detailShown(body.location.message) };
+      return new Problem(response.status, body.code || "unknown", title, detail, retryAfter, location);
     }
   }
   return new Problem(
@@ -40,7 +44,7 @@ export async function problemRead(response: Response): Promise<Problem> {
 }
 
 /** A hint to a cvlanctl list command. The web UI shows those lists itself. */
-const LOOKUP = /; `cvlanctl [a-z -]+` (shows|lists) [^;]*$/;
+const LOOKUP = /; `cvlanctl [a-z-]+ (list|show|status|check)` [^;]*$/;
 
 /** The detail for a user of the web UI. Controllers of earlier versions include error numbers. */
 export const detailShown = (detail: string) => detail.replace(LOOKUP, "").replace(/ \(os error \d+\)/g, "");

@@ -1,5 +1,6 @@
 //! "The disk is full", whichever error it comes as.
 
+use cvlan_core::released_text;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -17,7 +18,7 @@ pub fn is_full(error: &(dyn Error + 'static)) -> bool {
     while let Some(error) = next {
         let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
         if matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
-            || error.to_string().contains("disk is full")
+            || error.to_string().contains(released_text::DISK_FULL)
         {
             return true;
         }

@@ -3,7 +3,7 @@
 
 use cvlan_core::Rejection;
 use cvlan_core::network_map::Refusal;
-use cvlan_core::rejection::Kind;
+use cvlan_core::rejection::{Kind, Unknown};
 use cvlan_proto::v1;
 use cvlan_raft::{HistoryError, MemberError, VerifyError, WriteError};
 use http::{HeaderName, StatusCode, header};
@@ -22,6 +22,8 @@ pub struct Problem {
     pub retry_after: Option<u64>,
     /// Headers that the status asks for: `Allow` of 405, `Upgrade` of 426.
     pub headers: Vec<(HeaderName, String)>,
+    pub cause: Option<Unknown>,
+    pub location: Option<Box<v1::ProblemLocation>>,
 }
 
 impl Problem {
@@ -31,7 +33,15 @@ impl Problem {
         code: &'static str,
         detail: impl Into<Cow<'static, str>>,
     ) -> Self {
-        Self { status, code, detail: detail.into(), retry_after: None, headers: Vec::new() }
+        Self {
+            status,
+            code,
+            detail: detail.into(),
+            retry_after: None,
+            headers: Vec::new(),
+            cause: None,
+            location: None,
+        }
     }
 
     /// 400.
@@ -62,6 +72,10 @@ impl Problem {
         self
     }
 
+    pub fn with_cause(self, cause: Unknown) -> Self {
+        Self { cause: Some(cause), ..self }
+    }
+
     /// 429 or 503: later.
     pub fn later(
         status: StatusCode,
@@ -90,6 +104,8 @@ impl Problem {
             status: u32::from(self.status.as_u16()),
             detail: self.detail.to_string(),
             code: self.code.to_owned(),
+            cause: self.cause.map(|cause| cause.as_str().to_owned()),
+            location: self.location.as_deref().cloned(),
         }
     }
 }
@@ -108,7 +124,7 @@ impl From<Rejection> for Problem {
             Kind::Unprocessable => StatusCode::UNPROCESSABLE_ENTITY,
             Kind::Full => StatusCode::TOO_MANY_REQUESTS,
         };
-        Self::new(status, r.code, r.detail)
+        Self { location: r.location, ..Self::new(status, r.code, r.detail) }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::cluster::runtime::{FIRST_STATE, WRITABLE};
 use crate::security::ca::CaError;
 use crate::security::identity::IdentityError;
 use crate::security::key_files::KeysError;
+use cvlan_core::released_text::NO_NEW_CLUSTER;
 use cvlan_raft::OpenError;
 
 /// Why a member does not open its log.
@@ -25,9 +26,7 @@ pub enum RuntimeError {
     #[error("--join needs --join-token: `cvlanctl cluster add NAME` makes one")]
     NoToken,
     /// A new folder, no --join-token, and a controller at an address of --found-unless.
-    #[error(
-        "this folder is empty, but a controller answers at {0}: no new cluster is started beside it"
-    )]
+    #[error("this folder is empty, but a controller answers at {0}: {NO_NEW_CLUSTER} beside it")]
     OthersThere(String),
     /// A join was begun in this folder and did not finish.
     #[error("this folder has begun to join a cluster, and has not finished")]

@@ -5,6 +5,8 @@ use crate::base::quota::Turn;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
+use cvlan_core::rejection::Unknown;
+use cvlan_core::released_text::UNKNOWN_FIELD;
 use futures_util::StreamExt;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
@@ -206,8 +208,14 @@ const IDENTITY: &str = "identity";
 
 /// Reads JSON; an unknown field is refused.
 pub fn json_read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(body)
-        .map_err(|e| Problem::invalid("body_invalid", format!("the body cannot be read: {e}")))
+    serde_json::from_slice(body).map_err(|e| {
+        // serde has no error kind for this.
+        let cause = e.to_string().starts_with(UNKNOWN_FIELD).then_some(Unknown::Field);
+        Problem {
+            cause,
+            ..Problem::invalid("body_invalid", format!("the body cannot be read: {e}"))
+        }
+    })
 }
 
 impl IntoResponse for Problem {

@@ -6,6 +6,7 @@ use crate::base::disk::Room;
 use crate::http::admin::routes::ROUTES;
 use crate::http::gateway_metrics::{GatewayNumbers, SiteNumber, gateways, sites};
 use crate::http::health_metrics::{health, policy_tests};
+use crate::http::metric_table::header;
 use crate::security::ca::Validity;
 use crate::service::{App, warnings};
 use cvlan_core::State;
@@ -93,99 +94,39 @@ impl Snapshot {
         }
     }
 
-    fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+    fn gauges(&self) -> Vec<(&'static str, u64)> {
         let (raft, head) = (&self.raft, &self.head);
         let writable = liveness::decides(raft, &head.members);
         let voters = head.members.voters.first().map_or(0, BTreeSet::len);
         let one = |holds: bool| u64::from(holds);
         vec![
-            ("cvlan_applied_seq", "Last applied event.", head.seq.0),
-            (
-                "cvlan_view_lag_events",
-                "Events that the SQL view is behind.",
-                lag(self.view, head.checkpoint()),
-            ),
-            ("cvlan_nodes", "Nodes in the log.", head.machine.node_count() as u64),
-            (
-                "cvlan_nodes_online",
-                "Nodes with an open sync stream here.",
-                self.nodes_online as u64,
-            ),
-            ("cvlan_writable", "1 where this member takes writes.", one(writable)),
-            ("cvlan_raft_term", "Raft's term.", raft.term),
-            (
-                "cvlan_raft_leader",
-                "The member that leads; 0 = none is known.",
-                raft.leader.unwrap_or_default(),
-            ),
-            (
-                "cvlan_raft_committed_index",
-                "Last entry known to be committed.",
-                raft.committed_index,
-            ),
-            ("cvlan_raft_applied_index", "Last entry applied here.", raft.applied_index),
-            ("cvlan_members", "Members in the log.", head.machine.members.len() as u64),
-            ("cvlan_voters", "Members that vote.", voters as u64),
-            (
-                "cvlan_voters_silent",
-                "Members that vote, and do not answer this one.",
-                liveness::silent_voters(raft, &head.members) as u64,
-            ),
-            ("cvlan_write_queue", "Commands that wait.", raft.queue as u64),
-            (
-                "cvlan_entries_in_flight",
-                "Entries proposed here and not yet applied.",
-                raft.in_flight as u64,
-            ),
-            (
-                "cvlan_diverged",
-                "1 where this member's state differs from the leader's.",
-                one(raft.diverged.is_some()),
-            ),
-            (
-                "cvlan_log_ahead_seconds",
-                "The log's time less the clock's; 0 where that is below 5 minutes.",
-                self.log_ahead_s,
-            ),
-            ("cvlan_log_bytes", "Bytes of all log segments.", raft.log_bytes),
-            ("cvlan_log_segments", "Segments of the log.", raft.segments),
-            ("cvlan_history_from_seq", "The first event that can be read here.", raft.history_from),
-            (
-                "cvlan_feature_level",
-                "Level of features that the log is at.",
-                u64::from(raft.feature_level),
-            ),
-            (
-                "cvlan_snapshot_seq",
-                "Last event in the newest snapshot.",
-                raft.snapshot_seq.unwrap_or_default(),
-            ),
-            (
-                "cvlan_disk_full",
-                "1 where the log or the views have no room to grow.",
-                one(self.disk_full),
-            ),
-            (
-                "cvlan_disk_stalled",
-                "1 where the disk has neither taken nor refused the log's newest block for 5 s.",
-                one(raft.disk_stalled),
-            ),
-            (
-                "cvlan_backup_failing",
-                "1 where the last attempt to make a backup for --backup-dir failed.",
-                one(self.backup_fails),
-            ),
-            (
-                "cvlan_history_export_failing",
-                "1 where the last attempt to write history into --history-export failed.",
-                one(self.history_export_fails),
-            ),
-            (
-                "cvlan_relay_clients",
-                "Machines that are connected to the relay.",
-                self.metrics.relay_clients.load(Relaxed),
-            ),
-            ("cvlan_uptime_seconds", "Since the start.", self.uptime_s),
+            ("cvlan_applied_seq", head.seq.0),
+            ("cvlan_view_lag_events", lag(self.view, head.checkpoint())),
+            ("cvlan_nodes", head.machine.node_count() as u64),
+            ("cvlan_nodes_online", self.nodes_online as u64),
+            ("cvlan_writable", one(writable)),
+            ("cvlan_raft_term", raft.term),
+            ("cvlan_raft_leader", raft.leader.unwrap_or_default()),
+            ("cvlan_raft_committed_index", raft.committed_index),
+            ("cvlan_raft_applied_index", raft.applied_index),
+            ("cvlan_members", head.machine.members.len() as u64),
+            ("cvlan_voters", voters as u64),
+            ("cvlan_voters_silent", liveness::silent_voters(raft, &head.members) as u64),
+            ("cvlan_write_queue", raft.queue as u64),
+            ("cvlan_entries_in_flight", raft.in_flight as u64),
+            ("cvlan_diverged", one(raft.diverged.is_some())),
+            ("cvlan_log_ahead_seconds", self.log_ahead_s),
+            ("cvlan_log_bytes", raft.log_bytes),
+            ("cvlan_log_segments", raft.segments),
+            ("cvlan_history_from_seq", raft.history_from),
+            ("cvlan_feature_level", u64::from(raft.feature_level)),
+            ("cvlan_snapshot_seq", raft.snapshot_seq.unwrap_or_default()),
+            ("cvlan_disk_full", one(self.disk_full)),
+            ("cvlan_disk_stalled", one(raft.disk_stalled)),
+            ("cvlan_backup_failing", one(self.backup_fails)),
+            ("cvlan_history_export_failing", one(self.history_export_fails)),
+            ("cvlan_relay_clients", self.metrics.relay_clients.load(Relaxed)),
+            ("cvlan_uptime_seconds", self.uptime_s),
         ]
     }
 }
@@ -193,28 +134,22 @@ impl Snapshot {
 /// The text.
 pub fn render(now: &Snapshot) -> String {
     let mut out = String::with_capacity(32 << 10);
-    for (name, help, value) in now.gauges() {
-        gauge(&mut out, name, help, value);
+    for (name, value) in now.gauges() {
+        gauge(&mut out, name, value);
     }
     if let Some(age_ms) = now.raft.snapshot_age_ms {
-        let help = "Since the newest snapshot of this run.";
-        gauge(&mut out, "cvlan_snapshot_age_seconds", help, age_ms / 1000);
+        gauge(&mut out, "cvlan_snapshot_age_seconds", age_ms / 1000);
     }
     if let Some(room) = now.disk_room {
-        let free = "Bytes that the file system of the data folder has left.";
-        gauge(&mut out, "cvlan_disk_free_bytes", free, room.free);
-        let size = "Size of the file system of the data folder.";
-        gauge(&mut out, "cvlan_disk_size_bytes", size, room.size);
+        gauge(&mut out, "cvlan_disk_free_bytes", room.free);
+        gauge(&mut out, "cvlan_disk_size_bytes", room.size);
     }
     if let Some(ms) = now.last_backup_ms {
-        let help = "When this member made its newest backup.";
-        gauge(&mut out, "cvlan_backup_timestamp_seconds", help, ms / 1000);
+        gauge(&mut out, "cvlan_backup_timestamp_seconds", ms / 1000);
     }
     if let Some(interval_s) = now.backup_interval_s {
-        let help = "Time between two backups for --backup-dir.";
-        gauge(&mut out, "cvlan_backup_interval_seconds", help, interval_s);
-        let help = "Time since the newest backup in --backup-dir last contained the whole log.";
-        gauge(&mut out, "cvlan_backup_age_seconds", help, now.backup_age_s);
+        gauge(&mut out, "cvlan_backup_interval_seconds", interval_s);
+        gauge(&mut out, "cvlan_backup_age_seconds", now.backup_age_s);
     }
     clock(&mut out, now.raft.clock_offset_ms);
     certificates(&mut out, &now.certificates);
@@ -230,24 +165,13 @@ pub fn render(now: &Snapshot) -> String {
     totals(&mut out, &now.metrics, now.raft.not_allowed);
     requests(&mut out, &now.metrics);
     let raft = &now.raft;
-    let commit = "Entries proposed here: until they are durable on a majority and applied.";
-    for (name, help, counts, scale) in [
-        (
-            "cvlan_wal_sync_seconds",
-            "Group commits of the log: write and sync.",
-            &raft.sync_us,
-            MICROSECONDS,
-        ),
-        ("cvlan_commit_seconds", commit, &raft.commit_us, MICROSECONDS),
-        (
-            "cvlan_wal_batch_bytes",
-            "Group commits of the log: their bytes.",
-            &raft.sync_bytes,
-            BYTES,
-        ),
-        ("cvlan_entry_events", "Entries proposed here: their events.", &raft.entry_events, EVENTS),
+    for (name, counts, scale) in [
+        ("cvlan_wal_sync_seconds", &raft.sync_us, MICROSECONDS),
+        ("cvlan_commit_seconds", &raft.commit_us, MICROSECONDS),
+        ("cvlan_wal_batch_bytes", &raft.sync_bytes, BYTES),
+        ("cvlan_entry_events", &raft.entry_events, EVENTS),
     ] {
-        header(&mut out, name, help, "histogram");
+        header(&mut out, name);
         histogram(&mut out, name, "", counts, scale);
     }
     out
@@ -262,54 +186,18 @@ fn totals(out: &mut String, metrics: &Metrics, not_allowed: u64) {
     let one = |count: u64| vec![(String::new(), count)];
     let refused = metrics.registrations_refused().into_iter();
     let refused = refused.map(|(code, count)| (format!("code=\"{code}\""), count));
-    for (name, help, values) in [
-        (
-            "cvlan_writes_total",
-            "Commands by outcome.",
-            labelled("outcome", &OUTCOMES, &metrics.writes),
-        ),
-        (
-            "cvlan_sync_frames_total",
-            "Frames sent to agents.",
-            labelled("kind", &SENT, &metrics.sent),
-        ),
-        (
-            "cvlan_registrations_refused_total",
-            "Machines that were not let in, by cause.",
-            refused.collect(),
-        ),
-        (
-            "cvlan_members_not_allowed_total",
-            "Requests of other members that those may not make.",
-            one(not_allowed),
-        ),
-        (
-            "cvlan_tls_handshakes_failed_total",
-            "TLS handshakes that failed.",
-            one(metrics.handshakes_failed.load(Relaxed)),
-        ),
-        (
-            "cvlan_connections_refused_total",
-            "Connections closed at once: a machine, or an address, had too many.",
-            one(metrics.crowded.load(Relaxed)),
-        ),
-        (
-            "cvlan_rate_limited_total",
-            "Requests refused by a rate limit.",
-            one(metrics.rate_limited.load(Relaxed)),
-        ),
-        (
-            "cvlan_relay_bytes_total",
-            "Bytes of packets that the relay has carried.",
-            one(metrics.relay_bytes.load(Relaxed)),
-        ),
-        (
-            "cvlan_relay_dropped_total",
-            "Packets that the relay has dropped: their receiver was too slow.",
-            one(metrics.relay_dropped.load(Relaxed)),
-        ),
+    for (name, values) in [
+        ("cvlan_writes_total", labelled("outcome", &OUTCOMES, &metrics.writes)),
+        ("cvlan_sync_frames_total", labelled("kind", &SENT, &metrics.sent)),
+        ("cvlan_registrations_refused_total", refused.collect()),
+        ("cvlan_members_not_allowed_total", one(not_allowed)),
+        ("cvlan_tls_handshakes_failed_total", one(metrics.handshakes_failed.load(Relaxed))),
+        ("cvlan_connections_refused_total", one(metrics.crowded.load(Relaxed))),
+        ("cvlan_rate_limited_total", one(metrics.rate_limited.load(Relaxed))),
+        ("cvlan_relay_bytes_total", one(metrics.relay_bytes.load(Relaxed))),
+        ("cvlan_relay_dropped_total", one(metrics.relay_dropped.load(Relaxed))),
     ] {
-        counters(out, name, help, values);
+        counters(out, name, values);
     }
 }
 
@@ -326,10 +214,9 @@ fn requests(out: &mut String, metrics: &Metrics) {
             (count > 0).then(|| (format!("{labels},status=\"{class}\""), count))
         })
     });
-    let help = "Requests by route and status.";
-    counters(out, "cvlan_http_requests_total", help, by_class.collect());
+    counters(out, "cvlan_http_requests_total", by_class.collect());
     let name = "cvlan_http_request_seconds";
-    header(out, name, "Time to the answer's head.", "histogram");
+    header(out, name);
     for (labels, requests) in all {
         let counts = requests.micros.counts();
         if counts.count() > 0 {
@@ -339,17 +226,13 @@ fn requests(out: &mut String, metrics: &Metrics) {
 }
 
 // Writing into a String cannot fail.
-pub(super) fn header(out: &mut String, name: &str, help: &str, kind: &str) {
-    let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-}
-
-fn gauge(out: &mut String, name: &str, help: &str, value: u64) {
-    header(out, name, help, "gauge");
+fn gauge(out: &mut String, name: &str, value: u64) {
+    header(out, name);
     let _ = writeln!(out, "{name} {value}");
 }
 
-fn counters(out: &mut String, name: &str, help: &str, values: Vec<(String, u64)>) {
-    header(out, name, help, "counter");
+fn counters(out: &mut String, name: &str, values: Vec<(String, u64)>) {
+    header(out, name);
     for (labels, value) in values {
         let _ = match labels.is_empty() {
             true => writeln!(out, "{name} {value}"),
@@ -361,19 +244,19 @@ fn counters(out: &mut String, name: &str, help: &str, values: Vec<(String, u64)>
 /// This machine's clock beside those of the other voters.
 fn clock(out: &mut String, offset_ms: i64) {
     let name = "cvlan_clock_offset_ms";
-    header(out, name, "The clocks of most voters less this one; 0 where it is right.", "gauge");
+    header(out, name);
     let _ = writeln!(out, "{name} {offset_ms}");
 }
 
 /// The certificates that this member shows.
 fn certificates(out: &mut String, certificates: &[(&'static str, Validity)]) {
     let name = "cvlan_certificate_expiry_timestamp_seconds";
-    header(out, name, "When the certificate ends, by whom it is for.", "gauge");
+    header(out, name);
     for (purpose, validity) in certificates {
         let _ = writeln!(out, "{name}{{for=\"{purpose}\"}} {}", validity.to_ms / 1000);
     }
     let name = "cvlan_certificate_lifetime_seconds";
-    header(out, name, "Length of the certificate's validity period.", "gauge");
+    header(out, name);
     for (purpose, validity) in certificates {
         let lifetime_s = validity.to_ms.saturating_sub(validity.from_ms) / 1000;
         let _ = writeln!(out, "{name}{{for=\"{purpose}\"}} {lifetime_s}");
@@ -385,45 +268,31 @@ fn sinks(out: &mut String, sinks: &[SinkNumbers]) {
     if sinks.is_empty() {
         return;
     }
-    let mut each = |name: &str, help: &str, kind: &str, value: fn(&SinkNumbers) -> u64| {
-        header(out, name, help, kind);
+    let mut each = |name: &str, value: fn(&SinkNumbers) -> u64| {
+        header(out, name);
         for sink in sinks {
             let _ = writeln!(out, "{name}{{{}}} {}", sink.labels, value(sink));
         }
     };
-    each("cvlan_sink_seq", "The last event that the sink has.", "gauge", |sink| sink.seq);
-    let failing = "1 where the sink took nothing the last time.";
-    each("cvlan_sink_failing", failing, "gauge", |sink| u64::from(sink.failing));
-    let skipped = "Events that the sink never gets: they were gone before it had them.";
-    each("cvlan_sink_skipped_events_total", skipped, "counter", |sink| sink.skipped);
+    each("cvlan_sink_seq", |sink| sink.seq);
+    each("cvlan_sink_failing", |sink| u64::from(sink.failing));
+    each("cvlan_sink_skipped_events_total", |sink| sink.skipped);
 }
 
 /// The view in PostgreSQL, where this member was asked for one.
 fn postgres(out: &mut String, status: &PostgresStatus, head: Checkpoint) {
-    for (name, help, value) in [
-        (
-            "cvlan_postgres_up",
-            "1 where the PostgreSQL view answers this member.",
-            u64::from(status.is_up()),
-        ),
-        (
-            "cvlan_postgres_writer",
-            "1 where this member writes the PostgreSQL view.",
-            u64::from(status.is_writer()),
-        ),
-        (
-            "cvlan_postgres_lag_events",
-            "Events that the PostgreSQL view is behind, as last seen.",
-            lag(status.checkpoint(), head),
-        ),
+    for (name, value) in [
+        ("cvlan_postgres_up", u64::from(status.is_up())),
+        ("cvlan_postgres_writer", u64::from(status.is_writer())),
+        ("cvlan_postgres_lag_events", lag(status.checkpoint(), head)),
     ] {
-        gauge(out, name, help, value);
+        gauge(out, name, value);
     }
-    for (name, help, value) in [
-        ("cvlan_postgres_rebuilds_total", "Times that it was written anew.", status.rebuilds()),
-        ("cvlan_postgres_failures_total", "Attempts to write it that failed.", status.failures()),
+    for (name, value) in [
+        ("cvlan_postgres_rebuilds_total", status.rebuilds()),
+        ("cvlan_postgres_failures_total", status.failures()),
     ] {
-        counters(out, name, help, vec![(String::new(), value)]);
+        counters(out, name, vec![(String::new(), value)]);
     }
 }
 
@@ -434,21 +303,15 @@ fn lag(view: Checkpoint, head: Checkpoint) -> u64 {
 
 /// The other members, as this one sees them. What it does not know of a member is left out.
 fn peers(out: &mut String, peers: &[PeerStatus]) {
-    let mut each = |name: &str, help: &str, value: fn(&PeerStatus) -> Option<i64>| {
-        header(out, name, help, "gauge");
+    let mut each = |name: &str, value: fn(&PeerStatus) -> Option<i64>| {
+        header(out, name);
         for (peer, value) in peers.iter().filter_map(|p| Some((p.id, value(p)?))) {
             let _ = writeln!(out, "{name}{{member=\"{peer}\"}} {value}");
         }
     };
-    each(
-        "cvlan_peer_behind_entries",
-        "Entries that it lacks; known where this member leads.",
-        |p| p.behind.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
-    );
-    each("cvlan_peer_heard_ms", "Since it answered.", |p| {
-        p.answered_ms.map(|n| i64::try_from(n).unwrap_or(i64::MAX))
-    });
-    each("cvlan_peer_skew_ms", "Its clock minus ours.", |p| p.skew_ms);
+    each("cvlan_peer_behind_entries", |p| p.behind.map(|n| i64::try_from(n).unwrap_or(i64::MAX)));
+    each("cvlan_peer_heard_ms", |p| p.answered_ms.map(|n| i64::try_from(n).unwrap_or(i64::MAX)));
+    each("cvlan_peer_skew_ms", |p| p.skew_ms);
 }
 
 /// What a histogram counts.

@@ -1,7 +1,7 @@
 //! The numbers of gateways that are connected to this controller, for Prometheus. Each gateway
 //! reports its own on its stream.
 
-use crate::http::exposition::header;
+use crate::http::metric_table::header;
 use crate::service::App;
 use std::fmt::Write;
 
@@ -60,7 +60,7 @@ impl SiteNumber {
 /// Writes them.
 pub(super) fn sites(out: &mut String, sites: &[SiteNumber]) {
     if !sites.is_empty() {
-        header(out, "cvlan_site_connected", "1 while the tunnel to the site is up.", "gauge");
+        header(out, "cvlan_site_connected");
     }
     for site in sites {
         // Writing into a String cannot fail.
@@ -78,16 +78,14 @@ pub(super) fn gateways(out: &mut String, gateways: &[GatewayNumbers]) {
     if gateways.is_empty() {
         return;
     }
-    let mut each = |name: &str, help: &str, kind: &str, value: fn(&GatewayNumbers) -> u64| {
-        header(out, name, help, kind);
+    let mut each = |name: &str, value: fn(&GatewayNumbers) -> u64| {
+        header(out, name);
         for gateway in gateways {
             // Writing into a String cannot fail.
             let _ = writeln!(out, "{name}{{{}}} {}", gateway.labels, value(gateway));
         }
     };
-    let connected = "Machines and devices that have a session with the gateway.";
-    each("cvlan_gateway_peers_connected", connected, "gauge", |gateway| gateway.connected.into());
-    let (received, sent) = ("Bytes from the gateway's peers.", "Bytes to the gateway's peers.");
-    each("cvlan_gateway_received_bytes_total", received, "counter", |gateway| gateway.rx_bytes);
-    each("cvlan_gateway_sent_bytes_total", sent, "counter", |gateway| gateway.tx_bytes);
+    each("cvlan_gateway_peers_connected", |gateway| gateway.connected.into());
+    each("cvlan_gateway_received_bytes_total", |gateway| gateway.rx_bytes);
+    each("cvlan_gateway_sent_bytes_total", |gateway| gateway.tx_bytes);
 }

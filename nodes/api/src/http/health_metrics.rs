@@ -1,7 +1,7 @@
 //! Machines by state, and gateways and networks that no packet reaches, for Prometheus: as the log has
 //! them, the same on each controller.
 
-use crate::http::exposition::header;
+use crate::http::metric_table::header;
 use cvlan_core::State;
 use cvlan_core::gateway::Gateway;
 use cvlan_core::rollout::RolloutState;
@@ -20,8 +20,7 @@ fn gateways(out: &mut String, state: &State) {
         state.tenants.values().flat_map(|home| home.gateways.values().map(move |g| (home, g)));
     let mut all = all.peekable();
     if all.peek().is_some() {
-        let help = "1 while a vrouter plays the gateway, and packets pass.";
-        header(out, "cvlan_gateway_up", help, "gauge");
+        header(out, "cvlan_gateway_up");
     }
     for (home, gateway) in all {
         let Some(cvlan) = home.cvlans.get(&gateway.cvlan) else { continue };
@@ -37,7 +36,7 @@ fn rollouts(out: &mut String, state: &State) {
     let newest = state.tenants.values().filter_map(|t| Some((&t.record.slug, t.rollouts.last()?)));
     let mut newest = newest.peekable();
     if newest.peek().is_some() {
-        header(out, "cvlan_rollout_state", "1 for the state of the newest rollout.", "gauge");
+        header(out, "cvlan_rollout_state");
     }
     for (tenant, rollout) in newest {
         for state in RolloutState::ALL {
@@ -52,9 +51,7 @@ fn rollouts(out: &mut String, state: &State) {
 
 /// Writes them.
 pub(super) fn health(out: &mut String, state: &State) {
-    let help =
-        "Machines and gateways that ever were connected; faulty: connected, but no packets pass.";
-    header(out, "cvlan_machines", help, "gauge");
+    header(out, "cvlan_machines");
     for (machines, count) in state.machine_counts() {
         // Writing into a String cannot fail.
         let _ = writeln!(out, "cvlan_machines{{state=\"{machines}\"}} {count}");
@@ -63,8 +60,7 @@ pub(super) fn health(out: &mut String, state: &State) {
     rollouts(out, state);
     let mut tenants = state.tenants.values().filter(|home| !home.routes.is_empty()).peekable();
     if tenants.peek().is_some() {
-        let help = "Networks with routes of which none leads there.";
-        header(out, "cvlan_networks_unreachable", help, "gauge");
+        header(out, "cvlan_networks_unreachable");
     }
     for home in tenants {
         // Names need no escapes.
@@ -76,7 +72,7 @@ pub(super) fn health(out: &mut String, state: &State) {
 /// Writes the number of failing policy tests of each tenant that has tests.
 pub(super) fn policy_tests(out: &mut String, failing: &[(Arc<str>, usize)]) {
     if !failing.is_empty() {
-        header(out, "cvlan_policy_tests_failing", "Policy tests that fail.", "gauge");
+        header(out, "cvlan_policy_tests_failing");
     }
     for (tenant, count) in failing {
         // Names need no escapes.

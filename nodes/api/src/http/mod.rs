@@ -20,6 +20,7 @@ pub mod gateway_metrics;
 pub mod headers;
 mod health_metrics;
 pub mod install;
+pub mod metric_table;
 pub mod metrics;
 pub mod negotiation;
 pub mod peer;

@@ -12,6 +12,7 @@ use cvlan_core::node::{
     created_by, node_unknown, wg_key_parse,
 };
 use cvlan_core::node_state::set_state;
+use cvlan_core::rejection::locate_device;
 use cvlan_core::rules::{EDITS_LEVEL, timestamp};
 use cvlan_core::state::{TenantState, WgKey};
 use cvlan_core::{Command, State};
@@ -192,15 +193,13 @@ async fn bulk_dry_run(
 
 /// Turns a device's position in its batch into its position in the request.
 fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
-    let numbered = problem.detail.strip_prefix("device ").and_then(|rest| {
-        let (position, cause) = rest.split_once(": ")?;
-        Some((position.split_once(" of ")?.0.parse::<usize>().ok()?, cause))
-    });
+    let device = problem.location.as_deref().filter(|location| location.kind == "device");
+    let numbered = device.map(|device| (device.position as usize, &*device.message));
     // The refusal of a batch with one device has no position.
     let only = (offset > 0 && offset + 1 == count).then_some((1, &*problem.detail));
     let Some((number, cause)) = numbered.or(only) else { return problem };
-    let detail = format!("device {} of {count}: {cause}", offset + number);
-    Problem { detail: detail.into(), ..problem }
+    let (detail, location) = locate_device(offset + number, count, cause);
+    Problem { detail: detail.into(), location, ..problem }
 }
 
 /// The nodes that these events made, as they were then.

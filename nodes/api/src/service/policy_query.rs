@@ -24,6 +24,7 @@ use cvlan_core::policy::rule::has_external;
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
 use cvlan_core::rejection::level_needed;
+use cvlan_core::released_text::NO_EFFECT_YET;
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -466,9 +467,8 @@ fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, V
     });
     let rules = report.idle_rules.iter().map(|rule| format!("rule {}", rule.name));
     let idle = rules.chain(report.idle_tests.iter().map(|at| format!("test {}", at + 1)));
-    // Released versions of cvlanctl search for "has no effect yet".
     let idle = idle
-        .map(|what| format!("{what} has no effect yet: no machine matches its `from` or its `to`"));
+        .map(|what| format!("{what} {NO_EFFECT_YET}: no machine matches its `from` or its `to`"));
     (tests.collect(), idle.chain(report_warnings(names, &report)).collect())
 }
 

@@ -95,6 +95,7 @@ fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Re
         let detail = format!(
             "a change of the access rules awaits confirmation, so confirm it first; after its rollback, {refusal}"
         );
-        Rejection { detail, ..refusal }
+        // The test belongs to the earlier policy, not to the request.
+        Rejection { detail, location: None, ..refusal }
     })
 }

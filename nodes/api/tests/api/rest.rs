@@ -23,7 +23,8 @@ async fn requests_that_do_not_fit() {
     let admin = controller.admin().await;
     admin.acme().await;
     let seq = controller.seq();
-    admin.get("/nowhere").await.problem(404, "route_not_found");
+    let unknown = admin.get("/nowhere").await.problem(404, "route_not_found");
+    assert!(unknown.text.contains(r#""cause":"unknown_path""#), "{}", unknown.text);
     admin.get("/tenants/acme/").await.problem(404, "route_not_found");
     let refused = admin.delete("/tenants").await.problem(405, "method_not_allowed");
     assert_eq!(refused.header("allow"), "GET, POST, HEAD, OPTIONS");

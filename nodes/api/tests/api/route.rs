@@ -128,7 +128,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     assert_eq!(networks(&mut web).await, [is("nas", &[LAN])]);
 
     let detail = "cvland does not run; start it";
-    let fault = v1::Fault { code: "tunnel_down".into(), detail: detail.into(), networks: vec![] };
+    let fault = cvlan_core::fault::new_fault("tunnel_down", detail);
     let say = async |stream: &mut Sync, faults: Vec<v1::Fault>| {
         let health = Some(v1::Health { faults, ..v1::Health::default() });
         let checkpoint = given[0].checkpoint.clone();
@@ -140,6 +140,7 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
     assert_eq!(states(&admin, "").await, json!([["nas", "standby"], ["nas-2", "active"]]));
     let node = admin.get("/tenants/acme/nodes/nas").await.expect(200).json();
     assert_eq!((&node["online"], &node["faults"][0]["detail"]), (&json!(true), &json!(detail)));
+    assert_eq!(node["faults"][0]["severity"], "critical");
     let listed = admin.get(&format!("{ROUTES}?sort=created")).await.expect(200).json();
     assert_eq!(listed["items"][0]["fault"]["code"], "tunnel_down");
     let metrics = controller.metrics();

@@ -2,13 +2,14 @@
 //! order.
 
 use super::Shared;
+use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::local::{
     Client, Config, LocalError, Relays, Reply, Request, Status, StatusQuestion,
 };
 use cvlan_link::store::{Identity, Position, StoreError};
-use cvlan_proto::v1::{self, Fault};
+use cvlan_proto::v1;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -255,9 +256,9 @@ impl DataPlane for CvlandClient<'_> {
             *known = None;
             return;
         }
-        let code = if self.is_port_taken { "port_taken" } else { "tunnel_down" };
+        let code = if self.is_port_taken { PORT_TAKEN } else { TUNNEL_DOWN };
         let detail = format!("cvland, which carries the packets: {trouble}");
-        let fault = Fault { code: code.to_owned(), detail, networks: Vec::new() };
+        let fault = new_fault(code, detail);
         if known.as_ref().is_none_or(|(known, _)| *known != fault) {
             tracing::warn!("cvland: {trouble}");
             let since = known.as_ref().map_or_else(Instant::now, |(_, since)| *since);

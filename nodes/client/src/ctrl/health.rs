@@ -2,7 +2,10 @@
 
 use super::Shared;
 use super::gateway_reach::GatewayReach;
-use cvlan_core::fault::{CONNECTIONS_EXHAUSTED, IPV6_OFF, rules_unenforced};
+use cvlan_core::fault::{
+    CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, IPV6_OFF, NETWORK_DOWN, TUNNEL_DOWN, new_fault,
+    rules_unenforced,
+};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuestion, UNREACHED, Warning};
 use cvlan_link::store::StoreError;
@@ -84,8 +87,7 @@ pub(crate) async fn watch(
             if unanswered >= UNANSWERED {
                 let detail =
                     "cvland, which carries the packets, does not answer: restart it".to_owned();
-                let fault =
-                    v1::Fault { code: "tunnel_down".to_owned(), detail, networks: Vec::new() };
+                let fault = new_fault(TUNNEL_DOWN, detail);
                 now.faults = faults.update(vec![fault], Instant::now());
             }
         }
@@ -102,11 +104,11 @@ fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
         _ if warning.networks.is_empty() => return None,
-        "network_down" | "network_unreachable" => "network_down",
-        _ => "forwarding_blocked",
+        "network_down" | "network_unreachable" => NETWORK_DOWN,
+        _ => FORWARDING_BLOCKED,
     };
     let (detail, networks) = (warning.detail.clone(), warning.networks.clone());
-    Some(v1::Fault { code: code.to_owned(), detail, networks })
+    Some(v1::Fault { networks, ..new_fault(code, detail) })
 }
 
 /// After an upgrade the data daemon was not restarted, and there are access rules.

@@ -2,6 +2,7 @@
 //! is then out of reach, and not just switched off.
 
 use super::status::Status;
+use cvlan_core::fault::{Severity, severity_of};
 use cvlan_core::sync::ONLINE_MAX;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use serde::Deserialize;
@@ -39,7 +40,11 @@ impl Online {
     /// True if the node is connected, and packets pass through it.
     pub fn is_well(&self, node_id: &str) -> bool {
         let is_down = |node: &NodeFaults| {
-            node.node_id == node_id && node.faults.iter().any(|fault| fault.networks.is_empty())
+            node.node_id == node_id
+                && node
+                    .faults
+                    .iter()
+                    .any(|fault| severity_of(&fault.networks) == Severity::Critical)
         };
         self.node_ids.iter().any(|id| id == node_id) && !self.faults.iter().any(is_down)
     }

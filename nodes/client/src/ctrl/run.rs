@@ -18,7 +18,7 @@ use cvlan_link::local::{
 };
 use cvlan_link::proxy;
 use cvlan_link::renew::renew;
-use cvlan_link::store::{HAS_LEFT, Store, StoreError};
+use cvlan_link::store::{Store, StoreError, has_left_message};
 use cvlan_link::sync::{End, Follow, Host, Live, follow};
 use cvlan_proto::v1;
 use cvlan_system::interfaces::{ENDPOINTS_MAX, Interfaces, is_ipv6_off};
@@ -131,7 +131,7 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         (Some(token), Some(_)) => enrol::controllers_take(&mut store, token)?,
         (token, None) if store.has_left()? && !is_new(&store, token.as_deref())? => {
             discard_used_token(&store, settings, token.as_deref())?;
-            tracing::error!("{HAS_LEFT}");
+            tracing::error!("{}", has_left_message());
             return Ok(Exit::Deleted);
         }
         (Some(token), None) => {

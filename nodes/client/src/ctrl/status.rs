@@ -2,6 +2,7 @@
 
 use super::{ANSWER_MAX, Question, exit, public_status};
 use anyhow::{anyhow, bail};
+use cvlan_core::fault::{Severity, severity_of};
 use cvlan_link::local::{
     self, CLOCK_LATE, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
     PeerState, RELAYED, RuleCount, Warning,
@@ -159,6 +160,9 @@ pub struct PeerStatus {
     /// What keeps packets from passing through it, as the machine reports itself; empty = nothing that is known.
     #[serde(default)]
     pub fault: String,
+    /// The severity of `fault`: critical or major. Empty without a fault.
+    #[serde(default)]
+    pub fault_severity: String,
 }
 
 impl PeerStatus {
@@ -284,10 +288,12 @@ impl Status {
 
     /// Adds a fault that a peer reports. Of an exit only those count that keep packets from the internet.
     pub fn fault_add(&mut self, node_id: &str, detail: &str, networks: &[String]) {
+        let severity = severity_of(networks);
         for peer in self.peers.iter_mut().filter(|peer| peer.node_id == node_id) {
-            let concerns_all = networks.is_empty();
+            let concerns_all = severity == Severity::Critical;
             if concerns_all || networks.iter().any(|network| peer.internet.contains(network)) {
                 peer.fault = detail.to_owned();
+                severity.as_str().clone_into(&mut peer.fault_severity);
             }
         }
     }

@@ -230,19 +230,25 @@ describe("an edit", () => {
   const service: Edit = { list: "services", before: undefined, after: { name: "web", ports: ["80"] } };
   const subnet: Edit = { list: "subnets", before: undefined, after: { name: "lan", prefixes: ["x"] } };
   const deleted: Edit = { list: "subnets", before: PRINTER, after: undefined };
+  const at = (kind: string, position: number, name: string, field: string) => ({
+    ...{ kind, position, name, field },
+    message: "message",
+  });
   it.each([
-    [subnet, 'subnet "lan": "x" is not a prefix', "prefixes", '"x" is not a prefix'],
-    [subnet, 'subnet "lan": another subnet has this name', "name", "another subnet has this name"],
-    [deleted, 'rule 1 of 2, "first": to: there is no subnet', "", 'rule 1 of 2, "first": to: there is no subnet'],
-    [edited, 'rule 2 of 2, "second": from: "x" is no selector; say: tag:x', "from", '"x" is no selector; say: tag:x'],
-    [edited, 'rule 2 of 2, "second": deny: "80" is no port; say', "ports", '"80" is no port; say'],
-    [edited, 'rule 2 of 2, "second": until is in the past; choose', "until", "until is in the past; choose"],
-    [edited, 'rule 2 of 2, "second": another rule has this name', "name", "another rule has this name"],
-    [edited, 'rule 1 of 2, "first": until is in the past', "", 'rule 1 of 2, "first": until is in the past'],
-    [service, 'service "web": "80" is no port; say', "ports", '"80" is no port; say'],
-    [service, 'service "web": ports is empty; name', "ports", "ports is empty; name"],
-  ])("an error is assigned to its field: %#", (edit, detail, field, text) => {
-    expect(faultOf(detail, policy, edit)).toEqual({ field, text });
+    [subnet, at("subnet", 0, "lan", "prefixes"), "prefixes", "message"],
+    [subnet, at("subnet", 0, "lan", "name"), "name", "message"],
+    [subnet, at("subnet", 0, "other", "name"), "", "detail"],
+    [deleted, at("rule", 1, "first", "to"), "", "detail"],
+    [edited, at("rule", 2, "second", "from"), "from", "message"],
+    [edited, at("rule", 2, "second", "deny"), "ports", "message"],
+    [edited, at("rule", 2, "second", "until"), "until", "message"],
+    [edited, at("rule", 2, "second", ""), "name", "message"],
+    [edited, at("rule", 1, "first", "until"), "", "detail"],
+    [edited, at("test", 2, "", "from"), "", "detail"],
+    [edited, undefined, "", "detail"],
+    [service, at("service", 0, "web", "ports"), "ports", "message"],
+  ])("an error is assigned to its field: %#", (edit, location, field, text) => {
+    expect(faultOf({ detail: "detail", location }, policy, edit)).toEqual({ field, text });
   });
 });
 

@@ -1,4 +1,5 @@
 /** A change of one rule, service, subnet or test, as a request for the whole policy. */
+import type { Problem } from "../../api/problem";
 import type {
   Policy,
   PolicyRule,
@@ -75,27 +76,14 @@ export interface Fault {
   text: string;
 }
 
-/** Names are quoted, with escapes. */
-const LOCATION = /^(rule \d+ of \d+, "(\\.|[^"\\])*": |test \d+ of \d+: |(service|subnet) "(\\.|[^"\\])*": )/;
-const FIELDS = /^(from|except|to|toExcept|allow|deny|ports|until|expect)\b:? /;
-
-/**
- * Parses an error such as `rule 2 of 3, "dba": from: "x" is no selector; …`. The location is removed if it refers to
- * the edited item.
- */
-export function faultOf(detail: string, policy: Policy, edit: Edit): Fault {
-  const [location = ""] = LOCATION.exec(detail) ?? [];
+/** Places an error beside its field. An error about another item than the edited one keeps its whole detail. */
+export function faultOf({ detail, location }: Pick<Problem, "detail" | "location">, policy: Policy, edit: Edit): Fault {
   const at = editIndex(policy, edit);
-  const number = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
+  const position = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
   const name = edit.after && "name" in edit.after ? edit.after.name : "";
   const isNamed = edit.list === "services" || edit.list === "subnets";
-  const isOwn = location.startsWith(`${edit.list.slice(0, -1)} ${isNamed ? JSON.stringify(name) : `${number} of`}`);
-  if (!isOwn || !edit.after) return { field: "", text: detail };
-  const text = detail.slice(location.length);
-  if (edit.list === "subnets") return { field: /^(another subnet|subnet) /.test(text) ? "name" : "prefixes", text };
-  const [whole = "", field = ""] = FIELDS.exec(text) ?? [];
-  // Errors about a service have no field name.
-  if (!field) return { field: text.includes("is no port; ") ? "ports" : "name", text };
-  const isPort = field === "allow" || field === "deny";
-  return { field: isPort ? "ports" : field, text: whole.includes(":") ? text.slice(whole.length) : text };
+  const isSame = isNamed ? location?.name === name : location?.position === position;
+  if (!edit.after || !isSame || location?.kind !== edit.list.slice(0, -1)) return { field: "", text: detail };
+  const field = location.field === "allow" || location.field === "deny" ? "ports" : location.field;
+  return { field: field || "name", text: location.message };
 }

@@ -47,7 +47,7 @@ export function EditBox(props: EditBoxProps) {
   const settled = useDebounced(draft, DEBOUNCE_MS);
   const preview = usePreview(tenantId, policy, settled);
   const problem = preview.error ? problemOf(preview.error) : undefined;
-  const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem.detail, policy, edit) : undefined;
+  const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem, policy, edit) : undefined;
   const isStale = editIsStale(policy, edit);
   const stored = editStored(policy, edit);
   // Consent to overwrite holds for one version: a still newer one asks again.

@@ -36,6 +36,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Router};
 use call::PathParams;
+use cvlan_core::rejection::Unknown;
+use cvlan_core::released_text::UNKNOWN_PATH;
 use handler::Asked;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use routes::{ROUTES, Route};
@@ -205,5 +207,5 @@ fn request_id(app: &App, headers: &HeaderMap) -> String {
 }
 
 fn unknown(path: &str) -> Problem {
-    Problem::not_found("route_not_found", format!("there is nothing at {path}"))
+    Problem::not_found("route_not_found", format!("{UNKNOWN_PATH}{path}")).with_cause(Unknown::Path)
 }

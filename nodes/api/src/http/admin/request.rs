@@ -6,6 +6,8 @@ use crate::service::list::Params;
 use crate::service::read_consistency::Freshness;
 use cvlan_core::api_key::PREFIX;
 use cvlan_core::id::Checkpoint;
+use cvlan_core::rejection::Unknown;
+use cvlan_core::released_text::UNKNOWN_PARAMETER;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
 
@@ -101,12 +103,15 @@ pub(super) fn query_read(
         }
         if !known.contains(&name.as_ref()) {
             let detail = match known {
-                [] => format!("this route takes no parameter {name:?}"),
+                [] => format!("this route {UNKNOWN_PARAMETER} {name:?}"),
                 _ => {
-                    format!("this route takes no parameter {name:?}; it takes {}", known.join(", "))
+                    format!(
+                        "this route {UNKNOWN_PARAMETER} {name:?}; it takes {}",
+                        known.join(", ")
+                    )
                 }
             };
-            return Err(Problem::invalid("query_invalid", detail));
+            return Err(Problem::invalid("query_invalid", detail).with_cause(Unknown::Parameter));
         }
         params.push((name.into_owned(), value.into_owned()));
     }

@@ -41,6 +41,8 @@ use axum::{Extension, Router};
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, NodeId};
 use cvlan_core::network_map::GATEWAYS;
+use cvlan_core::rejection::Unknown;
+use cvlan_core::released_text::UNKNOWN_PATH;
 use cvlan_core::sync::ONLINE_MAX;
 use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -131,8 +133,8 @@ async fn counted(State(app): State<Arc<App>>, request: Request, next: Next) -> R
 async fn no_route(uri: Uri) -> Problem {
     let path = uri.path();
     let detail =
-        format!("there is nothing at {path}; this port is for machines, the API is on another one");
-    Problem::not_found("route_not_found", detail)
+        format!("{UNKNOWN_PATH}{path}; this port is for machines, the API is on another one");
+    Problem::not_found("route_not_found", detail).with_cause(Unknown::Path)
 }
 
 async fn install(

@@ -274,19 +274,21 @@ export interface Health {
  * after it connected, also where nothing is wrong, and at once when its faults change.
  */
 export interface Fault {
-  /**
-   * Stable, snake_case: tunnel_down, port_taken, network_down, forwarding_blocked, agent_old, gateway_unreached,
-   * rules_unenforced, subnets_unsupported, upgrade_failed. The last three keep no packet from passing: the machine does not
-   * enforce access rules, cannot tell subnets apart in them, or runs the old version again.
-   */
+  /** Stable, snake_case; docs/reference/faults.md lists the codes. A later agent may send others. */
   code: string;
   /** What is wrong and what to do, a sentence for people; at most 300 bytes. */
   detail: string;
   /**
    * The networks in CIDR notation that packets do not reach because of it, at most 32. A network covers all smaller ones
-   * in it. Empty: no packet passes at all.
+   * in it. Empty: no packet passes at all. Earlier versions have no severity, so a warning lists 255.255.255.255/32.
    */
   networks: string[];
+  /** Only in responses: critical (the node forwards nothing), major (it cannot forward to `networks`) or warning. */
+  severity?:
+    | string
+    | undefined;
+  /** Only in responses: a few words for display. */
+  title?: string | undefined;
 }
 
 /** Redirect asks the agent to go on elsewhere, after a delay. */

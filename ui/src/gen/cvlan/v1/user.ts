@@ -141,4 +141,23 @@ export interface Problem {
   detail: string;
   /** Stable snake_case. */
   code: string;
+  /** Set if the controller does not know a part of the request: unknown_path, unknown_field or unknown_parameter. */
+  cause?:
+    | string
+    | undefined;
+  /** Set if the error is about one item of a list in the request. */
+  location?: ProblemLocation | undefined;
+}
+
+/** ProblemLocation identifies the item that an error is about. */
+export interface ProblemLocation {
+  /** device, rule, test, service or subnet. */
+  kind: string;
+  /** Counts from 1; 0 if the name identifies the item. */
+  position: number;
+  name: string;
+  /** The JSON name of the item's invalid field; empty if the error is about the whole item. */
+  field: string;
+  /** The error's detail without the location. */
+  message: string;
 }

@@ -1,0 +1,209 @@
+//! Every fault that this version knows. `make docs` generates docs/reference/faults.md from the table.
+
+pub const AGENT_OLD: &str = "agent_old";
+pub const CONNECTIONS_EXHAUSTED: &str = "connections_exhausted";
+pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
+pub const FORWARDING_BLOCKED: &str = "forwarding_blocked";
+pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
+pub const IPV6_OFF: &str = "ipv6_off";
+pub const NETWORK_DOWN: &str = "network_down";
+pub const NODE_OFFLINE: &str = "node_offline";
+pub const PORT_TAKEN: &str = "port_taken";
+pub const RULES_UNENFORCED: &str = "rules_unenforced";
+pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
+pub const TUNNEL_DOWN: &str = "tunnel_down";
+pub const UPGRADE_FAILED: &str = "upgrade_failed";
+/// Accompanies [`UPGRADE_FAILED`], which released programs need.
+pub const UPGRADE_NOT_PACKAGED: &str = "not_packaged";
+/// Begins the code of a warning that accompanies [`UPGRADE_FAILED`] and names its cause.
+pub const UPGRADE_CAUSE_PREFIX: &str = "upgrade_";
+pub const VROUTER_DRAINING: &str = "vrouter_draining";
+pub const VROUTER_FAILING: &str = "vrouter_failing";
+pub const VROUTER_OFFLINE: &str = "vrouter_offline";
+
+/// The effect of a fault on forwarding, from least to most severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// The node forwards packets and keeps its routes.
+    Warning,
+    /// The node cannot forward to the networks that the fault lists.
+    Major,
+    /// The node forwards no packets.
+    Critical,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Major => "major",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// When a node's `faults` in the API include a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listed {
+    Always,
+    /// Only if the fault covers one of the node's routes.
+    IfRouted,
+    /// Another part of the API reports it.
+    Never,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct FaultKind {
+    pub code: &'static str,
+    pub severity: Severity,
+    pub listed: Listed,
+    pub title: &'static str,
+    pub meaning: &'static str,
+    pub remedy: &'static str,
+}
+
+impl FaultKind {
+    /// Returns `None` for a code of a later version.
+    pub fn find(code: &str) -> Option<&'static Self> {
+        FAULT_KINDS.iter().find(|kind| kind.code == code)
+    }
+}
+
+pub const FAULT_KINDS: &[FaultKind] = &[
+    FaultKind {
+        code: TUNNEL_DOWN,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Tunnel down",
+        meaning: "The data plane is not running, or cannot bring up its tunnel.",
+        remedy: "Restart `cvland` and read its log. On a gateway, run `vrouterctl status`.",
+    },
+    FaultKind {
+        code: PORT_TAKEN,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Port in use",
+        meaning: "Another program has bound the WireGuard UDP port.",
+        remedy: "Stop that program, or change `cvland --listen-port` or `vrouterd --endpoint`.",
+    },
+    FaultKind {
+        code: CONNECTIONS_EXHAUSTED,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Connection limit reached",
+        meaning: "A machine in userspace mode cannot accept another connection.",
+        remedy: "Close idle connections, or run `cvland` with a TUN device.",
+    },
+    FaultKind {
+        code: NODE_OFFLINE,
+        severity: Severity::Critical,
+        listed: Listed::Never,
+        title: "Offline",
+        meaning: "The node of a route or gateway is disabled, or not connected to a controller.",
+        remedy: "Enable the node, or check that `cvlan-ctrl` or `vrouterd` runs on it.",
+    },
+    FaultKind {
+        code: NETWORK_DOWN,
+        severity: Severity::Major,
+        listed: Listed::IfRouted,
+        title: "Subnet unreachable",
+        meaning: "A subnet router or exit node cannot reach a network that it routes.",
+        remedy: "Check its interfaces and its routing table.",
+    },
+    FaultKind {
+        code: FORWARDING_BLOCKED,
+        severity: Severity::Major,
+        listed: Listed::IfRouted,
+        title: "Forwarding blocked",
+        meaning: "A subnet router or exit node cannot forward packets, for example because its firewall drops them.",
+        remedy: "Run `cvlancli status` on the machine, which names the cause.",
+    },
+    FaultKind {
+        code: AGENT_OLD,
+        severity: Severity::Major,
+        listed: Listed::Always,
+        title: "Agent too old",
+        meaning: "The agent supports neither routes nor gateways, and its CVLAN needs them.",
+        remedy: "Upgrade CVLAN on the machine.",
+    },
+    FaultKind {
+        code: GATEWAY_UNREACHED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Gateway unreachable",
+        meaning: "The machine has no tunnel to its gateway, so devices cannot reach it.",
+        remedy: "Allow UDP from the machine to the gateway's endpoint.",
+    },
+    FaultKind {
+        code: DUPLICATE_IDENTITY,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Duplicate identity",
+        meaning: "A clone uses this machine's identity. The controller refuses the clone.",
+        remedy: "Enrol the clone as a machine of its own.",
+    },
+    FaultKind {
+        code: UPGRADE_FAILED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Upgrade failed",
+        meaning: "The machine could not install the desired version, and runs its previous one.",
+        remedy: "Fix the cause that the detail names, then upgrade again.",
+    },
+    FaultKind {
+        code: UPGRADE_NOT_PACKAGED,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Not installed from a package",
+        meaning: "The machine cannot upgrade itself. Its node shows this as `upgrade_failed`.",
+        remedy: "Upgrade it manually, or install the package.",
+    },
+    FaultKind {
+        code: RULES_UNENFORCED,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Access rules not enforced",
+        meaning: "The node does not filter packets. The policy's warnings name it.",
+        remedy: "Upgrade CVLAN on the machine, and restart `cvland`.",
+    },
+    FaultKind {
+        code: SUBNETS_UNSUPPORTED,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Subnet rules unsupported",
+        meaning: "The agent treats a subnet as its router, so it allows less than the rules do. The policy's warnings name it.",
+        remedy: "Upgrade CVLAN on the machine.",
+    },
+    FaultKind {
+        code: IPV6_OFF,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "IPv6 disabled",
+        meaning: "IPv6 is disabled on the machine, so its name resolves to IPv4 only.",
+        remedy: "Enable IPv6 on the machine if you need it.",
+    },
+    FaultKind {
+        code: VROUTER_OFFLINE,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Standby offline",
+        meaning: "A gateway's standby vrouter is not connected, so failover is impossible.",
+        remedy: "Check that `vrouterd` runs on its host.",
+    },
+    FaultKind {
+        code: VROUTER_FAILING,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Standby failing",
+        meaning: "A gateway's standby vrouter reports that it cannot host the gateway.",
+        remedy: "Run `vrouterctl status` on its host.",
+    },
+    FaultKind {
+        code: VROUTER_DRAINING,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Standby draining",
+        meaning: "A gateway's standby vrouter is draining, and takes over no gateway.",
+        remedy: "Run `cvlanctl vrouter drain VROUTER --off`.",
+    },
+];

@@ -1,0 +1,59 @@
+//! Compares the pages in docs/reference with the code. `make docs` rewrites them.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+
+mod error_codes;
+mod errors;
+mod faults;
+mod metrics;
+mod settings;
+
+use std::path::{Path, PathBuf};
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Fails unless the page has this content. With `CVLAN_WRITE_DOCS` it writes the page instead.
+fn check_page(name: &str, source: &str, content: &str) {
+    let page = format!("<!-- `make docs` generates this page from {source}. -->\n{content}");
+    let path = root().join("docs/reference").join(name);
+    if std::env::var_os("CVLAN_WRITE_DOCS").is_some() {
+        std::fs::write(&path, &page).unwrap();
+    }
+    let stored = std::fs::read_to_string(&path).unwrap_or_default();
+    let changed = page.lines().zip(stored.lines()).find(|(new, old)| new != old);
+    assert!(stored == page, "docs/reference/{name} is outdated; run `make docs`: {changed:?}");
+}
+
+fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows =
+        rows.map(|row| format!("| {} |\n", row.map(|cell| cell.replace('|', "\\|")).join(" | ")));
+    format!("| {} |\n|{}\n{}", heads.join(" | "), "---|".repeat(N), rows.collect::<String>())
+}
+
+/// Formats text as code. Empty text stays empty.
+fn code(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!("`{text}`") }
+}
+
+/// The Rust code in a file or directory, without tests and without white space.
+fn product_code(path: &Path) -> String {
+    if path.is_dir() {
+        let entries = std::fs::read_dir(path).unwrap();
+        return entries.map(|entry| product_code(&entry.unwrap().path())).collect();
+    }
+    let name = path.file_name().unwrap().to_str().unwrap();
+    if !name.ends_with(".rs") || name.ends_with("tests.rs") || name == "testing.rs" {
+        return String::new();
+    }
+    let text = std::fs::read_to_string(path).unwrap();
+    text.split("mod tests {").next().unwrap().split_whitespace().collect()
+}
+
+/// The identifiers in string literals that directly follow `prefix`.
+fn literals_after<'a>(source: &'a str, prefix: &str) -> Vec<&'a str> {
+    let is_name = |text: &&str| text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+    let prefix = format!("{prefix}\"");
+    let rests = source.match_indices(&prefix).map(|(at, _)| &source[at + prefix.len()..]);
+    rests.filter_map(|rest| Some(rest.split_once('"')?.0)).filter(is_name).collect()
+}
