@@ -24,10 +24,12 @@ export async function agentStart(hostname, token) {
   const start = (name) => [name, spawn(programPath(name), { stdio: "ignore", env })];
   const programs = new Map(["cvland", "cvlan-ctrl"].map(start));
   const stopProgram = async (name) => {
+    programs.get(name).kill("SIGCONT");
     if (programs.get(name).kill("SIGTERM")) await once(programs.get(name), "exit");
   };
   return {
     stopProgram,
+    suspend: () => programs.get("cvlan-ctrl").kill("SIGSTOP"),
     stop: async () => {
       for (const name of programs.keys()) await stopProgram(name);
       rmSync(directory, { recursive: true, force: true });

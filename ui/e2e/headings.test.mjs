@@ -9,6 +9,7 @@ const PAGES = [
   "/~access",
   "/~access?show=groups",
   "/~access?show=subnets",
+  "/~rollouts",
   "/~users",
   "/~api-keys",
   "/~events",

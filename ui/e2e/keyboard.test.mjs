@@ -10,6 +10,7 @@ const PAGES = [
   "/~networks",
   "/~access",
   "/~access?show=groups",
+  "/~rollouts",
   "/~users",
   "/~api-keys",
   "/~events",

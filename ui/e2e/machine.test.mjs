@@ -1,9 +1,25 @@
-/** The page of a machine whose cvland has stopped: its fault, routes, groups and history. */
+/** The page of a machine whose cvland has stopped: its fault, routes, groups and history. Also a rollout that includes it. */
 import assert from "node:assert/strict";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { after } from "node:test";
 import { agentStart } from "./agent.mjs";
 import { axeCheck } from "./axe.mjs";
-import { api, contextNew, controller, live, logIn, menu, page, run, shot, step, title, wgKey } from "./stage.mjs";
+import {
+  api,
+  contextNew,
+  controller,
+  fitsWidth,
+  live,
+  logIn,
+  menu,
+  page,
+  run,
+  shot,
+  step,
+  title,
+  wgKey,
+} from "./stage.mjs";
 
 const slug = `machine-${run}`;
 const tenant = `/tenants/${slug}`;
@@ -73,4 +89,42 @@ step("a role that may not read the log sees routes and groups, and no history", 
   await section("Groups", tab).getByText("others").waitFor();
   await section("Routes", tab).getByText("Not a subnet router or exit node.").waitFor();
   assert.equal(await section("History", tab).count(), 0);
+});
+
+step("a rollout is started for selected machines, followed live, and cancelled", async () => {
+  // An external controller may have no packages.
+  if (!controller.installDir) return;
+  mkdirSync(controller.installDir, { recursive: true });
+  writeFileSync(join(controller.installDir, "version"), "99.0.0\n");
+  const row = (name) => page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
+  await menu("Machines").click();
+  for (const name of ["a", "nas"]) await page.getByRole("checkbox", { name: `Select ${name}`, exact: true }).check();
+  await page.setViewportSize({ width: 375, height: 740 });
+  await fitsWidth("the selection");
+  await shot("rollout-selection");
+  await page.getByRole("button", { name: "Update…" }).click();
+  const dialog = page.getByRole("dialog", { name: "Update 2 machines" });
+  await dialog.getByLabel("Step size").fill("25%");
+  await dialog.getByText("Enter a whole number from 1").waitFor();
+  await dialog.getByLabel("Step size").fill("3");
+  await shot("rollout-create");
+  // A suspended agent stays connected and reports no result, so the rollout keeps running.
+  agent.suspend();
+  await page.keyboard.press("Enter");
+  await title("Update to 99.0.0").waitFor();
+  await live(row("nas").getByText("Updating"));
+  await row("a").getByText("without an agent").waitFor();
+  await section("Progress").getByText("3 machines per step").waitFor();
+  await fitsWidth("the rollout");
+  await axeCheck(page, "rollout", shot);
+  await page.getByRole("button", { name: "Cancel rollout" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Cancel rollout" }).click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await section("Progress").getByText("Cancelled").waitFor();
+  await page.keyboard.press("Escape");
+  const list = page.getByRole("list", { name: "Rollouts" }).getByRole("listitem");
+  await list.filter({ hasText: "Cancelled" }).waitFor();
+  await api("POST", `${tenant}/rollouts`, { nodes: ["b", "c"] });
+  await live(list.filter({ hasText: "Completed" }).getByText("2 skipped"));
+  await shot("rollouts");
 });

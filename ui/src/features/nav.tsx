@@ -11,6 +11,7 @@ import {
   ROUTE_CLUSTER,
   ROUTE_EVENTS,
   ROUTE_NETWORKS,
+  ROUTE_ROLLOUTS,
   ROUTE_USERS,
   ROUTE_VROUTERS,
   type Route,
@@ -22,6 +23,7 @@ import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
 import { usePaths } from "./network/api";
 import { worstPath } from "./network/paths";
+import { useRollouts } from "./rollout/api";
 import { useCluster } from "./system/api";
 import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadUsers } from "./user/model";
 import { useVrouters } from "./vrouter/api";
@@ -30,6 +32,7 @@ export type PageName =
   | "machines"
   | "networks"
   | "access"
+  | "rollouts"
   | "users"
   | "api-keys"
   | "events"
@@ -42,6 +45,7 @@ export function pageOf({ tenant, cvlan, node }: Route): PageName {
     ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "users" },
     ...{ [ROUTE_EVENTS]: "events", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
     [ROUTE_API_KEYS]: "api-keys",
+    [ROUTE_ROLLOUTS]: "rollouts",
   };
   return named[cvlan] ?? named[tenant] ?? (cvlan && !node ? "networks" : "machines");
 }
@@ -75,6 +79,7 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const unconfirmed =
     confirmBy && mayManageNetworks(user) ? attentionMark("warn", "a change is awaiting confirmation") : undefined;
   const worst = worstPath(usePaths(tenant?.id ?? ""));
+  const rollout = useRollouts(tenant?.id ?? "").data?.items[0];
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
   const slug = tenant?.slug ?? "";
@@ -106,6 +111,10 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
         href: routeHref(slug, ROUTE_ACCESS),
       },
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
+    },
+    {
+      ...{ name: "rollouts", title: "Rollouts", icon: "up", href: routeHref(slug, ROUTE_ROLLOUTS) },
+      mark: rollout?.state === "running" ? { tone: "wait", label: "a rollout is running" } : undefined,
     },
   ];
   const pageHref = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));

@@ -10,6 +10,7 @@ import { nodeFold } from "./node/model";
 import { nodeGroupsFold, nodeHistoryFold } from "./node/related";
 import type { Noun } from "./noun";
 import { POLICY_NOUN } from "./policy";
+import { rolloutFold, rolloutsFold } from "./rollout/model";
 import { ROUTE_NOUN } from "./route";
 import { SITE_NOUN } from "./site";
 import { tenantFold } from "./tenant/model";
@@ -28,6 +29,7 @@ const NOUNS = {
   route: ROUTE_NOUN,
   site: SITE_NOUN,
   token: { folds: { tokens: tokenFold }, section: TokenSection },
+  rollout: { folds: { rollouts: rolloutsFold, rollout: rolloutFold } },
   group: GROUP_NOUN,
   policy: POLICY_NOUN,
   user: { folds: { users: userFold } },

@@ -10,6 +10,7 @@ import {
   ROUTE_CLUSTER,
   ROUTE_EVENTS,
   ROUTE_NETWORKS,
+  ROUTE_ROLLOUTS,
   ROUTE_USERS,
   ROUTE_VROUTERS,
   type Route,
@@ -24,6 +25,8 @@ import { MachinesView } from "./machines/view";
 import { ClusterView } from "./member/view";
 import { NetworkView } from "./network/view";
 import { NodeById, NodeView } from "./node/view";
+import { RolloutsView } from "./rollout/list";
+import { RolloutView } from "./rollout/view";
 import { useTenants } from "./tenant/api";
 import { FirstSteps } from "./tenant/first";
 import { landingHref, lastTenant } from "./tenant/landing";
@@ -36,6 +39,7 @@ const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_VROUTERS]: "Vrouters",
   [ROUTE_NETWORKS]: "Networks",
   [ROUTE_ACCESS]: "Access rules",
+  [ROUTE_ROLLOUTS]: "Rollouts",
   [ROUTE_USERS]: "Users",
   [ROUTE_API_KEYS]: "API keys",
   [ROUTE_EVENTS]: "Events",
@@ -86,6 +90,12 @@ function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant })
       return <SectionsView {...{ user, tenant }} />;
     case ROUTE_ACCESS:
       return <AccessView {...{ user, tenant, route }} />;
+    case ROUTE_ROLLOUTS:
+      return route.node ? (
+        <RolloutView key={route.node} {...{ user, tenant }} id={route.node} />
+      ) : (
+        <RolloutsView tenant={tenant} />
+      );
     case ROUTE_USERS:
       return <UsersView {...{ user, tenant }} />;
     case ROUTE_API_KEYS:

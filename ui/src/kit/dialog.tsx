@@ -115,6 +115,8 @@ function DiscardQuestion({ onKeep, onDiscard }: { onKeep: () => void; onDiscard:
 
 interface FormDialogProps extends DialogProps {
   action: string;
+  /** For an action that itself cancels something. */
+  dismissLabel?: string;
   danger?: boolean;
   ready?: boolean;
   /** Asks for a reason, which the log keeps. */
@@ -173,7 +175,7 @@ export function FormDialog(props: FormDialogProps) {
         {/* Stays visible if the form is taller than the window. */}
         <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
           <Button onClick={rest.onClose} disabled={busy}>
-            Cancel
+            {props.dismissLabel ?? "Cancel"}
           </Button>
           {/* A disabled button would lose the focus. */}
           <Button type="submit" variant={danger ? "danger" : "solid"} aria-disabled={busy} disabled={!busy && !ready}>

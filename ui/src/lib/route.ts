@@ -19,6 +19,7 @@ export const ROUTE_VROUTERS = "~vrouters";
 /** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_ACCESS = "~access";
+export const ROUTE_ROLLOUTS = "~rollouts";
 export const ROUTE_USERS = "~users";
 export const ROUTE_API_KEYS = "~api-keys";
 export const ROUTE_EVENTS = "~events";

@@ -10,6 +10,7 @@ import { useShortcut } from "../../lib/hooks";
 import { Consequences } from "../consequences/list";
 import { useGroups } from "../group";
 import { useNodesRefresh } from "../node/api";
+import { RolloutCreateDialog } from "../rollout/dialogs";
 import { CHANGED_MAX, type Change, GROUPED_MAX, nodesChange } from "./change";
 import type { Machine } from "./model";
 
@@ -52,11 +53,17 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
   return (
     <section
       aria-label="Selected machines"
-      className="absolute bottom-4 left-1/2 z-20 flex -translate-x-1/2 items-center gap-1.5 rounded-lg border border-edge bg-panel p-2 shadow-lg"
+      className="absolute bottom-4 left-1/2 z-20 flex w-max max-w-[calc(100%-1rem)] -translate-x-1/2 flex-wrap items-center justify-center gap-1.5 rounded-lg border border-edge bg-panel p-2 shadow-lg"
     >
       <span role="status" className="num px-1.5 font-medium whitespace-nowrap">
         {count(nodes.length)} selected
       </span>
+      <Button
+        icon="up"
+        onClick={() => dialogOpen((close) => <RolloutCreateDialog {...{ tenant, nodes }} onClose={close} />)}
+      >
+        Update…
+      </Button>
       {ACTIONS.map(([what, text, icon]) =>
         what === "disable" && isOff ? (
           <Button key={what} icon={icon} onClick={() => open("enable")}>
