@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn a_refusal_names_the_line_of_the_file() {
         let lot: Vec<_> = (7..10).map(|line| device(line, "")).collect();
-        let said = |detail: &str| refused(Failure::new("x", detail), &lot, 0, 3).detail;
+        let said = |detail: &str| refused(Failure::from_released("x", detail), &lot, 0, 3).detail;
         assert_eq!(said("device 3 of 3: taken"), "line 9, device \"9\": taken");
         assert_eq!(said("device 4 of 3: taken"), "device 4 of 3: taken");
         assert_eq!(said("no leader"), "no leader");
