@@ -96,7 +96,7 @@ export function liveStart(client: QueryClient, folds: Folds): () => void {
 
   const follow = async () => {
     otherLog();
-    const path = `/log/events?follow=true&from=${await followFrom(signal)}`;
+    const path = `/log/events?follow=true&display=true&from=${await followFrom(signal)}`;
     const { body } = await request("GET", path, { accept: "text/event-stream", signal });
     if (!body || otherLog()) {
       await body?.cancel();
