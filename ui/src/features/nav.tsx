@@ -179,7 +179,7 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
       </nav>
       <nav
         aria-label="Pages"
-        className="order-last grid h-13 shrink-0 auto-cols-fr grid-flow-col border-t bg-panel not-phone:hidden"
+        className="order-last grid h-13 shrink-0 auto-cols-auto grid-flow-col border-t bg-panel not-phone:hidden"
       >
         {pages.map((item) => (
           <Tab key={item.name} item={item} current={item.name === here} />
