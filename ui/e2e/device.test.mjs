@@ -80,8 +80,8 @@ step("a node gets another name, other tags and a description in a single request
   await dialog("Edit server").getByLabel("Description").fill("Backups of Europe");
   await dialog("Edit server").getByLabel("Tags").fill("eu, db");
   await page.keyboard.press("Enter");
-  await details("relay").getByText("eu", { exact: true }).waitFor();
-  await details("relay").getByText("Backups of Europe").waitFor();
+  await details("relay").locator("dl").getByText("eu", { exact: true }).waitFor();
+  await details("relay").locator("dl").getByText("Backups of Europe").waitFor();
   page.off("request", note);
   assert.deepEqual(sent, [["PATCH", { name: "relay", description: "Backups of Europe", tags: ["db", "eu"] }]]);
   await live(loggedEvent("renamed to relay, described as"));
@@ -101,8 +101,8 @@ step("a concurrent edit shows the conflict and keeps the input", async () => {
   await until(async () => assert.equal(await edit.getByLabel("Tags").inputValue(), "db eu nightly"));
   await page.keyboard.press("Enter");
   await edit.waitFor({ state: "detached" });
-  await details("relay").getByText("Backups of the world").waitFor();
-  await details("relay").getByText("nightly", { exact: true }).waitFor();
+  await details("relay").locator("dl").getByText("Backups of the world").waitFor();
+  await details("relay").locator("dl").getByText("nightly", { exact: true }).waitFor();
 });
 
 step("Ctrl-K finds a machine by its description", async () => {
@@ -114,14 +114,14 @@ step("Ctrl-K finds a machine by its description", async () => {
   await dialog("Go to").getByRole("option", { name: "relay" }).waitFor();
   await shot("goto");
   await page.keyboard.press("Enter");
-  await details("relay").getByText("Backups of the world").waitFor();
+  await details("relay").locator("dl").getByText("Backups of the world").waitFor();
 });
 
 step("a device's endpoints are edited", async () => {
   await details("relay").getByRole("button", { name: "Edit" }).click();
   await dialog("Edit relay").getByLabel("Endpoints").fill("10.1.1.1:51820 192.0.2.1:51820");
   await page.keyboard.press("Enter");
-  await details("relay").getByText("10.1.1.1:51820, 192.0.2.1:51820").waitFor();
+  await details("relay").locator("dl").getByText("10.1.1.1:51820, 192.0.2.1:51820").waitFor();
 });
 
 step("a duplicate name is rejected, and the dialog stays open", async () => {
