@@ -1,5 +1,5 @@
-//! Generates the Rust types and their proto3 JSON mapping from `cvlan/v1/*.proto`. No protoc:
-//! protox parses.
+//! Generates the Rust types and their proto3 JSON mapping from `cvlan/v1/*.proto`. It parses with
+//! protox, so protoc is not needed.
 
 use std::path::PathBuf;
 
@@ -20,8 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptor.bin"), &bytes)?;
 
-    // What is large is in a box: an event is moved several times on its way from `decide` to the
-    // entry.
+    // Box large variants, because an event is moved several times between `decide` and the entry.
     let large = [
         "CvlanEvent.kind.created",
         "NodeEvent.kind.config_issued",
@@ -51,8 +50,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".google.protobuf.ListValue", "crate::StringList")
         .extern_path(".google.protobuf.Timestamp", "crate::Timestamp")
         .compile_fds(set)?;
-    // Programs read these answers as JSON, also from a controller of a later version: they ignore a field that they do
-    // not know. Requests and events refuse it.
+    // Clients parse these responses as JSON, possibly from a newer controller, so they ignore
+    // unknown fields. Requests and events reject them.
     let answers = [
         ".cvlan.v1.AccessEnd",
         ".cvlan.v1.AccessPrefix",
@@ -105,7 +104,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// In proto3 JSON null stands for the default of every field. pbjson takes it for optional ones alone.
+/// In proto3 JSON, null means the default value of any field. pbjson accepts it only for optional
+/// fields.
 fn with_null(generated: &str) -> Result<String, String> {
     const READ: &str = "::pbjson::private::";
     let mut text = generated.to_owned();
@@ -140,7 +140,7 @@ fn with_null(generated: &str) -> Result<String, String> {
         ),
     ] {
         if !text.contains(from) {
-            return Err(format!("pbjson writes other code than {from}: null would be refused"));
+            return Err(format!("pbjson no longer generates {from}, so null would be rejected"));
         }
         text = text.replace(from, &to);
     }

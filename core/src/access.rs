@@ -1,6 +1,7 @@
-//! Who may do what, asked by `decide` for writes and by the doors for reads.
+//! Authorization, checked by `decide` for writes and by the listeners for reads.
 //!
-//! Another tenant's thing is "not found", never "forbidden": its existence is not revealed.
+//! Another tenant's resource is "not found", never "forbidden", so that its existence is not
+//! revealed.
 
 use crate::id::TenantId;
 use crate::meta::Actor;
@@ -9,29 +10,28 @@ use crate::state::State;
 
 pub use crate::role::Role;
 
-/// What is asked for.
+/// A permission that an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permission {
-    /// Tenants and the cluster: make, change, remove.
+    /// Create, update and delete tenants and the cluster.
     ClusterWrite,
-    /// The cluster as a whole: look at tenants, status.
+    /// Read all tenants and the cluster's status.
     ClusterRead,
-    /// Users and keys of a tenant: make, change, remove.
+    /// Create, update and delete a tenant's users and API keys.
     PeopleWrite,
-    /// Users of a tenant: look.
+    /// Read a tenant's users.
     PeopleRead,
-    /// Audit, history, exports.
+    /// Read the audit log, history and exports.
     AuditRead,
-    /// CVLANs, nodes, tokens: make, change, remove.
+    /// Create, update and delete CVLANs, nodes and tokens.
     NetworkWrite,
-    /// CVLANs, nodes, tokens: look.
+    /// Read CVLANs, nodes and tokens.
     NetworkRead,
-    /// Access rules between machines: change. Rules name groups and tags, which [`Self::NetworkWrite`] changes.
+    /// Change the access rules. Rules name groups and tags, which [`Self::NetworkWrite`] changes.
     PolicyWrite,
 }
 
 impl Permission {
-    /// Every permission.
     pub const ALL: [Self; 8] = [
         Self::ClusterWrite,
         Self::ClusterRead,
@@ -44,8 +44,8 @@ impl Permission {
     ];
 }
 
-/// May a user or an API key of this role and home (nil = global) do that in this tenant (nil = the
-/// cluster)?
+/// Returns true if a user or API key with this role and own tenant (nil = global) has the
+/// permission in the target tenant (nil = the cluster).
 pub fn allowed(role: Role, home: TenantId, permission: Permission, tenant: TenantId) -> bool {
     use Permission as P;
     let reach = home.is_nil() || home == tenant;
@@ -82,13 +82,13 @@ pub fn allowed(role: Role, home: TenantId, permission: Permission, tenant: Tenan
             P::ClusterWrite | P::PeopleWrite | P::NetworkWrite | P::PolicyWrite => false,
         },
     };
-    // Only a superadmin and a global auditor reach beyond one tenant.
+    // Only a superadmin and a global auditor have access to more than one tenant.
     let global = matches!(role, Role::Superadmin | Role::Auditor);
     may && reach && (global || !home.is_nil())
 }
 
-/// May this actor do that in this tenant (nil = the cluster)? Machines and tokens come through
-/// doors of their own; the commands that those may give check for themselves.
+/// Checks that the actor has the permission in the target tenant (nil = the cluster). Machines and
+/// tokens use their own listeners, and their commands do their own checks.
 pub fn permit(
     state: &State,
     actor: &Actor,
@@ -126,7 +126,7 @@ const USER_ONLY_EVENTS: [(&str, &str); 3] = [
     ("user.session_ended", "end a user's session"),
 ];
 
-/// Refuses an API key an event that only a user may cause. `event` is `noun.verb`, as in the audit
+/// Rejects a user-only event if the actor is an API key. `event` is `noun.verb`, as in the audit
 /// record. The check is on events so that it covers every command and route that leads to one.
 pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
     match (actor, USER_ONLY_EVENTS.iter().find(|(name, _)| *name == event)) {
@@ -139,21 +139,22 @@ pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
 }
 
 fn user_gone() -> Rejection {
-    Rejection::unproven("user_gone", "this user was deleted; log in as another")
+    Rejection::unproven("user_gone", "this user was deleted; log in as another user")
 }
 
-/// A whole API key that this cluster does not know.
+/// The rejection for a well-formed API key that this cluster does not know.
 pub fn api_key_gone() -> Rejection {
     let detail =
-        "this API key was deleted, or is another cluster's; `cvlanctl api-key create` makes one";
+        "this API key was deleted or belongs to another cluster; create one with `cvlanctl \
+         api-key create`";
     Rejection::unproven("api_key_invalid", detail)
 }
 
-/// No such tenant, or not yours.
+/// The tenant does not exist, or the caller may not see it.
 pub fn tenant_unknown() -> Rejection {
     Rejection::not_found(
         "tenant_not_found",
-        "there is no such tenant; `cvlanctl tenant list` shows those you can see",
+        "tenant not found; `cvlanctl tenant list` shows the tenants that you can access",
     )
 }
 
@@ -166,7 +167,7 @@ fn forbidden(permission: Permission) -> Rejection {
         Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
         Permission::NetworkRead => "a user of this tenant",
     };
-    Rejection::forbidden("forbidden", format!("your role does not allow this; it takes {who}"))
+    Rejection::forbidden("forbidden", format!("your role does not allow this; it requires {who}"))
 }
 
 #[cfg(test)]
@@ -179,7 +180,7 @@ mod tests {
         use Permission as P;
         let (own, other, nil) =
             (TenantId(Uuid::from_u128(1)), TenantId(Uuid::from_u128(2)), TenantId::default());
-        // role, home, what it may do in: its own tenant, another, the cluster
+        // role, own tenant, permissions in: its own tenant, another tenant, the cluster
         type Row<'a> = (Role, TenantId, &'a [P], &'a [P], &'a [P]);
         let table: [Row<'_>; 6] = [
             (Role::Superadmin, nil, &P::ALL, &P::ALL, &P::ALL),

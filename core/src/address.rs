@@ -1,41 +1,41 @@
-//! Addresses: which ranges a CVLAN may have, and which address a node gets.
+//! IP address management: validates a CVLAN's ranges and allocates node addresses.
 //!
-//! A [`Pool`] hands out the lowest free address; a released one rests ten minutes of event time,
-//! unless nothing else is left. Free addresses are kept as ranges, so that every operation is O(log
-//! ranges), also in a full /8. IPv4 and IPv6 are the same code over `u128`.
+//! A [`Pool`] allocates the lowest free address. A released address is quarantined for ten minutes
+//! of event time, unless nothing else is left. Free addresses are stored as ranges, so every
+//! operation is O(log ranges), even in a full /8. IPv4 and IPv6 share the code, over `u128`.
 
 use crate::rejection::Rejection;
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// How long a released address rests, milliseconds of event time.
+/// How long a released address is quarantined, in milliseconds of event time.
 pub const REST_MS: u64 = 10 * 60 * 1000;
-/// Rested addresses that are looked at for the next one, at most: a refused request costs a look,
-/// too.
+/// Maximum number of expired quarantine entries scanned per allocation. Bounded because a rejected
+/// request also pays for the scan.
 const RESTED_SEEN: usize = 64;
 /// Longest IPv6 prefix of a CVLAN: 256 addresses.
 pub const IPV6_PREFIX_MAX: u8 = 120;
 /// Shortest IPv6 prefix of a CVLAN.
 pub const IPV6_PREFIX_MIN: u8 = 32;
-/// Longest IPv4 prefix of a CVLAN: six usable addresses, four to give.
+/// Longest IPv4 prefix of a CVLAN: six usable addresses, four assignable.
 pub const IPV4_PREFIX_MAX: u8 = 29;
 /// Shortest IPv4 prefix of a CVLAN.
 pub const IPV4_PREFIX_MIN: u8 = 8;
 
-/// Free, resting and (by omission) taken addresses of one range.
+/// The free and quarantined addresses of one range. All others are allocated.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Pool {
-    /// Last → first address of each free range; ranges never touch. By the last: taking the lowest
-    /// address, as is nearly always done, then changes no key.
+    /// Last → first address of each free range; ranges are never adjacent. Keyed by the last
+    /// address, so that allocating the lowest one, the common case, changes no key.
     free: OrdMap<u128, u128>,
-    /// (free from, address).
+    /// (end of quarantine, address).
     resting: OrdSet<(u64, u128)>,
 }
 
 impl Pool {
-    /// All of an IPv4 network but network address, broadcast address and the first and last usable
-    /// one.
+    /// All of an IPv4 network except the network address, broadcast address and the first and last
+    /// usable one.
     pub fn ipv4(net: Ipv4Net) -> Self {
         let (low, high) =
             (u128::from(u32::from(net.network())), u128::from(u32::from(net.broadcast())));
@@ -54,13 +54,14 @@ impl Pool {
         Self { free, resting: OrdSet::new() }
     }
 
-    /// The address that would be given at `now_ms`: a low free one, else the one that has rested
+    /// The address that would be allocated at `now_ms`: a low free one, or else the one quarantined
     /// longest.
     pub fn next(&self, now_ms: u64) -> Option<u128> {
         self.pick(now_ms).map(|(address, _)| address)
     }
 
-    /// The same, and takes it: for what is only tried, since whatever has rested stays where it is.
+    /// Like `next`, but removes the address. Only for tentative allocation, because expired
+    /// quarantine entries are not returned to the free ranges.
     pub fn draw(&mut self, now_ms: u64) -> Option<u128> {
         let (address, rested) = self.pick(now_ms)?;
         match rested {
@@ -70,7 +71,7 @@ impl Pool {
         Some(address)
     }
 
-    /// With the time until which it rests, where it does.
+    /// Returns the next address, with the end of its quarantine if it has one.
     fn pick(&self, now_ms: u64) -> Option<(u128, Option<u64>)> {
         let rested =
             self.resting.iter().take(RESTED_SEEN).take_while(|(until, _)| *until <= now_ms);
@@ -80,7 +81,7 @@ impl Pool {
         rested.chain(free).min().or_else(oldest)
     }
 
-    /// Takes an address out of the free or the resting ones; false where it is neither.
+    /// Allocates a specific free or quarantined address. Returns false if it is neither.
     pub fn take(&mut self, address: u128, now_ms: u64) -> bool {
         self.ripen(now_ms);
         if self.take_free(address) {
@@ -91,7 +92,7 @@ impl Pool {
     }
 
     fn take_free(&mut self, address: u128) -> bool {
-        // Nearly always the lowest one: looking for another takes longer.
+        // Fast path: it is nearly always the lowest one.
         let lowest = self.free.get_min().filter(|(high, _)| *high >= address);
         let range = lowest
             .copied()
@@ -110,18 +111,18 @@ impl Pool {
         false
     }
 
-    /// Gives an address back: it rests until `now_ms` + [`REST_MS`].
+    /// Releases an address and quarantines it until `now_ms` + [`REST_MS`].
     pub fn release(&mut self, address: u128, now_ms: u64) {
         self.ripen(now_ms);
         self.resting.insert((now_ms + REST_MS, address));
     }
 
-    /// True if an address of this range rests for longer than an address that is given back at `now_ms`.
+    /// Returns true if any quarantine ends later than that of an address released at `now_ms`.
     pub(crate) fn rests_too_long(&self, now_ms: u64) -> bool {
         self.resting.get_max().is_some_and(|(until, _)| *until > now_ms.saturating_add(REST_MS))
     }
 
-    /// Ends the rest of such addresses as if they were given back at `now_ms`.
+    /// Shortens such quarantines as if the addresses were released at `now_ms`.
     pub(crate) fn set_back(&mut self, now_ms: u64) {
         while self.rests_too_long(now_ms)
             && let Some((until, address)) = self.resting.get_max().copied()
@@ -131,19 +132,19 @@ impl Pool {
         }
     }
 
-    /// Resting addresses, for the saved state.
+    /// Quarantined addresses, for snapshots.
     pub fn resting(&self) -> impl Iterator<Item = (u64, u128)> + '_ {
         self.resting.iter().copied()
     }
 
-    /// Puts a resting address back when a saved state is read.
+    /// Restores a quarantined address when a snapshot is loaded.
     pub fn rest(&mut self, until_ms: u64, address: u128) {
         if self.take(address, 0) {
             self.resting.insert((until_ms, address));
         }
     }
 
-    /// Free addresses, resting ones included.
+    /// Number of free addresses, including quarantined ones.
     pub fn available(&self) -> u128 {
         self.free.iter().map(|(high, low)| high - low + 1).sum::<u128>()
             + self.resting.len() as u128
@@ -175,22 +176,22 @@ impl Pool {
     }
 }
 
-/// The address that a CVLAN keeps for its gateway: the first usable one.
+/// The address that a CVLAN reserves for its gateway: the first usable one.
 pub fn gateway_ipv4(net: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(net.network()).saturating_add(1))
 }
 
-/// The address that a CVLAN keeps for its gateway's answers to DNS queries: the last usable one.
+/// The address that a CVLAN reserves for its gateway's DNS server: the last usable one.
 pub fn names_ipv4(net: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(net.broadcast()).saturating_sub(1))
 }
 
-/// The same as [`gateway_ipv4`], of IPv6.
+/// The IPv6 equivalent of [`gateway_ipv4`].
 pub fn gateway_ipv6(net: Ipv6Net) -> Ipv6Addr {
     Ipv6Addr::from(u128::from(net.network()).saturating_add(1))
 }
 
-/// As `Display` writes it, without its detours.
+/// Same output as `Display`, but faster.
 pub fn ipv4_text(address: Ipv4Addr) -> String {
     let mut text = String::with_capacity("255.255.255.255".len());
     for (octet, n) in address.octets().into_iter().zip(0..) {
@@ -202,13 +203,13 @@ pub fn ipv4_text(address: Ipv4Addr) -> String {
     text
 }
 
-/// As `Display` writes it (RFC 5952), without its detours.
+/// Same output as `Display` (RFC 5952), but faster.
 pub fn ipv6_text(address: Ipv6Addr) -> String {
     let groups = address.segments();
     if let [0, 0, 0, 0, 0, 0xffff, ..] = groups {
         return address.to_string();
     }
-    // The first of the longest runs of zeros; one alone is written out.
+    // Compress the first of the longest runs of zeros, but never a single zero group.
     let (mut start, mut len, mut run) = (8, 1, 0);
     for (group, n) in groups.into_iter().zip(0usize..) {
         run = if group == 0 { run + 1 } else { 0 };
@@ -232,7 +233,7 @@ pub fn ipv6_text(address: Ipv6Addr) -> String {
     text
 }
 
-/// Reads an IPv4 address, as `FromStr` does, without its detours where it is written as usual.
+/// Parses an IPv4 address like `FromStr`, with a fast path for the common form.
 pub fn ipv4_of(text: &str) -> Option<Ipv4Addr> {
     ipv4_usual(text).or_else(|| text.parse().ok())
 }
@@ -254,8 +255,7 @@ fn ipv4_usual(text: &str) -> Option<Ipv4Addr> {
     (count == 4).then_some(octets.into())
 }
 
-/// Reads an IPv6 address, as `FromStr` does, without its detours where it is groups of hexadecimal
-/// digits alone.
+/// Parses an IPv6 address like `FromStr`, with a fast path for purely hexadecimal groups.
 pub fn ipv6_of(text: &str) -> Option<Ipv6Addr> {
     ipv6_usual(text).or_else(|| text.parse().ok())
 }
@@ -265,7 +265,7 @@ fn ipv6_usual(text: &str) -> Option<Ipv6Addr> {
     let (mut group, mut digits, mut before) = (0u16, 0, 0);
     for byte in text.bytes() {
         if byte != b':' {
-            // A colon at the beginning is one of two.
+            // A leading colon must be part of `::`.
             if digits == 4 || (before == b':' && count == 0 && gap.is_none()) {
                 return None;
             }
@@ -288,7 +288,7 @@ fn ipv6_usual(text: &str) -> Option<Ipv6Addr> {
     }
     match gap {
         None => (count == 8).then_some(groups.into()),
-        // It stands for one group at least.
+        // `::` replaces at least one group.
         Some(gap) if count < 8 => {
             groups.get_mut(gap..)?.rotate_right(8 - count);
             Some(groups.into())
@@ -297,7 +297,7 @@ fn ipv6_usual(text: &str) -> Option<Ipv6Addr> {
     }
 }
 
-/// A number to the base of the last weight, without zeros before it.
+/// Appends a number without leading zeros. The last weight is the base.
 fn digits<const N: usize>(text: &mut String, number: u16, weights: [u16; N]) {
     let mut push = |digit: u16| {
         if let Some(digit) = char::from_digit(u32::from(digit), 16) {
@@ -314,7 +314,8 @@ fn digits<const N: usize>(text: &mut String, number: u16, weights: [u16; N]) {
     push(rest);
 }
 
-/// A network as people write it: with blanks around it, or with a netmask in place of the prefix length.
+/// Parses a network leniently: allows surrounding spaces, and a netmask instead of the prefix
+/// length.
 pub fn network_parse(text: &str) -> Option<IpNet> {
     let (address, length) = text.trim().split_once('/')?;
     match length.parse::<IpAddr>() {
@@ -327,7 +328,7 @@ pub fn network_parse(text: &str) -> Option<IpNet> {
     }
 }
 
-/// Reads an IPv4 CIDR for a CVLAN: a network address, private or public unicast, /8 to /29.
+/// Parses an IPv4 CIDR for a CVLAN: a network address, private or public unicast, /8 to /29.
 pub fn ipv4_parse(text: &str) -> Result<Ipv4Net, Rejection> {
     let Some(IpNet::V4(net)) = network_parse(text) else {
         return Err(Rejection::invalid(
@@ -342,7 +343,8 @@ pub fn ipv4_parse(text: &str) -> Result<Ipv4Net, Rejection> {
         return Err(Rejection::invalid(
             "cidr_size",
             format!(
-                "{text} has a prefix of /{}; a CVLAN takes /{IPV4_PREFIX_MIN} to /{IPV4_PREFIX_MAX}",
+                "{text} has a prefix length of /{}; a CVLAN requires /{IPV4_PREFIX_MIN} to \
+                 /{IPV4_PREFIX_MAX}",
                 net.prefix_len()
             ),
         ));
@@ -352,13 +354,13 @@ pub fn ipv4_parse(text: &str) -> Result<Ipv4Net, Rejection> {
     if first == 0 || a.is_loopback() || a.is_link_local() || first >= 224 {
         return Err(Rejection::invalid(
             "cidr_not_unicast",
-            format!("{text} holds no addresses that machines can have"),
+            format!("{text} is not a unicast range that can be assigned to machines"),
         ));
     }
     Ok(net)
 }
 
-/// Reads an IPv6 CIDR for a CVLAN: a network address, global or unique local unicast, /32 to /120.
+/// Parses an IPv6 CIDR for a CVLAN: a network address, global or unique local unicast, /32 to /120.
 pub fn ipv6_parse(text: &str) -> Result<Ipv6Net, Rejection> {
     let Some(IpNet::V6(net)) = network_parse(text) else {
         return Err(Rejection::invalid(
@@ -372,7 +374,7 @@ pub fn ipv6_parse(text: &str) -> Result<Ipv6Net, Rejection> {
     if net.prefix_len() > IPV6_PREFIX_MAX {
         return Err(Rejection::invalid(
             "ipv6_too_small",
-            format!("{text} is too small: use /{IPV6_PREFIX_MAX} or shorter, /64 by custom"),
+            format!("{text} is too small: use /{IPV6_PREFIX_MAX} or shorter, typically /64"),
         ));
     }
     let a = net.network();
@@ -382,18 +384,18 @@ pub fn ipv6_parse(text: &str) -> Result<Ipv6Net, Rejection> {
             format!("{text} is too large: use /{IPV6_PREFIX_MIN} or longer"),
         ));
     }
-    // Global unicast (RFC 4291, section 2.4, as far as it is given out: 2000::/3) or unique local
-    // (RFC 4193).
+    // Global unicast (RFC 4291, section 2.4, as currently allocated: 2000::/3) or unique local (RFC
+    // 4193).
     if a.segments()[0] >> 13 != 1 && !a.is_unique_local() {
         return Err(Rejection::invalid(
             "cidr_not_unicast",
-            format!("{text} holds no addresses that machines can have"),
+            format!("{text} is not a unicast range that can be assigned to machines"),
         ));
     }
     Ok(net)
 }
 
-/// Addresses that no machine has, that only the machine itself reaches, or only its neighbours.
+/// Unspecified, loopback, link-local, multicast and reserved ranges, which are never routed.
 const NEVER_ROUTED: [&str; 8] = [
     "0.0.0.0/8",
     "127.0.0.0/8",
@@ -405,12 +407,12 @@ const NEVER_ROUTED: [&str; 8] = [
     "ff00::/8",
 ];
 
-/// Reads the network of a route. A prefix of length 0 is the whole internet.
+/// Parses a route's prefix. A prefix length of 0 is the default route.
 pub fn prefix_parse(text: &str) -> Result<IpNet, Rejection> {
     let net = network_parse(text).ok_or_else(|| {
         let detail = match text.trim().parse::<IpAddr>() {
             Ok(address) => {
-                format!("{address} is an address; as a network it is {}", IpNet::from(address))
+                format!("{address} is an address, not a network; use {}", IpNet::from(address))
             }
             Err(_) => format!("{text:?} is not a network like 192.168.1.0/24 or fd00:1:2:3::/64"),
         };
@@ -425,13 +427,13 @@ pub fn prefix_parse(text: &str) -> Result<IpNet, Rejection> {
     let mut never = NEVER_ROUTED.iter().filter_map(|text| text.parse::<IpNet>().ok());
     if let Some(never) = never.find(|never| overlap(never, &net)) {
         let detail =
-            format!("{net} has addresses of {never}, which never leave a machine's own network");
+            format!("{net} overlaps {never}, which is not routable");
         return Err(Rejection::invalid("cidr_not_unicast", detail));
     }
     Ok(net)
 }
 
-/// True where two networks have an address in common.
+/// Returns true if two networks overlap.
 pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
@@ -443,8 +445,8 @@ fn not_network(text: &str, network: &str) -> Rejection {
     )
 }
 
-/// The next free /24: of 10.0.0.0/8, then 172.16.0.0/12, then 192.168.0.0/16. It begins at
-/// 10.64.0.0, for many a machine's own network is 10.0.0.0/24. `taken` must be sorted.
+/// Picks the next free /24 from 10.0.0.0/8, then 172.16.0.0/12, then 192.168.0.0/16. Starts at
+/// 10.64.0.0, because many LANs use 10.0.0.0/24. `taken` must be sorted.
 pub fn ipv4_pick<'a, I: Iterator<Item = &'a Ipv4Net>>(taken: impl Fn() -> I) -> Option<Ipv4Net> {
     let ranges =
         [([10, 64, 0, 0], 10), ([10, 0, 0, 0], 8), ([172, 16, 0, 0], 12), ([192, 168, 0, 0], 16)];
@@ -555,7 +557,7 @@ mod tests {
                 (text.parse().ok(), text.parse().ok()),
                 "{text:?}"
             );
-            // What the quick way takes is what the library takes.
+            // Whatever the fast path accepts, std accepts too.
             for (quick, slow) in [
                 (ipv4_usual(&text).map(IpAddr::from), text.parse().ok().map(Ipv4Addr::into)),
                 (ipv6_usual(&text).map(IpAddr::from), text.parse().ok().map(Ipv6Addr::into)),
@@ -704,7 +706,7 @@ mod tests {
             assert_eq!((tried.draw(REST_MS), next), (next, Some(host(2) + n)));
         }
         assert_eq!((tried.resting.len(), p.resting.len()), (0, rested));
-        // Nothing is free: the one that has rested longest.
+        // With nothing free, the address quarantined longest is used.
         let mut p = pool("10.0.0.0/29");
         while p.draw(0).is_some() {}
         p.release(host(4), 5);

@@ -1,18 +1,20 @@
-//! The features that an agent names in its hello. It is sent nothing that it has not named.
+//! The features that an agent advertises in its hello. It is never sent data for a feature that it
+//! did not advertise.
 
-/// The feature of agents that know gateways and routes: they are told which peers go through a
-/// gateway, and which networks are behind a machine.
+/// The agent supports gateways and routes: it is sent which peers are behind a gateway, and each
+/// machine's subnets.
 pub const GATEWAYS: &str = "gateways";
-/// The feature of agents that can let hosts of a network open connections into the CVLAN. All others let
-/// them answer only.
+/// The agent can let hosts of a subnet initiate connections into the CVLAN. Other agents allow only
+/// their replies.
 pub const INBOUND: &str = "inbound";
-/// The feature of agents that are told which exit a device behind the gateway uses.
+/// The agent is sent the exit node of each device behind the gateway.
 pub const EXITS: &str = "exits";
-/// The feature of agents that judge packets by access rules.
+/// The agent filters packets by access rules.
 pub const POLICY: &str = "policy";
-/// The feature of agents whose packet filter tells the addresses behind a router from the router.
+/// The agent's packet filter distinguishes a subnet router from the addresses behind it.
 pub const SUBNETS: &str = "subnets";
-/// The feature of agents that keep what they know of a peer when it gets other labels.
+/// The agent keeps a peer's state when the peer's labels change.
 pub const LABELS: &str = "labels";
-/// The feature of agents that get all prefixes of their CVLAN, and reject those without a visible router.
+/// The agent receives all prefixes of its CVLAN, and rejects traffic to those without a visible
+/// subnet router.
 pub const PREFIXES: &str = "prefixes";

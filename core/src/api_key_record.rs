@@ -1,35 +1,33 @@
-//! An API key, as the state has it, and how one is found: by id, by name, and by the secret that a
-//! request shows.
+//! The API key record, and its lookup by id, by name and by secret hash.
 
 use crate::id::{ApiKeyId, Seq, TenantId, UserId};
 use crate::role::Role;
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// What a script proves itself by.
+/// A credential for scripts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ApiKey {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: ApiKeyId,
     /// Nil = global.
     pub tenant: TenantId,
     /// Unique in its tenant.
     pub name: Arc<str>,
-    /// What it may do.
     pub role: Role,
-    /// Hash of its secret.
+    /// Hash of the secret.
     pub secret_hash: [u8; 32],
     /// Event time.
     pub expires_ms: u64,
-    /// Event time of the last event that notes a use; 0 = never used.
+    /// Event time of the last recorded use; 0 = never used.
     pub used_ms: u64,
-    /// The user who made it; nil = the cluster itself. The user may be deleted.
+    /// The user who created it; nil = the cluster itself. The user may have been deleted.
     pub maker: UserId,
-    /// The maker's name of then.
+    /// The creator's name at the time of creation.
     pub maker_name: Arc<str>,
     /// Event time.
     pub created_ms: u64,
-    /// Last change; a use is none.
+    /// Last change. A use does not count as a change.
     pub revision: Seq,
 }
 
@@ -42,7 +40,6 @@ pub struct ApiKeys {
 }
 
 impl ApiKeys {
-    /// The key with this id.
     pub fn get(&self, id: ApiKeyId) -> Option<&Arc<ApiKey>> {
         self.by_id.get(&id)
     }
@@ -59,14 +56,14 @@ impl ApiKeys {
         by_id.filter(|key| key.tenant == tenant).or_else(by_name)
     }
 
-    /// Those of one tenant, by name; nil = the global ones.
+    /// One tenant's keys in name order; nil = the global keys.
     pub fn of(&self, tenant: TenantId) -> impl Iterator<Item = &Arc<ApiKey>> {
         let from: (TenantId, Arc<str>) = (tenant, Arc::from(""));
         let theirs = self.by_name.range(from..).take_while(move |((home, _), _)| *home == tenant);
         theirs.filter_map(move |(_, id)| self.by_id.get(id))
     }
 
-    /// All of them, by id.
+    /// All keys in id order.
     pub fn values(&self) -> impl Iterator<Item = &Arc<ApiKey>> {
         self.by_id.values()
     }
@@ -77,7 +74,7 @@ impl ApiKeys {
         self.by_id.insert(key.id, Arc::new(key));
     }
 
-    /// A key, to be changed. Its id, tenant, name and secret stay.
+    /// Returns a key for modification. The caller must not change its id, tenant, name or secret.
     pub(crate) fn get_mut(&mut self, id: ApiKeyId) -> Option<&mut ApiKey> {
         self.by_id.get_mut(&id).map(Arc::make_mut)
     }

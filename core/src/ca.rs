@@ -1,11 +1,11 @@
-//! A new certificate authority takes the place of the former authority. The former authority signs a second certificate
-//! for the new key. A machine that trusts only the former authority therefore accepts what the new authority signs.
+//! CA rotation. The former CA cross-signs the new key, so a machine that trusts only the former CA
+//! still accepts certificates of the new one.
 //!
 //! ```text
 //!  CaReplaced ─► the new authority signs, both are trusted ─► CaLearned: a machine, vrouter or member trusts the new one
 //!                                                                └─► all trust it, or an administrator forces it: CaRetired
 //! ```
-//! Invariant: the cluster trusts at most two authorities.
+//! Invariant: the cluster trusts at most two CAs.
 
 use crate::event::{timestamp, timestamp_ms};
 use crate::id::{MemberId, NodeId, VRouterId};
@@ -20,59 +20,56 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The feature of agents that learn a new authority.
+/// The feature of agents that support CA rotation.
 pub const FEATURE: &str = "ca";
-/// What seals the authority's private key in the log.
+/// The sealing purpose of the CA's private key in the log.
 pub const KEY_PURPOSE: &str = "cvlan-ca-key-v1";
-/// Retired authorities that programs are told of.
+/// Maximum number of retired CAs that are announced to clients.
 const RETIRED_MAX: usize = 4;
-/// Machines, vrouters and members that a refusal names.
+/// Maximum number of machines, vrouters and cluster members named in a rejection.
 const NAMED_MAX: usize = 5;
-/// A machine's certificate is valid for a year, and controllers renew it up to a week later. A machine that was away for
-/// longer needs a new token.
+/// A machine's certificate is valid for a year, and controllers renew it up to a week later. A
+/// machine that was offline for longer needs a new token.
 const AWAY_MAX_MS: u64 = (365 + 7) * 24 * 3_600_000;
 
-/// The authorities that followed the first one. `Default`: the cluster still has its first authority.
+/// The CAs that succeeded the first one. `Default` means that the cluster still has its first CA.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CaState {
-    /// `sha256:HEX` of the authority that signs; empty for the first authority.
+    /// `sha256:HEX` of the signing CA; empty for the first CA.
     pub fingerprint: String,
-    /// The private key of the authority that signs. The first authority's key is only in files of the voters.
+    /// The signing CA's private key. The first CA's key exists only in the voters' files.
     pub key: Sealed,
-    /// The former authority, while it is trusted.
+    /// The former CA, while it is trusted.
     pub former: Option<FormerCa>,
-    /// Retired authorities, newest last.
+    /// Retired CAs, newest last.
     pub retired: Vec<CaRecord>,
-    /// Nodes, vrouters and members that trust the new authority.
+    /// Nodes, vrouters and cluster members that trust the new CA.
     pub learned: OrdSet<Uuid>,
 }
 
-/// The authority whose place another one has taken.
+/// The CA that was replaced.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FormerCa {
-    /// The former authority's certificate.
     pub ca: CaRecord,
-    /// DER of the certificate that the former authority signed for the new key.
+    /// DER of the certificate that the former CA signed for the new key.
     pub cross_certificate: Vec<u8>,
-    /// Time of the event that replaced the former authority.
+    /// Time of the event that replaced the former CA.
     pub replaced_ms: u64,
 }
 
-/// A program that trusts the new authority.
+/// A controller, machine or vrouter that trusts the new CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CaLearner {
     /// A controller.
     Member(MemberId),
-    /// A machine.
     Node(NodeId),
-    /// A vrouter.
     VRouter(VRouterId),
 }
 
-/// A new authority, on its way into the log.
+/// The command payload of a CA rotation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CaReplacement {
-    /// The event that it leads to.
+    /// The resulting event.
     #[serde(with = "crate::proto_serde")]
     pub event: v1::CaReplaced,
 }
@@ -96,7 +93,7 @@ impl CaLearner {
 }
 
 impl CaState {
-    /// The authorities that programs are told of; `None` while the cluster has its first authority.
+    /// The CA pins announced to clients; `None` while the cluster has its first CA.
     pub fn pins(&self) -> Option<CaPins> {
         if self.fingerprint.is_empty() {
             return None;
@@ -108,7 +105,8 @@ impl CaState {
     }
 }
 
-/// A checksum of the trusted and the retired authorities. A program asks a controller for them when the checksum changes.
+/// A checksum of the trusted and retired CAs. A client fetches them from a controller when it
+/// changes.
 pub fn pins_checksum(pins: Option<&CaPins>) -> u32 {
     let Some(CaPins { trusted, retired }) = pins else { return 0 };
     let retired: Vec<String> = retired.iter().map(|pin| format!("retired {pin}")).collect();
@@ -120,21 +118,21 @@ pub(crate) fn replace(state: &State, event: &v1::CaReplaced) -> Result<Kind, Rej
     if system.ca.former.is_some() {
         return Err(Rejection::conflict(
             "ca_replaced_already",
-            "the certificate authority was replaced before, and the former one is still trusted; end that first: \
-             `cvlanctl cluster ca retire`",
+            "the certificate authority was already replaced and the former one is still trusted; \
+             retire it first with `cvlanctl cluster ca retire`",
         ));
     }
     let signs = event.former.as_ref().is_some_and(|ca| ca.certificate == system.ca_certificate);
     if !signs || event.ca.is_none() {
         return Err(Rejection::conflict(
             "ca_changed",
-            "the new certificate authority was not made by the one that signs now; try again",
+            "the new certificate authority was not signed by the current one; try again",
         ));
     }
     Ok(Kind::CaReplaced(Box::new(event.clone())))
 }
 
-/// `None` if the cluster trusts one authority, or if the log has this learner already.
+/// `None` if the cluster trusts only one CA, or if the log already records this learner.
 pub(crate) fn learn(state: &State, learner: CaLearner) -> Option<Kind> {
     let ca = &state.system.ca;
     let is_new = ca.former.is_some() && !ca.learned.contains(&learner.uuid());
@@ -159,9 +157,9 @@ pub(crate) fn retire(state: &State, force: bool, now_ms: u64) -> Result<Kind, Re
         return Err(Rejection::conflict(
             "ca_needed",
             format!(
-                "{count} of all machines, gateways and controllers {verb} only the former certificate authority, and would \
-                 be lost: {}{more}; update them and bring them online (`cvlanctl cluster ca status` names them), or add \
-                 --force",
+                "{count} of the machines, gateways and controllers {verb} only the former \
+                 certificate authority, and would be cut off: {}{more}; update them and bring \
+                 them online (`cvlanctl cluster ca status` lists them), or add --force",
                 names.join(", ")
             ),
         ));
@@ -170,7 +168,8 @@ pub(crate) fn retire(state: &State, force: bool, now_ms: u64) -> Result<Kind, Re
 }
 
 impl State {
-    /// Controllers, vrouters and machines that trust only the former authority: how many, and the first of them.
+    /// Returns how many controllers, vrouters and machines trust only the former CA, and the first
+    /// few of them.
     pub fn ca_waiting(&self, now_ms: u64, first: usize) -> (usize, Vec<CaWaiting>) {
         let ca = &self.system.ca;
         if ca.former.is_none() {
@@ -217,7 +216,7 @@ impl State {
         (count, found)
     }
 
-    /// True once all certificates that the former authority signed have expired, and no program needs it.
+    /// Returns true once all certificates of the former CA have expired and nothing depends on it.
     pub fn ca_has_ended(&self, now_ms: u64) -> bool {
         let replaced = self.system.ca.former.as_ref().map(|former| former.replaced_ms);
         replaced.is_some_and(|at| now_ms >= at + AWAY_MAX_MS) && self.ca_waiting(now_ms, 0).0 == 0
@@ -228,7 +227,7 @@ fn waiting(kind: &str, id: String, name: String, version: String) -> CaWaiting {
     CaWaiting { kind: kind.to_owned(), id, name, version, ..CaWaiting::default() }
 }
 
-/// True if the node's certificate has expired: the node needs a new token in any case.
+/// Returns true if the node's certificate has expired, so that it needs a new token anyway.
 fn is_lost_anyway(home: &TenantState, node: &Node, now_ms: u64) -> bool {
     let last = home.presence.get(&node.id);
     let since_ms = last.map_or(node.created_ms, |last| last.since_ms);
@@ -264,7 +263,7 @@ pub(crate) fn apply_retired(state: &mut State) {
     ca.retired.drain(..extra);
 }
 
-/// `None` for the first authority, as earlier versions save it.
+/// `None` for the first CA, matching the format of earlier versions.
 pub(crate) fn ca_row(ca: &CaState) -> Option<v1::SavedCa> {
     let CaState { fingerprint, key, former, retired, learned } = ca;
     (!fingerprint.is_empty()).then(|| v1::SavedCa {
@@ -385,7 +384,7 @@ mod tests {
         );
         assert_eq!(w.state.system.ca.retired[0].certificate, first);
 
-        // A second replacement, which loses a machine.
+        // A second rotation, which cuts off a machine.
         let third = replacement(&w, 3);
         w.ok(third);
         assert_eq!(names(&w).len(), 4);

@@ -1,32 +1,33 @@
-//! The delta index of one scope: what changed after a checkpoint, at a cost that follows the
-//! changes.
+//! The delta index of one scope. It finds what changed after a checkpoint, at a cost proportional
+//! to the changes.
 //!
-//! One row a thing: a newer change replaces its row. A tombstone carries only the id; there are at
-//! most max([`TOMBSTONES_MIN`], 2 × live rows) of them, then the oldest go and the floor moves: an
-//! agent below the floor gets the full map. By count, never by time, so that every replica agrees.
+//! There is one row per resource, and a newer change replaces it. A tombstone carries only the id.
+//! Beyond max([`TOMBSTONES_MIN`], 2 × live rows) tombstones, the oldest are evicted and the floor
+//! rises. An agent below the floor gets the full network map. Eviction is by count, never by time,
+//! so that every replica agrees.
 
 use crate::id::{NodeId, Seq};
 use imbl::OrdSet;
 
-/// Tombstones that are always kept.
+/// Number of tombstones that are always kept.
 pub const TOMBSTONES_MIN: usize = 1024;
 
-/// What a row stands for.
+/// The resource that a row refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Thing {
     /// The CVLAN's own record.
     Network,
-    /// A machine in it.
+    /// A node of the CVLAN.
     Node(NodeId),
 }
 
-/// A thing and its last change.
+/// A resource and its last change.
 pub type Row = (Seq, Thing);
 
-/// Not after any row.
+/// Sorts at or before every row.
 pub const FIRST_ROW: Row = (Seq(0), Thing::Network);
 
-/// `last change → what changed`, and what is gone.
+/// `last change → resource`, plus the tombstones of deleted nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ChangeIndex {
     live: OrdSet<Row>,
@@ -35,7 +36,7 @@ pub struct ChangeIndex {
 }
 
 impl ChangeIndex {
-    /// `thing` changed at `now`; `before` is its change before that, if it is not new.
+    /// Records that a resource changed at `now`. `before` is its previous change, unless it is new.
     pub fn change(&mut self, before: Option<Seq>, now: Seq, thing: Thing) {
         if let Some(before) = before {
             self.live.remove(&(before, thing));
@@ -43,7 +44,7 @@ impl ChangeIndex {
         self.live.insert((now, thing));
     }
 
-    /// The node, last changed at `before`, is gone since `now`.
+    /// Records that the node, last changed at `before`, was deleted at `now`.
     pub fn remove(&mut self, before: Seq, now: Seq, node: NodeId) {
         self.live.remove(&(before, Thing::Node(node)));
         self.gone.insert((now, node));
@@ -59,17 +60,17 @@ impl ChangeIndex {
         self.floor
     }
 
-    /// Things that changed after `seq`, oldest change first.
+    /// Resources that changed after `seq`, oldest change first.
     pub fn changed_after(&self, seq: Seq) -> impl Iterator<Item = Thing> + '_ {
         self.rows_from((after(seq), Thing::Network)).map(|(_, thing)| thing)
     }
 
-    /// What there is with its last change, oldest first, from this row on.
+    /// Live rows from this row on, oldest first.
     pub fn rows_from(&self, row: Row) -> impl Iterator<Item = Row> + '_ {
         self.live.range(row..).copied()
     }
 
-    /// Nodes that are there.
+    /// The live nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.live.iter().filter_map(|(_, thing)| match thing {
             Thing::Network => None,
@@ -77,17 +78,17 @@ impl ChangeIndex {
         })
     }
 
-    /// Another value whenever a node has come or gone, and only then.
+    /// A value that changes exactly when a node is added or removed.
     pub fn members(&self) -> (usize, Seq) {
         (self.live.len(), self.gone.get_max().map(|(seq, _)| *seq).unwrap_or_default())
     }
 
-    /// Nodes gone after `seq`, oldest first.
+    /// Nodes deleted after `seq`, oldest first.
     pub fn gone_after(&self, seq: Seq) -> impl Iterator<Item = NodeId> + '_ {
         self.gone.range((after(seq), NodeId::default())..).map(|(_, node)| *node)
     }
 
-    /// True if anything changed after `seq`.
+    /// Returns true if anything changed after `seq`.
     pub fn any_after(&self, seq: Seq) -> bool {
         self.changed_after(seq).next().is_some() || self.gone_after(seq).next().is_some()
     }
@@ -96,7 +97,7 @@ impl ChangeIndex {
         self.gone.iter().copied()
     }
 
-    /// Takes up what a saved state held beside the live rows.
+    /// Restores the floor and the tombstones from a snapshot.
     pub(crate) fn restore(&mut self, floor: Seq, gone: impl IntoIterator<Item = (Seq, NodeId)>) {
         self.floor = floor;
         self.gone = gone.into_iter().collect();

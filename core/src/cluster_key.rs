@@ -1,9 +1,10 @@
-//! Another cluster key takes the place of the former key. Everything that the state has sealed is sealed anew, in one event.
+//! Cluster key rotation. One event reseals every secret in the state under the new key.
 //!
 //! ```text
 //!  voters keep the new key ─► ClusterKeyReplaced: all secrets, sealed under it ─► what the former key seals is refused
 //! ```
-//! Invariant: the state has no secret that only a former key opens. The log's older events still have such secrets.
+//! Invariant: the state has no secret that only a former key can open. Older events in the log
+//! still contain such secrets.
 
 use crate::id::TenantId;
 use crate::rejection::Rejection;
@@ -14,20 +15,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// A new cluster key, on its way into the log.
+/// The command payload of a cluster key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeyReplacement {
-    /// The event that it leads to.
+    /// The resulting event.
     #[serde(with = "crate::proto_serde")]
     pub event: v1::ClusterKeyReplaced,
 }
 
-/// What a secret of a tenant belongs to.
+/// The owner of a tenant's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretOf {
-    /// A signing key.
     SigningKey,
-    /// A site.
     Site,
 }
 
@@ -44,7 +43,7 @@ impl State {
     }
 }
 
-/// Refuses a secret that was sealed just before the cluster key was replaced.
+/// Rejects a secret that was sealed just before a cluster key rotation.
 pub(crate) fn seal_check(state: &State, sealed: Option<&Sealed>) -> Result<(), Rejection> {
     let (now, given) = (&state.system.challenge_key.key_id, sealed.map(|sealed| &sealed.key_id));
     match given.is_some_and(|given| !given.is_empty() && !now.is_empty() && given != now) {
@@ -56,7 +55,7 @@ pub(crate) fn seal_check(state: &State, sealed: Option<&Sealed>) -> Result<(), R
 fn changed() -> Rejection {
     Rejection::conflict(
         "cluster_key_changed",
-        "the cluster key or a secret in the log has just been changed; try again",
+        "the cluster key or a secret in the log changed concurrently; try again",
     )
 }
 
@@ -113,7 +112,7 @@ mod tests {
         Sealed { key_id: key.to_owned(), nonce: vec![n; 24], ciphertext: vec![n; 48] }
     }
 
-    /// All secrets of this state, under another key.
+    /// Reseals all secrets of this state under another key.
     fn replacement(w: &World, key: &str) -> v1::ClusterKeyReplaced {
         let secret = |(_, tenant, id, _): (SecretOf, TenantId, Uuid, &Sealed)| TenantSecret {
             tenant_id: tenant.text(),
@@ -151,7 +150,7 @@ mod tests {
         assert_eq!(w.code(command(good)), "cluster_key_changed", "it was made for the former key");
         let third = replacement(&w, "k3");
         w.ok(command(third));
-        // What was sealed before the replacement, and comes after it.
+        // A secret that was sealed before the rotation but arrives after it.
         let late = seal_check(&w.state, Some(&sealed("k2", 1)));
         assert_eq!(late.unwrap_err().code, "cluster_key_changed");
         assert!(seal_check(&w.state, Some(&sealed("k3", 1))).is_ok());

@@ -1,7 +1,7 @@
 //! What a deletion does to the resources that refer to the deleted one. `consequence.proto` defines
 //! the effects.
 //!
-//! The list is advice for the administrator: no decision of the log reads it.
+//! The list only advises the administrator; no decision in the log depends on it.
 
 use crate::event::timestamp;
 use crate::gateway::played;
@@ -16,7 +16,8 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Maximum number of items for each pair of effect and kind. Many nodes therefore never hide a rule.
+/// Maximum number of items for each pair of effect and kind. A long list of nodes therefore never
+/// crowds out a rule.
 pub const CONSEQUENCES_MAX: usize = 1_000;
 
 /// Collects the consequences of one deletion.
@@ -42,7 +43,7 @@ fn node_item(home: &TenantState, node: &Node) -> Consequence {
     Consequence { cvlan, ..item(Some(home), "node", node.id.text(), &node.name) }
 }
 
-/// The resource's path below the API's root, with `remedy` as the way to revoke it.
+/// Sets the resource's path below the API root, and `remedy` as the action that revokes it.
 fn revocable(item: Consequence, remedy: &str, collection: &str) -> Consequence {
     let path = match item.tenant.as_str() {
         "" => format!("/{collection}/{}", item.id),
@@ -52,7 +53,7 @@ fn revocable(item: Consequence, remedy: &str, collection: &str) -> Consequence {
 }
 
 impl<'s> Consequences<'s> {
-    /// An empty list. Tokens and API keys are evaluated at `now_ms`.
+    /// Creates an empty list. The expiry of tokens and API keys is evaluated at `now_ms`.
     pub fn new(state: &'s State, now_ms: u64) -> Self {
         Self { state, now_ms, items: BTreeMap::new(), omitted: 0 }
     }
@@ -120,8 +121,8 @@ impl<'s> Consequences<'s> {
         }
     }
 
-    /// An unused join token can be revoked. A program that has joined has no remedy, because its
-    /// removal may cause an outage.
+    /// An unused join token can be revoked. A vrouter or controller that has joined has no remedy,
+    /// because its removal may cause an outage.
     fn joining(
         &self,
         found: Consequence,
@@ -191,7 +192,6 @@ impl<'s> Consequences<'s> {
         }
     }
 
-    /// The deletion of a route.
     pub fn delete_route(&mut self, home: &TenantState, route: &Route) {
         if route.prefix.prefix_len() > 0 || route.waits {
             return;
@@ -206,7 +206,7 @@ impl<'s> Consequences<'s> {
         self.rules(home, |term| (*term == Term::Group(id)).then_some("blocks"));
     }
 
-    /// The references to a deleted user. The audit record has what the user created.
+    /// The references to a deleted user. Resources that the user created are in the audit log.
     pub fn delete_user(&mut self, user: &User) {
         let state = self.state;
         let Some(home) = state.tenants.get(&user.tenant) else { return };
@@ -251,7 +251,7 @@ impl<'s> Consequences<'s> {
             home.nodes.get(id).map(|node| node.name.to_string())
         };
         let groups = self.groups(home, member);
-        // A replacement gets another address, so a rule for the old address misses it too.
+        // A replacement gets a different address, so a rule for the old address misses it too.
         let nodes = ids.iter().filter_map(|id| home.nodes.get(id));
         let hosts = nodes.flat_map(|node| [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)]);
         let hosts: BTreeSet<IpNet> = hosts.flatten().map(IpNet::from).collect();
@@ -302,7 +302,7 @@ impl<'s> Consequences<'s> {
         }
     }
 
-    /// Adds and returns the groups for which `member` names a member that leaves.
+    /// Adds and returns the groups for which `member` returns a departing group member.
     fn groups(
         &mut self,
         home: &TenantState,

@@ -1,4 +1,5 @@
-//! The WireGuard configuration of a device: its content today, and how that differs from the file that the device has.
+//! A device's WireGuard configuration: its current content, and how that differs from the file on
+//! the device.
 //!
 //! `device_file.rs` renders the file, and a client inserts the private key. The client then asks the controller to record
 //! the content that [`Configs::wanted`] lists. A device without a record has an unknown file.
@@ -25,11 +26,11 @@ pub(crate) const INTERNET: [&str; 2] = ["0.0.0.0/0", "::/0"];
 pub enum Change {
     /// The device's own public key is weak, so no peer accepts it.
     Key,
-    /// The device has moved to or from the gateway, or its gateway is gone.
+    /// The device has moved to or from the gateway, or its gateway was deleted.
     Gateway,
-    /// The gateway has another public key.
+    /// The gateway's public key has changed.
     GatewayKey,
-    /// The gateway has another endpoint.
+    /// The gateway's endpoint has changed.
     GatewayEndpoint,
     /// Subnet routes were added, removed or moved.
     Routes,
@@ -37,7 +38,7 @@ pub enum Change {
     Exit,
     /// The DNS server or the search domain has changed.
     Dns,
-    /// Peers have joined or left, or have another key or endpoint.
+    /// Peers have joined or left, or their key or endpoint has changed.
     Peers,
     /// The device's own addresses or listen port have changed.
     Interface,
@@ -139,7 +140,6 @@ pub struct Configs<'s> {
 }
 
 impl<'s> Configs<'s> {
-    /// For the devices of this tenant.
     pub fn new(state: &'s State, tenant: &'s TenantState) -> Self {
         Self { state, tenant, gateways: BTreeMap::new(), peers: BTreeMap::new() }
     }
@@ -229,7 +229,8 @@ fn add_gateway(
     if gateway.wg_public_key.is_empty() {
         let (vrouter, cvlan) = (&gateway.active, &gateway.cvlan);
         let detail = format!(
-            "vrouter {vrouter} has not started the gateway of CVLAN {cvlan}; check that vrouterd runs there"
+            "vrouter {vrouter} has not started the gateway of CVLAN {cvlan}; check that vrouterd \
+             is running there"
         );
         return Err(Rejection::conflict("gateway_not_ready", detail));
     }
@@ -290,7 +291,7 @@ mod tests {
     use crate::vrouter::VRouterCommand;
     use crate::{Command, Rules};
 
-    /// A device without a gateway, one behind the gateway, and one there without DNS and IPv6.
+    /// A device without a gateway, one behind the gateway, and one behind it without DNS and IPv6.
     const DEVICES: [u128; 3] = [50, 51, 52];
 
     fn set_gateway(w: &mut World, vrouters: &[&str], id: u128) {

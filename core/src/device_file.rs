@@ -68,8 +68,8 @@ impl FileSource {
     pub fn render(&self, options: FileOptions) -> v1::DeviceFile {
         let Self { tenant, cvlan, device, peers } = self;
         let remark = match peers {
-            Peers::Gateway(_) => "They stay good when machines are added.",
-            Peers::Direct { .. } => "Get these settings again after adding machines.",
+            Peers::Gateway(_) => "This file remains valid when machines are added.",
+            Peers::Direct { .. } => "Regenerate this file after adding machines.",
         };
         let title = text_shown(&format!("{} in {} of {tenant}. {remark}", device.name, cvlan.name));
         let mut file = Writer { options, text: "\n".to_owned(), peer_count: 0 };
@@ -94,7 +94,7 @@ impl FileSource {
         v1::DeviceFile {
             before_key: format!("# {title}\n[Interface]\nPrivateKey = "),
             after_key: file.text,
-            key_placeholder: format!("(the private half of {})", device.wg_public_key),
+            key_placeholder: format!("(the private key for {})", device.wg_public_key),
             file_name: format!("{}.conf", tunnel_name(&device.name)),
             peer_count: file.peer_count,
         }
@@ -105,7 +105,7 @@ impl FileSource {
         let v1::Gateway { active, active_endpoint, endpoint, .. } = gateway;
         let title = match active_endpoint.is_empty() || active_endpoint == endpoint {
             true => format!("{active}, the gateway"),
-            false => format!("the gateway, at {active_endpoint} while {active} plays it"),
+            false => format!("the gateway, at {active_endpoint} while {active} is active"),
         };
         let allowed = match self.device.exit_id.is_empty() {
             true => gateway.routes.clone(),
@@ -183,7 +183,8 @@ fn endpoint_of(node: &v1::Node, ipv4_only: bool) -> Option<SocketAddr> {
     preferred_endpoint(all.filter(|endpoint| !ipv4_only || endpoint.is_ipv4()))
 }
 
-/// The name of a device as a tunnel's: short enough, and no other device's.
+/// Derives a tunnel name from the device name. Long names are truncated and get a hash suffix to
+/// stay distinct.
 pub fn tunnel_name(name: &str) -> String {
     if name.len() <= TUNNEL_NAME_MAX {
         return name.to_owned();
@@ -247,7 +248,7 @@ mod tests {
     fn a_direct_device_has_every_peer_with_its_subnets() {
         assert_eq!(
             file("", direct(), FileOptions::default()),
-            "# tv in office of acme. Get these settings again after adding machines.\n[Interface]\n\
+            "# tv in office of acme. Regenerate this file after adding machines.\n[Interface]\n\
              PrivateKey = KEY=\nAddress = 10.0.0.2/24, fd00::2/64\nListenPort = 7\n\n\
              # gw\n[Peer]\nPublicKey = G=\nAllowedIPs = 10.0.0.0/24, fd00::/64\nPersistentKeepalive = 25\n\n\
              # nas\n[Peer]\nPublicKey = N=\n\
@@ -263,14 +264,14 @@ mod tests {
     fn a_device_behind_a_gateway_has_the_endpoint_that_stays() {
         assert_eq!(
             file("", gateway("edge1", "192.0.2.1:1"), FileOptions::default()),
-            "# tv in office of acme. They stay good when machines are added.\n[Interface]\n\
+            "# tv in office of acme. This file remains valid when machines are added.\n[Interface]\n\
              PrivateKey = KEY=\nAddress = 10.0.0.2/24, fd00::2/64\nDNS = 10.0.0.1, fd00::1\nListenPort = 7\n\n\
              # edge1, the gateway\n[Peer]\nPublicKey = G=\nAllowedIPs = 10.0.0.0/24, fd00::/64\n\
              Endpoint = 192.0.2.1:1\nPersistentKeepalive = 25\n"
         );
         let options = FileOptions { no_dns: true, ipv4_only: false };
         let text = file("nas", gateway("edge2", "192.0.2.9:1"), options);
-        let peer = "# the gateway, at 192.0.2.9:1 while edge2 plays it\n[Peer]\nPublicKey = G=\n\
+        let peer = "# the gateway, at 192.0.2.9:1 while edge2 is active\n[Peer]\nPublicKey = G=\n\
                     AllowedIPs = 0.0.0.0/0, ::/0\nEndpoint = 192.0.2.1:1\n";
         assert!(text.contains(peer) && !text.contains("DNS"), "{text}");
     }

@@ -1,5 +1,5 @@
-//! Presence of plain devices, which have no agent: the vrouter that plays the gateway of their CVLAN reports which of them
-//! it hears.
+//! Presence of plain WireGuard devices, which have no agent. The active vrouter of their CVLAN's
+//! gateway reports which of them it has seen.
 //!
 //! ```text
 //!  handshakes ─► vrouterd, the changes alone ─► Devices ─► PresenceDevicesHeard ─► TenantState::devices ─► device_presence
@@ -12,22 +12,21 @@ use crate::state::{DeviceHeard, Node, Reached, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, presence_event::Kind};
 use std::collections::BTreeMap;
 
-/// Devices of one command and event.
+/// Maximum number of devices in one command or event.
 pub const DEVICES_MAX: usize = 1_000;
 
-/// What is known of a plain device's connection.
+/// The connection status of a plain device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DevicePresence {
-    /// Its gateway reports devices. Otherwise `online` says nothing.
+    /// The gateway reports its devices. Otherwise `online` is meaningless.
     pub is_known: bool,
-    /// It is connected to its gateway.
+    /// The device is connected to its gateway.
     pub online: bool,
-    /// When its gateway last heard it, as far as the log knows.
+    /// When the gateway last saw the device, according to the log.
     pub heard_ms: Option<u64>,
 }
 
 impl State {
-    /// What is known of the connection of this plain device.
     pub fn device_presence(&self, home: &TenantState, device: &Node) -> DevicePresence {
         let last = home.devices.get(&device.id);
         let mut heard_ms = last.map(|last| last.heard_ms);
@@ -46,7 +45,7 @@ impl State {
         DevicePresence { is_known, online: is_known && is_online, heard_ms }
     }
 
-    /// The gateways of which it is known from this event on which devices they hear.
+    /// The gateways whose device presence becomes known with this event.
     pub fn gateways_reporting(&self, event: &v1::Event) -> Vec<NodeId> {
         let Some(Body::Presence(v1::PresenceEvent { kind: Some(Kind::DevicesHeard(e)) })) =
             &event.body
@@ -71,7 +70,8 @@ fn keyed_ms(home: &TenantState, gateway: &Gateway) -> u64 {
     gateway.node.and_then(|node| home.nodes.get(&node)).map_or(0, |node| node.created_ms)
 }
 
-/// What is new in a vrouter's report; `None` if nothing is, or if another vrouter plays the gateway.
+/// Extracts the changes from a vrouter's report; `None` if there are none, or if it is not the
+/// gateway's active vrouter.
 pub(crate) fn devices_heard(
     state: &State,
     home: &TenantState,
@@ -126,7 +126,7 @@ mod tests {
     use crate::vrouter::VRouterCommand;
     use crate::{Actor, Command, Rules};
 
-    /// A gateway that two vrouters play, and a phone behind it.
+    /// A gateway hosted by two vrouters, and a phone behind it.
     fn with_phone() -> World {
         let mut w = given();
         (1..=2).for_each(|n| vrouter_joined(&mut w, n, &format!("edge{n}")));
@@ -156,7 +156,7 @@ mod tests {
         w.ok(Command::Presence(report));
     }
 
-    /// Returns how many events that makes.
+    /// Returns the number of resulting events.
     fn says(w: &mut World, by: u128, news: &[(u128, bool, u32)]) -> usize {
         let news = news.iter().map(|(n, online, silent_s)| v1::DeviceNews {
             node_id: node(*n).text(),
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!((says(&mut w, 2, &[(7, true, 0)]), says(&mut w, 1, &[])), (0, 1));
         assert_eq!(phone(&w), (true, false, None), "it never came");
         let came = w.now_ms;
-        // A machine, and a node that is not there, are no devices.
+        // A machine and an unknown node are not devices.
         let news = [(7, true, 0), (900, true, 0), (8, true, 0)];
         assert_eq!((says(&mut w, 1, &news), says(&mut w, 1, &news)), (1, 0));
         assert_eq!(phone(&w), (true, true, Some(came)));
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(phone(&w), (false, false, Some(lost)));
         gateway_is(&mut w, true);
         assert!(phone(&w).1);
-        // An earlier version of vrouterd says nothing of devices.
+        // An older vrouterd does not report devices.
         let request = v1::VRouterAboutRequest {
             version: "0.1.0".into(),
             ..v1::VRouterAboutRequest::default()

@@ -1,5 +1,5 @@
-//! Facts on their way into the log and back: what `decide` gives, what `apply` needs, and what an
-//! event is about.
+//! Event plumbing: the facts that `decide` returns, the envelope fields that `apply` needs, and the
+//! feature levels.
 
 use crate::id::{Seq, TenantId};
 use crate::meta::Meta;
@@ -9,61 +9,61 @@ use cvlan_proto::v1::{Event, event::Body};
 
 /// Level of the first version.
 pub(crate) const FIRST_LEVEL: u32 = 1;
-/// Level of features that came with trimmed history.
+/// Feature level that added history trimming.
 pub(crate) const HISTORY_LEVEL: u32 = 2;
-/// Level of features that came with logouts in the log: below, a session ends at one member alone.
+/// Feature level that added logouts to the log. Below it, a logout applies to only one cluster
+/// member.
 pub const SESSIONS_LEVEL: u32 = 3;
-/// Level of features that came with other tags of a node and other roles of a user.
+/// Feature level that added changes to a node's tags and a user's role.
 pub const EDITS_LEVEL: u32 = 4;
-/// Level of features that came with descriptions of nodes, changes of several fields at once, and
-/// groups.
+/// Feature level that added node descriptions, multi-field updates and groups.
 pub const DETAILS_LEVEL: u32 = 5;
-/// Level of features that came with vrouters and gateways.
+/// Feature level that added vrouters and gateways.
 pub const GATEWAYS_LEVEL: u32 = 6;
-/// Level of features that came with reports of what keeps a machine's packets from passing, routes that let a
-/// network reach the CVLAN, exits of devices, repairs of the log's time, API keys, access rules, and other certificate
-/// authorities.
+/// Feature level that added fault reports, inbound routes, exit nodes for devices, log time repair,
+/// API keys, access rules and CA rotation.
 pub const HEALTH_LEVEL: u32 = 7;
 /// Level of the events and fields that version 0.2 adds after its third release.
 pub const LEVEL_8: u32 = 8;
 
-/// A fact before it has its envelope.
+/// An event body without its envelope.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fact {
-    /// Whose; nil = the cluster's.
+    /// The owning tenant; nil = the cluster.
     pub(crate) tenant: TenantId,
     pub(crate) body: Body,
 }
 
-/// What `apply` needs of the envelope.
+/// The envelope fields that `apply` needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub(crate) seq: Seq,
     pub(crate) time_ms: u64,
 }
 
-/// Whose event it is; nil = the cluster's.
+/// The event's tenant; nil = the cluster.
 pub fn tenant_of(event: &Event) -> TenantId {
     TenantId::of(&event.tenant_id)
 }
 
-/// `If-Match`: the thing's last change must be the one that the caller saw.
+/// Checks `If-Match`: the resource's revision must be the one that the caller saw.
 pub(crate) fn check_revision(meta: &Meta, revision: Seq) -> Result<(), Rejection> {
     match meta.if_revision {
         Some(seen) if seen != revision.0 => Err(Rejection::stale(
             "revision_mismatch",
-            format!("it changed since: its revision is {revision}, you saw {seen}; read it again"),
+            format!("the resource has changed: its revision is {revision}, but you saw {seen}; read \
+                 it again"),
         )),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Milliseconds since 1970 → the wire's form.
+/// Converts milliseconds since 1970 to a protobuf timestamp.
 pub fn timestamp(ms: u64) -> Timestamp {
     Timestamp { seconds: (ms / 1000) as i64, nanos: (ms % 1000) as i32 * 1_000_000 }
 }
 
-/// The wire's form → milliseconds since 1970; anything before counts as 0.
+/// Converts a protobuf timestamp to milliseconds since 1970. Earlier times become 0.
 pub fn timestamp_ms(t: &Timestamp) -> u64 {
     u64::try_from(t.seconds)
         .unwrap_or_default()

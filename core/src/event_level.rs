@@ -1,8 +1,8 @@
-//! The feature level that each kind of event, and each later field, came with. Members of older
-//! versions do not know it: they would stop at the event, or compute another state from it. So
-//! [`crate::Rules`] refuses a command whose events are above the level of the log.
+//! The feature level that introduced each kind of event and each later field. An older cluster
+//! member would halt on such an event or compute a different state. [`crate::Rules`] therefore
+//! rejects a command whose events exceed the log's level.
 //!
-//! The list of nouns has the level of each noun. Here is what came later.
+//! The list of nouns gives each noun's level. This file covers later additions.
 
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL, LEVEL_8,
@@ -14,12 +14,12 @@ use cvlan_proto::v1::{self, event::Body};
 use cvlan_proto::v1::{gateway_event, policy_event};
 use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, user_event};
 
-/// The lowest level of a log that may have this event.
+/// The lowest log level that may contain this event.
 pub fn event_level_min(body: &Body) -> u32 {
     noun_level(body).max(later_level(body))
 }
 
-/// The level of a kind of event, or of a field, that came after its noun.
+/// The level of an event kind or field that was added after its noun.
 fn later_level(body: &Body) -> u32 {
     match body {
         Body::System(e) => match &e.kind {

@@ -1,12 +1,11 @@
-//! Faults: what keeps the packets of a machine from passing. The machine reports them, and the member
-//! that it is connected to puts each change into the log. All of that way is here.
+//! Faults: conditions that stop a machine's traffic. The machine reports them, and its controller
+//! writes each change to the log.
 //!
 //! ```text
 //!  Health on the stream ─► due: other than the state's? ─► PresenceFaultsChanged ─► TenantState::faults
 //!                              lists, metrics, and the choice of the router of a network ◄─┘
 //! ```
-//! They stay while the machine connects anew: nothing moves to and fro because a stream was
-//! interrupted.
+//! Faults persist while the machine reconnects, so an interrupted stream causes no flapping.
 
 use crate::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use crate::event::LEVEL_8;
@@ -28,21 +27,22 @@ pub use crate::released_text::NOT_PACKAGED;
 pub const HEALTH: &str = "health";
 /// The feature of agents that take their tunnel down when a stream ends with [`DUPLICATE_IDENTITY`].
 pub const DUPLICATES: &str = "duplicates";
-/// Nodes of one command and event.
+/// Maximum number of nodes in one command or event.
 pub const FAULTY_NODES_MAX: usize = 64;
-/// Faults of a node.
+/// Maximum number of faults per node.
 const FAULTS_MAX: usize = 8;
-/// Networks in all faults of a node; a fault beyond that counts for every network.
+/// Maximum number of networks across a node's faults. A fault that exceeds it applies to every
+/// network.
 const NETWORKS_MAX: usize = 32;
-/// Bytes of a code, and of a sentence.
+/// Maximum size in bytes of a code and of a detail message.
 const CODE_MAX: usize = 32;
 const DETAIL_MAX: usize = 300;
-/// Machines that a sentence names.
+/// Maximum number of machines named in one message.
 const NAMED_MAX: usize = 5;
 /// Precedes the number in the text of a `std::io::Error`.
 const ERRNO: &str = " (os error ";
 
-/// Faults within their limits, whatever a machine sent, and in one order.
+/// Sanitises and sorts the faults that a machine reported, enforcing all limits.
 pub fn faults_read(said: &[v1::Fault]) -> Vec<v1::Fault> {
     let mut room = NETWORKS_MAX;
     let faults = said.iter().filter_map(|fault| clean(fault, &mut room));
@@ -65,7 +65,7 @@ pub fn errno_strip(text: &str) -> String {
     stripped
 }
 
-/// `None` if it says nothing.
+/// Sanitises one fault; `None` if it is invalid.
 fn clean(said: &v1::Fault, room: &mut usize) -> Option<v1::Fault> {
     let is_named = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let code = said.code.clone();
@@ -91,31 +91,32 @@ fn everywhere() -> [IpNet; 2] {
     [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]
 }
 
-/// What a member says of an agent that knows only these features: an agent without [`GATEWAYS`] is not
-/// told of routes, and one without [`POLICY`] of access rules.
+/// The faults implied by an agent's feature list. An agent without [`GATEWAYS`] is sent no routes,
+/// and one without [`POLICY`] no access rules.
 pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     let lacks = |feature: &str| features.iter().all(|known| known != feature);
-    let detail = "its agent is too old to forward packets into networks, and to reach devices behind a gateway; \
-                  upgrade CVLAN on this machine";
+    let detail = "its agent is too old to forward packets to subnets or to reach devices behind a \
+         gateway; upgrade CVLAN on this machine";
     let old = lacks(GATEWAYS).then(|| new_fault(AGENT_OLD, detail));
     let unruled =
         lacks(POLICY).then(|| rules_unenforced("the agent is too old; upgrade CVLAN there"));
-    let detail = "the agent cannot tell subnets apart; upgrade CVLAN there";
+    let detail = "the agent cannot distinguish subnets; upgrade CVLAN there";
     let coarse = (lacks(SUBNETS) && !lacks(POLICY)).then(|| new_fault(SUBNETS_UNSUPPORTED, detail));
     old.into_iter().chain(unruled).chain(coarse).collect()
 }
 
-/// What is said of a machine that does not keep to access rules; `why` also names the remedy.
+/// The fault of a machine that does not enforce access rules; `why` includes the remedy.
 pub fn rules_unenforced(why: &str) -> v1::Fault {
     new_fault(RULES_UNENFORCED, why)
 }
 
-/// The fault of a machine that other machines reach, and devices behind the gateway do not; `why` also names the remedy.
+/// The fault of a machine that other machines can reach but devices behind the gateway cannot;
+/// `why` includes the remedy.
 pub fn gateway_unreached(why: &str) -> v1::Fault {
     new_fault(GATEWAY_UNREACHED, why)
 }
 
-/// The fault of a machine that runs its old version, although another one was asked for; `why` says what happened.
+/// The fault of a machine that failed to upgrade to the desired version; `why` gives the cause.
 pub fn upgrade_failed(why: &str) -> v1::Fault {
     new_fault(UPGRADE_FAILED, why)
 }
@@ -125,13 +126,14 @@ pub fn duplicate_identity(detail: &str) -> v1::Fault {
     new_fault(DUPLICATE_IDENTITY, detail)
 }
 
-/// The fault of a machine that has IPv6 switched off.
+/// The fault of a machine with IPv6 disabled.
 pub fn ipv6_off() -> v1::Fault {
-    new_fault(IPV6_OFF, "IPv6 is switched off on this machine")
+    new_fault(IPV6_OFF, "IPv6 is disabled on this machine")
 }
 
 impl State {
-    /// Machines that ever were connected, by state. A faulty machine is connected, and no packet passes.
+    /// Counts the machines that have ever connected, by state. A faulty machine is connected but
+    /// passes no traffic.
     pub fn machine_counts(&self) -> [(&'static str, usize); 3] {
         let known: usize = self.tenants.values().map(|home| home.presence.len()).sum();
         let is_faulty = |home: &TenantState, node: &NodeId, faults: &[Fault]| {
@@ -146,12 +148,13 @@ impl State {
 }
 
 impl TenantState {
-    /// What keeps packets of this node from passing.
+    /// The node's current faults.
     pub fn faults(&self, node: NodeId) -> &[Fault] {
         self.faults.get(&node).map_or(&[], |faults| faults)
     }
 
-    /// The same as people are told. A fault of networks says nothing about a node that has no route there.
+    /// The faults shown to users. A fault limited to networks is hidden if the node has no route to
+    /// them.
     pub fn faults_shown(&self, node: NodeId) -> Vec<v1::Fault> {
         let concerns = |fault: &&Fault| match fault.listed() {
             Listed::Always => true,
@@ -163,7 +166,8 @@ impl TenantState {
         self.faults(node).iter().filter(concerns).map(Fault::to_response).collect()
     }
 
-    /// The machines that do not keep to access rules, of those that `counts` accepts: a sentence for each reason.
+    /// Returns one warning per reason about machines that do not enforce access rules, among those
+    /// that `counts` accepts.
     pub fn rules_ignored(&self, counts: impl Fn(NodeId) -> bool) -> Vec<String> {
         let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (id, faults) in self.faults.iter().filter(|(id, _)| counts(**id)) {
@@ -178,7 +182,8 @@ impl TenantState {
         reasons.into_iter().map(sentence).chain(self.subnet_warnings(&counts)).collect()
     }
 
-    /// A sentence about the routers whose agents cannot tell subnets apart, and one about other such nodes.
+    /// Returns one warning about subnet routers whose agents cannot distinguish subnets, and one
+    /// about other such nodes.
     fn subnet_warnings(&self, counts: impl Fn(NodeId) -> bool) -> Vec<String> {
         let (mut routers, mut others, mut needed) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (id, faults) in self.faults.iter().filter(|(id, _)| counts(**id)) {
@@ -193,34 +198,36 @@ impl TenantState {
         let effects = [
             (
                 routers,
-                "A port is open only if it is allowed for the router and for all addresses behind it.",
+                "A port is open only if it is allowed for the subnet router and for all \
+                 addresses behind it.",
             ),
             (
                 others,
-                "It reaches a router or a subnet only on ports that are allowed for the router and all its subnets.",
+                "It can reach a subnet router or a subnet only on ports that are allowed for the \
+                 subnet router and all its subnets.",
             ),
         ];
         let sentence = |(names, effect): (Vec<&str>, &str)| {
             let names = list_names(names);
-            format!("the agent on {names} cannot tell subnets apart. {effect} Upgrade CVLAN there")
+            format!("the agent on {names} cannot distinguish subnets. {effect} Upgrade CVLAN there")
         };
         effects.into_iter().filter(|(names, _)| !names.is_empty()).map(sentence).collect()
     }
 
-    /// The agent of this node has to know the feature [`GATEWAYS`]: a route goes through it, or its CVLAN has a
-    /// gateway.
+    /// Returns true if the node's agent needs [`GATEWAYS`]: a route goes through it, or its CVLAN
+    /// has a gateway.
     pub fn needs_routes(&self, node: NodeId) -> bool {
         let here = self.nodes.get(&node).map(|node| node.cvlan);
         here.is_some_and(|cvlan| self.gateways.contains_key(&cvlan))
             || self.routes_via(node).any(|(route, _)| !route.waits)
     }
 
-    /// Why no packet gets into this network through the node; `None` if packets do.
+    /// The fault that blocks traffic to this network through the node, if any.
     pub(crate) fn fault_on_way(&self, node: NodeId, prefix: &IpNet) -> Option<v1::Fault> {
         self.fault_if(node, |fault| fault.covers(prefix))
     }
 
-    /// Why no packet passes through the node at all.
+    /// The fault that blocks all traffic through the node, if any.
     pub fn fault_of(&self, node: NodeId) -> Option<v1::Fault> {
         self.fault_if(node, |fault| fault.is_critical())
     }
@@ -243,25 +250,27 @@ fn list_names(mut names: Vec<&str>) -> String {
     format!("{}{more}", names.join(", "))
 }
 
-/// What to do about a node that is not connected.
+/// Explains why a node is offline, with the remedy.
 fn offline_detail(node: &Node) -> String {
     let name = &node.name;
     match (node.status, node.reached) {
         (Status::Disabled, _) => {
-            format!("{name} is disabled; `cvlanctl node enable {name}` lets it in")
+            format!("{name} is disabled; enable it with `cvlanctl node enable {name}`")
         }
         (Status::Active, Reached::AsGateway) => {
-            "its vrouter is not connected to a controller; see that it is switched on and runs vrouterd"
+            "its vrouter is not connected to a controller; check that it is powered on and \
+             running vrouterd"
                 .to_owned()
         }
         (Status::Active, Reached::Directly | Reached::ThroughGateway) => format!(
-            "{name} is not connected to a controller; see that it is switched on and runs cvlan-ctrl"
+            "{name} is not connected to a controller; check that it is powered on and running \
+             cvlan-ctrl"
         ),
     }
 }
 
-/// What this member is to tell of the faults of a node that is connected to it; `None` where the state
-/// says so already.
+/// The faults that this cluster member must report for a node connected to it; `None` if the state
+/// already matches.
 pub fn faults_due(
     state: &State,
     member: MemberId,
@@ -279,10 +288,10 @@ fn changed(
     node: NodeId,
     said: &[v1::Fault],
 ) -> Option<v1::NodeFaults> {
-    // Only the member that has the node's stream knows.
+    // Only the cluster member with the node's stream is authoritative.
     home.presence.get(&node).filter(|last| last.online && last.member == member)?;
     let mut faults = faults_read(said);
-    // Until then an old agent is as good as any other.
+    // An old agent is a fault only once a feature that it lacks is in use.
     let (needs_routes, has_rules) = (home.needs_routes(node), home.rules().is_some());
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
@@ -295,7 +304,7 @@ fn changed(
     is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
 }
 
-/// What of a member's report is new, each node once.
+/// The changes in a cluster member's report, at most one per node.
 pub(crate) fn reported(
     home: &TenantState,
     member: MemberId,
@@ -312,7 +321,7 @@ pub(crate) fn reported(
     nodes.filter_map(|(node, faults)| changed(home, member, node, faults)).map(marked).collect()
 }
 
-/// Puts the faults of a node into the state. A node that never was connected has none.
+/// Stores a node's faults in the state. A node that has never connected has none.
 pub(crate) fn insert(home: &mut TenantState, node: NodeId, said: &[v1::Fault]) {
     if said.is_empty() || !home.presence.contains_key(&node) {
         home.faults.remove(&node);
@@ -346,7 +355,7 @@ mod tests {
         w.ok(Command::Presence(PresenceCommand::Report { tenant: tenant(1), member, transitions }));
     }
 
-    /// Tells what is due; whether that was anything.
+    /// Reports any pending faults; returns true if there were some.
     fn tells(w: &mut World, member: MemberId, said: &[v1::Fault]) -> bool {
         let Some((tenant, told)) = faults_due(&w.state, member, node(1), said) else {
             return false;
@@ -369,7 +378,7 @@ mod tests {
         online(&mut w, A);
         assert!(!tells(&mut w, A, &none) && !tells(&mut w, B, &down));
         assert!(tells(&mut w, A, &down) && !tells(&mut w, A, &down));
-        // They stay until the next member knows better.
+        // Faults persist until the next cluster member reports otherwise.
         online(&mut w, B);
         assert_eq!(w.state.tenants[&tenant(1)].faults(node(1)).len(), 1);
         assert!(!tells(&mut w, A, &none) && !tells(&mut w, B, &down) && tells(&mut w, B, &none));
@@ -400,11 +409,11 @@ mod tests {
         let named = home.rules_ignored(|_| true);
         assert!(named[0].contains("not enforced on web: the agent is too old"), "{named:?}");
         assert!(home.rules_ignored(|id| id != node(1)).is_empty());
-        // Lists show the fault of a machine that phones do not reach, although other machines do.
+        // Lists show the fault of a machine that phones cannot reach, although other machines can.
         let mut alone = TenantState::clone(&w.state.tenants[&tenant(1)]);
         insert(&mut alone, node(1), &[gateway_unreached("no answer")]);
         assert!(alone.faults_shown(node(1)).len() == 1 && alone.fault_of(node(1)).is_none());
-        // Packets pass, and no list of nodes says otherwise.
+        // Traffic passes, so no node list shows a fault.
         assert!(home.faults_shown(node(1)).is_empty() && home.fault_of(node(1)).is_none());
         let new = faults_of_agent(&features(&[GATEWAYS, POLICY, SUBNETS]));
         assert!(new.is_empty() && tells(&mut w, A, &new));

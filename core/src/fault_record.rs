@@ -1,4 +1,4 @@
-//! A fault, as the state has it.
+//! The fault record in the state, and the fault codes.
 
 use crate::fault_table::{
     AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
@@ -42,20 +42,21 @@ pub(crate) fn describe(fault: v1::Fault) -> v1::Fault {
     }
 }
 
-/// Something that keeps packets from passing.
+/// A condition that blocks traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Stable name.
+    /// Stable code.
     pub code: Box<str>,
-    /// A sentence that names the remedy.
+    /// A message that includes the remedy.
     pub detail: Box<str>,
-    /// The networks that packets do not reach through the node; empty: no packet passes at all.
+    /// The networks that are unreachable through the node; empty if all traffic is blocked.
     pub networks: Box<[IpNet]>,
     pub severity: Severity,
 }
 
 impl Fault {
-    /// From an event or a saved row, which have only what [`faults_read`](crate::fault::faults_read) has let through.
+    /// Converts from an event or a snapshot row, which [`faults_read`](crate::fault::faults_read)
+    /// has already sanitised.
     pub(crate) fn of(said: &v1::Fault) -> Self {
         Self {
             code: said.code.as_str().into(),
@@ -65,7 +66,6 @@ impl Fault {
         }
     }
 
-    /// As messages have it.
     pub fn to_proto(&self) -> v1::Fault {
         v1::Fault {
             code: self.code.to_string(),
@@ -101,7 +101,7 @@ impl Fault {
         }
     }
 
-    /// True if no packet gets into this network through the node.
+    /// Returns true if the fault blocks traffic to this network through the node.
     pub(crate) fn covers(&self, prefix: &IpNet) -> bool {
         match self.severity {
             Severity::Critical => true,
@@ -110,7 +110,7 @@ impl Fault {
         }
     }
 
-    /// True if no packet gets into any network through the node.
+    /// Returns true if the fault blocks traffic to every network through the node.
     pub(crate) fn is_total(&self) -> bool {
         self.is_critical() || *self.code == *AGENT_OLD
     }

@@ -1,45 +1,45 @@
-//! What the member that decides takes from another one. A command names its actor, and the door
-//! that proved the actor is the other member's: so each may send what its doors can have proven,
-//! and no more.
+//! Decides which forwarded commands the leader accepts. The forwarding cluster member authenticated
+//! the command's actor, so it may send only commands that it could have authenticated.
 //!
 //! ```text
 //!  any member    of itself: where its doors are, where it is, who is connected to it, which API keys were used there; its machines' own endpoints
 //!  one that votes  also: a person's, a script's or a vrouter's command, a registration, a join, a rebuild, where a member is that came from elsewhere
 //!  nobody        the first of a log, the log's own facts, the end of another member's sessions: who decides makes them
 //! ```
-//! A voter is believed: it has the keys that sessions are signed with, so it could prove any. A
-//! follower has none, proves no person and no token, and what it sends has no trace of a person.
-//! That a machine is connected to it, and says where it is, nobody else can see: there it is
-//! believed too.
+//! A voter is trusted: it holds the session signing keys, so it could authenticate anyone. A
+//! non-voter has no keys and cannot authenticate users or tokens, so its commands must carry no
+//! user metadata. It is trusted for the presence and endpoints of its own machines, which no other
+//! member can observe.
 
 use crate::machine::Sender;
 use crate::meta::{Actor, Meta};
 use crate::name::{NAME_MAX, text_check};
 
-/// The members that may send a kind of command.
+/// The cluster members that may forward a kind of command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrustedSender {
-    /// No other member's.
+    /// Never forwarded.
     None,
-    /// A member's own, about itself: this one.
+    /// Only this cluster member, about itself.
     Own(u64),
-    /// A voter's, for the cluster.
+    /// A voter, on behalf of the cluster.
     Voter,
-    /// A voter's, for another member; a member's own about itself.
+    /// A voter about any cluster member, or this member about itself.
     OwnOrVoter(u64),
-    /// A voter's, for a person, or for a script with an API key.
+    /// A voter, on behalf of a user or an API key.
     Person,
-    /// The same, or for whoever has its folder.
+    /// Like the previous one, or on behalf of an administrator with access to the voter's data
+    /// directory.
     PersonOrFolder,
-    /// A voter's, for a machine with a token.
+    /// A voter, on behalf of a machine with a registration token.
     Token,
-    /// Any member's, for a machine; a voter's, for a person.
+    /// Any cluster member on behalf of a machine, or a voter on behalf of a user.
     MachineOrPerson,
-    /// A voter's, for a vrouter.
+    /// A voter, on behalf of a vrouter.
     VRouter,
 }
 
-/// May it? An error names the command.
+/// Checks that the sender may forward the command. The error is the command's name.
 pub(crate) fn check(
     (trusted, command): (TrustedSender, &'static str),
     meta: &Meta,
@@ -65,7 +65,7 @@ pub(crate) fn check(
     if may && (from.votes || plain(meta)) { Ok(()) } else { Err(command) }
 }
 
-/// Nothing in it that only people bring, and nothing long.
+/// Returns true if the metadata has no user-only fields and no oversized values.
 fn plain(meta: &Meta) -> bool {
     let Meta { id: _, actor, request_id, reason, source, once: _, idempotency, if_revision } = meta;
     let name = match actor {
@@ -160,7 +160,7 @@ mod tests {
         Command::Route(RouteCommand::Offer { tenant: tenant(1), node: node(1), offers })
     }
 
-    /// One of every other kind.
+    /// One command of every other kind.
     fn people() -> Vec<Command> {
         let (tenant, id, group) = (tenant(1), node(1), GroupId::default());
         let (cvlan, route) = (CvlanId::default(), RouteId::default());
@@ -280,7 +280,7 @@ mod tests {
         let script = Actor::ApiKey(ApiKeyId::default(), "ci".into());
         let expire = |id| Command::Presence(PresenceCommand::Expire { member: MemberId(id) });
         let [advertise, announce, report, used] = of(OWN + 1);
-        // commands; the actors that they may come from, at a follower, and at a voter
+        // The commands, and their permitted actors from a non-voter and from a voter.
         type Row<'a> = (Vec<Command>, &'a [&'a Actor], &'a [&'a Actor]);
         let table: [Row<'_>; 12] = [
             (of(OWN).into(), &[&system], &[&system]),
@@ -314,7 +314,7 @@ mod tests {
         }
     }
 
-    /// By its place a member of another version knows a command.
+    /// Cluster members of other versions identify a command by its variant index.
     #[test]
     fn no_command_ever_changes_its_place() {
         let (tenant, id) = (tenant(1), user(1));

@@ -1,15 +1,14 @@
-//! The private key of a gateway, as the log has it: sealed for a vrouter, which alone can open it.
+//! A gateway's private key as stored in the log: sealed so that only one vrouter can open it.
 
 use std::sync::Arc;
 
 /// How a vrouter got the private key of a gateway.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GatewayKey {
-    /// It made the key.
+    /// The vrouter generated the key.
     Made,
     /// Another vrouter sealed the key for it.
     Sealed {
-        /// The sealed key.
         text: Arc<[u8]>,
         /// The other vrouter's box key.
         sender: [u8; 32],

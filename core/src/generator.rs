@@ -1,8 +1,8 @@
-//! Random but reproducible histories: a generator for every command, for properties, simulation and
-//! load.
+//! Generates random but reproducible command histories for property tests, simulation and load
+//! tests.
 //!
-//! Commands are drawn against the state, so that most are sensible, and on purpose some are not:
-//! names that exist, ranges that overlap, things that are gone. One seed, one history.
+//! Commands are drawn against the current state, so most are valid. Some are deliberately invalid:
+//! duplicate names, overlapping ranges, deleted resources. A seed determines the history.
 
 use crate::Rules;
 use crate::cvlan::CvlanCommand;
@@ -57,32 +57,31 @@ pub const KINDS: [&str; 25] = [
     "presence_report",
     "presence_expire",
     "route",
-    // Whatever nouns draw by themselves.
+    // Commands that the nouns generate themselves.
     "noun",
 ];
 
-/// Draws commands.
+/// Generates random commands.
 #[derive(Clone, Debug)]
 pub struct Generator {
     rng: Rng,
-    /// Chance of each kind, by [`KINDS`]; they add up to anything.
+    /// Relative weight of each kind, in the order of [`KINDS`].
     pub weights: [u64; KINDS.len()],
-    /// Registrations made before, to be repeated.
+    /// Earlier registrations, for replay.
     registered: Vec<Register>,
-    /// Commands with a key made before, to be repeated.
+    /// Earlier commands with an idempotency key, for replay.
     keyed: Vec<(&'static str, CommandEnvelope)>,
-    /// Draws keys: histories without them stay what they were.
+    /// Separate RNG for idempotency keys, so that they do not change the rest of a seed's history.
     keys: Rng,
 }
 
-/// The first of the members that nobody is.
+/// The first of the member IDs that no real member has.
 pub(crate) const ABSENT: MemberId = MemberId(1 << 62);
 
-/// Commands with a key that are remembered.
+/// Maximum number of commands kept for replay.
 const KEYED_MAX: usize = 64;
 
 impl Generator {
-    /// The history of this seed.
     pub fn new(seed: u64) -> Self {
         let weights =
             [1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 12];
@@ -106,8 +105,8 @@ impl Generator {
         self.command(Command::System(SystemCommand::Bootstrap(Box::new(bootstrap))))
     }
 
-    /// The next command, and which generator made it; some have a caller's key, and some are one of
-    /// those again.
+    /// Returns the next command and its generator's name. Some commands have an idempotency key,
+    /// and some are replays of those.
     pub fn next(&mut self, state: &State) -> (&'static str, CommandEnvelope) {
         let known = self.keyed.len() as u64;
         if known > 0 && self.keys.one_in(16) {
@@ -118,7 +117,7 @@ impl Generator {
         }
         let (name, mut command) = self.drawn(state);
         if self.keys.one_in(5) {
-            // Few keys, so that some were used for something else.
+            // A small key space, so that some keys are reused for a different request.
             let key = format!("k{}", self.keys.below(256));
             command.meta.idempotency = Some(Idempotency { key, body_hash: self.keys.bytes() });
             if self.keyed.len() == KEYED_MAX {
@@ -129,8 +128,8 @@ impl Generator {
         (name, command)
     }
 
-    /// The same request as a door makes a command of it when it comes again; now and then another
-    /// one with that key.
+    /// Builds the command that a listener would for a retried request. Occasionally changes the
+    /// body but keeps the key.
     fn again(&mut self, mut command: CommandEnvelope) -> CommandEnvelope {
         command.meta.id = CommandId(self.keys.uuid());
         if self.keys.one_in(8)
@@ -272,14 +271,14 @@ impl Generator {
         CommandEnvelope { meta, command }
     }
 
-    /// The same command under a once-only number.
+    /// Adds a session and sequence number to the command, for exactly-once execution.
     pub fn numbered(mut command: CommandEnvelope, session: u64, n: u64) -> CommandEnvelope {
         command.meta.once = Some(Once { session, n });
         command
     }
 
     fn name(&mut self, prefix: &str, of: u64) -> String {
-        // Now and then one that is refused.
+        // Occasionally an invalid name.
         if self.rng.one_in(40) {
             "Not A Name".to_owned()
         } else {
@@ -303,7 +302,7 @@ impl Generator {
     }
 
     fn member(&mut self, state: &State) -> MemberId {
-        // Now and then one that never was.
+        // Occasionally a member that never existed.
         let all: Vec<_> = state.members.keys().copied().collect();
         self.rng.pick(all.iter()).copied().filter(|_| !self.rng.one_in(20)).unwrap_or_default()
     }
@@ -322,7 +321,8 @@ impl Generator {
         Command::Member(MemberCommand::Join {
             id,
             secret_hash: known.filter(|_| !self.rng.one_in(8)).unwrap_or([9; 32]),
-            // Few keys, so that some are another member's, and some are the member's own again.
+            // A small key space, so that some keys belong to another member and some repeat the
+            // member's own.
             key_sha256: [self.rng.below(8) as u8; 32],
             address: self.address(),
             version: "0.1.0".to_owned(),
@@ -335,7 +335,7 @@ impl Generator {
         Command::Member(MemberCommand::Rebuild {
             id,
             key_sha256: known.filter(|_| !self.rng.one_in(8)).unwrap_or([9; 32]),
-            // Few, so that some were used before.
+            // A small range, so that some secrets are reused.
             secret_hash: [self.rng.below(4) as u8; 32],
             address: if self.rng.one_in(2) { String::new() } else { self.address() },
             version: "0.1.0".to_owned(),
@@ -343,7 +343,7 @@ impl Generator {
     }
 
     fn cvlan_create(&mut self, tenant: TenantId) -> Command {
-        // Small ranges, so that they overlap, fill up and are used again.
+        // Small ranges, so that they overlap, fill up and are reused.
         let ipv4 = match self.rng.below(4) {
             0 => String::new(),
             1 => format!("10.0.{}.0/28", self.rng.below(4)),
@@ -425,12 +425,14 @@ impl Generator {
         command
     }
 
-    /// Few members, and none that anybody is: what real ones say is not contradicted for good.
+    /// Picks one of a few nonexistent members, so that reports of real members are not permanently
+    /// contradicted.
     fn absent(&mut self) -> MemberId {
         MemberId(ABSENT.0 + self.rng.below(4))
     }
 
-    /// Few sessions, so that old ones come again; most ends are of the session that the node has.
+    /// Uses few session IDs, so that old ones recur. Most disconnects refer to the node's current
+    /// session.
     fn presence_report(
         &mut self,
         state: &State,
@@ -497,9 +499,9 @@ impl Generator {
     }
 }
 
-/// What holds for every state that any log leads to: addresses, keys and names are unique, indexes
-/// agree with what they index, ranges do not overlap, members have names and keys of their own. The
-/// text names the first thing that does not hold.
+/// Checks the invariants of every reachable state: addresses, keys and names are unique, indexes
+/// are consistent, ranges do not overlap, and members have distinct names and keys. The error
+/// describes the first violation.
 pub fn check_invariants(state: &State) -> Result<(), String> {
     let mut keys = BTreeSet::new();
     for (id, tenant) in &state.tenants {
@@ -554,8 +556,8 @@ pub fn check_invariants(state: &State) -> Result<(), String> {
     })
 }
 
-/// What holds for every log: a caller's key has one effect within its time. The text names the
-/// first that had two.
+/// Checks that each idempotency key has at most one effect within its lifetime. The error names the
+/// first violation.
 pub fn check_keys(events: &[Event]) -> Result<(), String> {
     let mut used: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     for event in events.iter().filter(|e| !e.idempotency_key.is_empty()) {
@@ -591,7 +593,7 @@ fn check_members(state: &State) -> Result<(), String> {
     holds(founder.is_some() == (begun && !state.system.founder_gone), || {
         format!("founder {founder:?}")
     })?;
-    holds(!begun || members().any(|m| m.is_in()), || "no member is in".to_owned())?;
+    holds(!begun || members().any(|m| m.is_in()), || "no member has joined".to_owned())?;
     for urls in [state.node_urls(), state.api_urls()] {
         let bytes: usize = urls.iter().map(String::len).sum();
         holds(urls.len() <= URLS_TOTAL_MAX && bytes <= URLS_TOTAL_BYTES, || {
@@ -606,13 +608,13 @@ fn check_presence(state: &State) -> Result<(), String> {
     for (id, tenant) in &state.tenants {
         for (node, p) in &tenant.presence {
             holds(tenant.nodes.contains_key(node), || {
-                format!("presence of no node {node} of tenant {id}: {p:?}")
+                format!("presence of unknown node {node} in tenant {id}: {p:?}")
             })?;
             online.extend(p.online.then_some((p.member, *node)));
         }
     }
     let indexed: BTreeSet<_> = state.online.iter().copied().collect();
-    holds(online == indexed, || format!("online are {online:?}, indexed {indexed:?}"))
+    holds(online == indexed, || format!("online: {online:?}, indexed: {indexed:?}"))
 }
 
 fn holds(fact: bool, what: impl FnOnce() -> String) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Ids, sequence numbers and checkpoints: newtypes, so that one cannot be taken for another.
+//! IDs, sequence numbers and checkpoints, as newtypes so that they cannot be confused.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -12,18 +12,17 @@ macro_rules! uuid_id {
         pub struct $name(pub Uuid);
 
         impl $name {
-            /// Reads the text form that events carry. Anything that is no UUID gives the nil id,
-            /// which names nothing: `decide` never writes one, so `apply` needs no error path.
+            /// Parses the text form used in events. An invalid UUID yields the nil ID, which
+            /// matches nothing. `decide` never writes one, so `apply` needs no error path.
             pub fn of(text: &str) -> Self {
                 Self(Uuid::parse_str(text).unwrap_or_default())
             }
 
-            /// The text form that events carry: as `Display`, without its detours.
+            /// The text form used in events. Same output as `Display`, but faster.
             pub fn text(&self) -> String {
                 self.0.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
             }
 
-            /// True for the nil id.
             pub fn is_nil(&self) -> bool {
                 self.0.is_nil()
             }
@@ -59,39 +58,39 @@ uuid_id! {
     NodeId,
     /// A registration token.
     TokenId,
-    /// A person.
+    /// A user.
     UserId,
-    /// What a person has between login and logout.
+    /// A user's login session.
     SessionId,
     /// A signing key of a tenant.
     KeyId,
     /// A named set of nodes and users of a tenant.
     GroupId,
-    /// A program that plays gateways.
+    /// A vrouter, which hosts gateways.
     VRouterId,
-    /// A network behind a machine.
+    /// A route to a subnet behind a machine.
     RouteId,
-    /// A network elsewhere, behind a gateway.
+    /// A remote network behind a gateway.
     SiteId,
-    /// What a script proves itself by.
+    /// An API key.
     ApiKeyId,
     /// A staged update of a tenant's machines.
     RolloutId,
-    /// A command, chosen at random at the door: a retry is the same command.
+    /// A command. The listener chooses the ID at random, and a retry keeps it.
     CommandId,
 }
 
-/// A controller of the cluster: its number in Raft, and the seq of the event that admitted it.
+/// A cluster member: its Raft node ID, which is also the seq of the event that admitted it.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct MemberId(pub u64);
 
 impl MemberId {
-    /// The member that the log began on.
+    /// The member that bootstrapped the log.
     pub const FOUNDER: Self = Self(1);
 
-    /// In 16 bytes, where ids of all nouns stand together: the audit.
+    /// The ID as a UUID, for the audit log, which stores the IDs of all nouns together.
     pub fn uuid(self) -> Uuid {
         Uuid::from_u128(u128::from(self.0))
     }
@@ -110,30 +109,21 @@ impl FromStr for MemberId {
     }
 }
 
-/// A thing that events touch: views and deltas are keyed by it.
+/// Identifies a resource that events affect. Views and deltas are keyed by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
-    /// A tenant.
     Tenant(TenantId),
-    /// A CVLAN of a tenant.
     Cvlan(TenantId, CvlanId),
-    /// A node of a tenant.
     Node(TenantId, NodeId),
-    /// A token of a tenant.
     Token(TenantId, TokenId),
     /// A user of a tenant; nil = global.
     User(TenantId, UserId),
-    /// A group of a tenant.
     Group(TenantId, GroupId),
-    /// A member of the cluster.
     Member(MemberId),
-    /// A program that plays gateways.
     Vrouter(VRouterId),
     /// The gateway of a tenant's CVLAN.
     Gateway(TenantId, CvlanId),
-    /// A route of a tenant.
     Route(TenantId, RouteId),
-    /// A site of a tenant.
     Site(TenantId, SiteId),
     /// An API key of a tenant; nil = the cluster's.
     ApiKey(TenantId, ApiKeyId),
@@ -144,7 +134,7 @@ pub enum Key {
 }
 
 impl Key {
-    /// The thing's noun, as the audit has it.
+    /// The resource's noun in the audit log.
     pub fn noun(&self) -> &'static str {
         match self {
             Self::Tenant(_) => "tenant",
@@ -164,7 +154,7 @@ impl Key {
         }
     }
 
-    /// The thing's id, as the audit has it.
+    /// The resource's ID in the audit log.
     pub fn uuid(&self) -> Uuid {
         match self {
             Self::Tenant(id) | Self::Policy(id) => id.0,
@@ -183,7 +173,7 @@ impl Key {
         }
     }
 
-    /// Its tenant; nil = the cluster.
+    /// The resource's tenant; nil = the cluster.
     pub fn tenant(&self) -> TenantId {
         match self {
             Self::Tenant(tenant)
@@ -203,7 +193,7 @@ impl Key {
     }
 }
 
-/// Counts events, from 1; 0 is the state before the first.
+/// An event's sequence number, from 1; 0 is the state before the first event.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -215,8 +205,8 @@ impl fmt::Display for Seq {
     }
 }
 
-/// 128-bit id of one incarnation of a log: made at bootstrap, changed by a restore. All zero = none
-/// yet.
+/// 128-bit id of one incarnation of a log: generated at bootstrap, changed by a restore. All zero =
+/// none yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub [u8; 16]);
 
@@ -241,7 +231,7 @@ impl fmt::Debug for Epoch {
     }
 }
 
-/// Up to where someone has seen everything; written `32 hex . decimal`.
+/// A position in the log up to which a client has seen all events; formatted as `32 hex . decimal`.
 ///
 /// ```
 /// use cvlan_core::id::Checkpoint;
@@ -252,7 +242,7 @@ impl fmt::Debug for Epoch {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Which incarnation of the log.
+    /// The incarnation of the log.
     pub epoch: Epoch,
     /// The last event seen.
     pub seq: Seq,
@@ -266,7 +256,7 @@ impl fmt::Display for Checkpoint {
 
 /// The text is not `32 hex . decimal`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("a checkpoint is 32 hex digits, a dot and a decimal number")]
+#[error("a checkpoint must be 32 hex digits, a dot and a decimal number")]
 pub struct CheckpointError;
 
 impl FromStr for Checkpoint {

@@ -1,13 +1,12 @@
-//! `Idempotency-Key`: what callers' keys were used for, so that a request that is sent again has
-//! one effect.
+//! Tracks `Idempotency-Key` values, so that a retried request takes effect only once.
 //!
 //! ```text
 //! (actor, key) ─► never used, or [`KEPT_MS`] ago: decide │ for the same request: its event │ for another one: refused
 //! ```
-//! Part of the state: folded from the envelopes of commands' first events, equal on every replica.
-//! What was refused or changed nothing left no event, and is not remembered. A key in use is never
-//! forgotten early: whoever has too many of them is refused. Keys end by the log's time: each event
-//! removes at most [`SWEEP`] that have ended.
+//! The keys are replicated state, folded from the envelope of each command's first event. Rejected
+//! and no-op requests write no event and are not recorded. A live key is never evicted; at the
+//! limit, new keys are rejected. Keys expire by log time, and each event removes at most [`SWEEP`]
+//! expired ones.
 
 use crate::event::{Stamp, tenant_of};
 use crate::id::{Seq, TenantId};
@@ -22,34 +21,31 @@ use uuid::Uuid;
 
 pub use crate::meta::Idempotency;
 
-/// The longest key, bytes.
+/// Maximum key length in bytes.
 pub const KEY_MAX: usize = 255;
-/// A key is kept so long, milliseconds of event time.
+/// Lifetime of a key, in milliseconds of event time.
 pub const KEPT_MS: u64 = 24 * 3_600_000;
-/// Keys in use, of one tenant's writes (or the cluster's own), and in all.
+/// Maximum number of live keys per tenant (the cluster counts as one), and in total.
 pub const USED_MAX: Used = Used { tenant: 10_000, all: 1_000_000 };
-/// Ended keys that one event removes, besides one of its own tenant.
+/// Maximum number of expired keys that one event removes, in addition to one of its own tenant.
 const SWEEP: usize = 4;
 
-/// How many keys.
+/// Limits on the number of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Used {
-    /// Of one tenant.
     pub tenant: usize,
-    /// Of all.
     pub all: usize,
 }
 
-/// A key that was used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedKey {
-    /// Whose: id of the user, node or token; nil = the cluster itself.
+    /// ID of the user, node or token that used the key; nil = the cluster itself.
     pub actor: Uuid,
-    /// As the caller gave it.
+    /// The key as sent by the caller.
     pub key: Arc<str>,
-    /// What it was used for.
+    /// Hash of the request that used the key.
     pub body_hash: [u8; 32],
-    /// Whose write it was; nil = the cluster's.
+    /// The tenant that was written to; nil = the cluster.
     pub tenant: TenantId,
     /// Event time.
     pub time_ms: u64,
@@ -61,7 +57,7 @@ impl UsedKey {
     }
 }
 
-/// All of them, by the first event that they were used for: oldest first in time too.
+/// All recorded keys, ordered by the first event of their request, and therefore by time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UsedKeys {
     by_seq: OrdMap<Seq, Arc<UsedKey>>,
@@ -70,23 +66,22 @@ pub struct UsedKeys {
 }
 
 impl UsedKeys {
-    /// Each with its event, oldest first.
+    /// Iterates over the keys with their events, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (Seq, &UsedKey)> {
         self.by_seq.iter().map(|(seq, used)| (*seq, &**used))
     }
 
-    /// Kept now, ended ones that no event has removed yet among them.
+    /// Number of stored keys, including expired ones that have not been removed yet.
     pub fn len(&self) -> usize {
         self.by_seq.len()
     }
 
-    /// True where no key is kept.
     pub fn is_empty(&self) -> bool {
         self.by_seq.is_empty()
     }
 
-    /// The first event of the request that this key was used for, if it was the same; refused where
-    /// it was another.
+    /// Returns the first event of the earlier request with this key. Fails if that was a different
+    /// request.
     pub fn seen(
         &self,
         actor: &Actor,
@@ -104,23 +99,25 @@ impl UsedKeys {
                 kind: Kind::Unprocessable,
                 code: "idempotency_key_reused",
                 detail: format!(
-                    "this Idempotency-Key was used for another request (event {seq}); choose a new one"
+                    "this Idempotency-Key was used for a different request (event {seq}); use a \
+                     new key"
                 ),
                 location: None,
             }),
         }
     }
 
-    /// Refused where one more key of this tenant is too many.
+    /// Fails if another key for this tenant would exceed a limit.
     fn check_limit(&self, tenant: TenantId, now_ms: u64, most: Used) -> Result<(), Rejection> {
-        // The oldest makes room if it has ended.
+        // An expired oldest key frees a slot.
         let over = |seq: Option<&Seq>| {
             seq.and_then(|s| self.by_seq.get(s)).is_some_and(|used| used.is_over(now_ms))
         };
         let own = self.by_tenant.get(&tenant);
         let full = |what: String| {
             let detail = format!(
-                "{what} Idempotency-Keys are in use, each for 24 h; nothing was done, send it without one, or later"
+                "{what} Idempotency-Keys are in use, each for 24 h; nothing was changed. Send \
+                 the request without a key, or try again later"
             );
             Err(Rejection::new(Kind::Full, "idempotency_keys_full", detail))
         };
@@ -134,7 +131,7 @@ impl UsedKeys {
         Ok(())
     }
 
-    /// Keys that were used later than `now_ms`, by a time that was ahead, are used now.
+    /// Clamps to `now_ms` the timestamps recorded while the log's time was ahead.
     pub(crate) fn set_back(&mut self, now_ms: u64) {
         let late = self.by_seq.iter().filter(|(_, used)| used.time_ms > now_ms);
         let late: Vec<(Seq, Arc<UsedKey>)> = late.map(|(seq, used)| (*seq, used.clone())).collect();
@@ -168,7 +165,7 @@ impl UsedKeys {
         self.insert(seq, used);
     }
 
-    /// Puts a key and what is derived from it into the state.
+    /// Inserts a key and updates the indexes.
     pub(crate) fn insert(&mut self, seq: Seq, used: UsedKey) {
         if let Some(ended) = self.by_key.insert((used.actor, used.key.clone()), seq) {
             self.remove_seq(ended);
@@ -194,7 +191,7 @@ impl UsedKeys {
         Some(used)
     }
 
-    /// What holds always; the text names the first thing that does not.
+    /// Checks the invariants. The error describes the first violation.
     pub(crate) fn check(&self) -> Result<(), String> {
         let of_tenants: usize = self.by_tenant.values().map(OrdSet::len).sum();
         if self.by_key.len() != self.len() || of_tenants != self.len() || self.len() > USED_MAX.all
@@ -228,7 +225,7 @@ pub(crate) fn save(used_keys: &UsedKeys, rows: &mut Rows<'_>) {
     used_keys.iter().for_each(|(seq, used)| rows.put(Row::UsedKey(used_key_row(seq, used))));
 }
 
-/// Puts a row back.
+/// Loads a row from a snapshot.
 pub(crate) fn load(used_keys: &mut UsedKeys, row: v1::SavedUsedKey) -> Result<(), Unreadable> {
     used_keys.insert(Seq(row.seq), used_key_of(row)?);
     Ok(())
@@ -255,19 +252,19 @@ fn used_key_of(r: v1::SavedUsedKey) -> Result<UsedKey, Unreadable> {
     })
 }
 
-/// A key as callers may choose it: 1 to [`KEY_MAX`] visible ASCII characters.
+/// Validates a key: 1 to [`KEY_MAX`] visible ASCII characters.
 pub fn key_check(key: &str) -> Result<(), Rejection> {
     if (1..=KEY_MAX).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_graphic()) {
         return Ok(());
     }
     let detail = format!(
-        "an Idempotency-Key is 1 to {KEY_MAX} visible ASCII characters, as a random UUID is"
+        "an Idempotency-Key must be 1 to {KEY_MAX} visible ASCII characters, such as a random UUID"
     );
     Err(Rejection::invalid("idempotency_key_invalid", detail))
 }
 
-/// Before a command is decided: refuses one that was carried out, naming its event, and a key that
-/// is none.
+/// Runs before a command is decided. Rejects an invalid key, and a request that was already
+/// executed, naming its event.
 pub(crate) fn before(
     used_keys: &UsedKeys,
     actor: &Actor,
@@ -280,13 +277,13 @@ pub(crate) fn before(
         Some(seq) => Err(Rejection {
             kind: Kind::Repeated(seq),
             code: "idempotency_repeated",
-            detail: format!("this request was carried out as event {seq}"),
+            detail: format!("this request was already executed as event {seq}"),
             location: None,
         }),
     }
 }
 
-/// After it: is there room for its key?
+/// Runs after a command is decided. Checks that there is capacity for its key.
 pub(crate) fn check_limit(
     used_keys: &UsedKeys,
     tenant: TenantId,
@@ -295,7 +292,7 @@ pub(crate) fn check_limit(
     used_keys.check_limit(tenant, now_ms, USED_MAX)
 }
 
-/// What the envelope says.
+/// Records the key in an event's envelope, and removes some expired keys.
 pub(crate) fn apply(used: &mut UsedKeys, stamp: Stamp, event: &Event) {
     used.sweep(stamp.time_ms);
     if event.idempotency_key.is_empty() {
@@ -325,7 +322,7 @@ mod tests {
         Meta { actor: actor.clone(), idempotency, ..Meta::default() }
     }
 
-    /// Admins 1 and 2 of the tenants of their numbers.
+    /// Admins 1 and 2 belong to tenants 1 and 2.
     fn world() -> (World, [Actor; 2]) {
         let mut w = given();
         for n in 1..=2 {
@@ -347,12 +344,12 @@ mod tests {
             ("k", [1; 32].as_slice())
         );
         let seq = Seq(first[0].seq);
-        // A door draws other ids for the same request.
+        // A listener generates new IDs for a retried request.
         let again = w.when_meta(meta(&one, "k", 1), create(1, 12)).unwrap_err();
         assert_eq!((again.kind, again.code), (Kind::Repeated(seq), "idempotency_repeated"));
         let other = w.when_meta(meta(&one, "k", 2), create(1, 12)).unwrap_err();
         assert_eq!((other.kind, other.code), (Kind::Unprocessable, "idempotency_key_reused"));
-        // Another key, and another actor's same key.
+        // A different key, and the same key from a different actor.
         assert_eq!(w.when_meta(meta(&one, "k2", 1), create(1, 12)).unwrap().len(), 1);
         assert_eq!(w.when_meta(meta(&two, "k", 1), create(2, 21)).unwrap().len(), 1);
         assert_eq!(w.when_meta(meta(&Actor::System, "k", 1), create(2, 22)).unwrap().len(), 1);
@@ -399,7 +396,7 @@ mod tests {
             w.when_meta(meta(&one, "k", 1), create(1, 12)).unwrap_err().code,
             "idempotency_repeated"
         );
-        // Also while no event has removed it.
+        // Even before an event has removed it.
         w.now_ms = used_ms + KEPT_MS;
         assert_eq!(w.state.used_keys.len(), 1);
         assert_eq!(w.when_meta(meta(&one, "k", 2), create(1, 12)).unwrap().len(), 1);
@@ -445,7 +442,7 @@ mod tests {
             w.when_meta(meta(&Actor::System, "7", 1), rename(1)).unwrap_err().code,
             "idempotency_repeated"
         );
-        // Without a key, or in another tenant, it goes on; and once the oldest has ended.
+        // Requests succeed without a key, in another tenant, and once the oldest key has expired.
         assert!(w.when(one.clone(), create(1, 11)).is_ok());
         assert!(w.when_meta(meta(&two, "k", 1), create(2, 21)).is_ok());
         w.now_ms += KEPT_MS;

@@ -1,30 +1,31 @@
-//! The line that installs CVLAN on a machine and brings it into a CVLAN.
+//! Builds the install command, which installs CVLAN on a machine and enrols it.
 //!
-//! A new machine does not know the controller's certificate. So the line has the hash of the script that
-//! the controller serves, and the script has the hashes of the packages. The token goes through a pipe: it
-//! would be visible in the list of processes.
+//! A new machine does not yet trust the controller's certificate. The command therefore pins the
+//! hash of the script, and the script pins the hashes of the packages. The token is piped to keep
+//! it out of the process list.
 
 use sha2::{Digest, Sha256};
 
-/// Where controllers have the script.
+/// URL path of the script on a controller.
 pub const SCRIPT: &str = "/install/machine.sh";
 
-/// Seconds that the line waits for one controller.
+/// Connect timeout per controller, in seconds.
 const CONNECT_MAX_S: u32 = 10;
 
-/// Returns the install command. `urls` are the controllers' ports for machines; the first that has the script counts.
+/// Returns the install command. `urls` are the controllers' agent listeners; the first that serves
+/// the script is used.
 ///
 /// The command starts with `true`, because `sudo for …` is a syntax error. The script gets its own text as an argument,
 /// and runs that through sudo if it is not root. `sudo sh -c '…'` around everything would log the token.
 pub fn install_line(script: &str, secret: &str, urls: &[String]) -> String {
-    // A shell's `$(…)` leaves out the line ends at the end.
+    // The shell's `$(…)` strips trailing newlines.
     let hash = hex::encode(Sha256::digest(script.trim_end_matches('\n')));
     let quoted = |url: &String| format!("'{}'", url.replace('\'', r"'\''"));
     let urls = urls.iter().map(quoted).collect::<Vec<_>>().join(" ");
     format!(
         "true; for u in {urls}; do s=$(curl -fsSk --connect-timeout {CONNECT_MAX_S} \"$u{SCRIPT}\") && \
          {{ printf %s \"$s\" | sha256sum | grep -q ^{hash} && break; \
-         echo \"$u has another version than this line; cvlanctl token create --install makes a new line\" >&2; }}; \
+         echo \"$u runs another version; get a new install command with: cvlanctl token create --install\" >&2; }}; \
          s=; done; [ -n \"$s\" ] && echo {secret} | sh -c \"$s\" cvlan \"$u\" \"$s\""
     )
 }
@@ -36,8 +37,9 @@ mod tests {
 
     const SCRIPT_TEXT: &str = "read -r token\necho \"$token joins at $1\"\n";
 
-    /// Runs the line for these controllers. Its `curl` gets the script, another one from `altered`, and none from `down`.
-    fn check(hosts: &[&str], joins_at: Option<&str>, says_new_line: bool) {
+    /// Runs the command against these controllers. The mock `curl` returns the script, a different
+    /// one from `altered`, and nothing from `down`.
+    fn check(hosts: &[&str], joins_at: Option<&str>, asks_for_new_command: bool) {
         let urls: Vec<String> = hosts.iter().map(|host| format!("https://{host}:8444")).collect();
         let line = install_line(SCRIPT_TEXT, "cvj_abc", &urls);
         let curl = format!(
@@ -50,7 +52,7 @@ mod tests {
         let wanted = joins_at.map(|host| format!("cvj_abc joins at https://{host}:8444\n"));
         assert_eq!(output.status.success(), wanted.is_some(), "{hosts:?}: {err}");
         assert_eq!(out, wanted.unwrap_or_default(), "{hosts:?}");
-        assert_eq!(err.contains("makes a new line"), says_new_line, "{hosts:?}: {err}");
+        assert_eq!(err.contains("get a new install command"), asks_for_new_command, "{hosts:?}: {err}");
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! What an exit leads to: the internet. A route for all addresses names more than that (RFC 6890).
+//! Defines the internet addresses that an exit node forwards to. A default route also covers
+//! special-purpose ranges (RFC 6890), which are excluded.
 
 use ipnet::{IpNet, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Ranges whose packets end on the cable that they leave by. Clouds hand out a machine's credentials there.
+/// Link-scoped ranges. Clouds serve instance credentials there.
 const LINK: [IpNet; 5] = [
     ipv4([169, 254, 0, 0], 16),        // link-local, RFC 3927
     ipv4([224, 0, 0, 0], 4),           // multicast, RFC 5771
@@ -11,14 +12,14 @@ const LINK: [IpNet; 5] = [
     ipv6([0xfe80, 0, 0, 0, 0, 0], 10), // link-local, RFC 4291
     ipv6([0xff00, 0, 0, 0, 0, 0], 8),  // multicast, RFC 4291
 ];
-/// Other addresses at which clouds answer their own machines: names, time, credentials.
+/// Other addresses of cloud platform services: DNS, time and credentials.
 const CLOUD: [IpNet; 4] = [
     ipv4([168, 63, 129, 16], 32),              // Azure
     ipv4([100, 100, 100, 200], 32),            // Alibaba
     ipv6([0xfd00, 0xec2, 0, 0, 0, 0], 32),     // Amazon
     ipv6([0xfd20, 0xce, 0, 0, 0, 0x254], 128), // Google
 ];
-/// Ranges that each site and each provider uses for itself.
+/// Private and carrier-grade NAT ranges.
 const PRIVATE: [IpNet; 5] = [
     ipv4([10, 0, 0, 0], 8),           // RFC 1918
     ipv4([172, 16, 0, 0], 12),        // RFC 1918
@@ -26,37 +27,37 @@ const PRIVATE: [IpNet; 5] = [
     ipv4([100, 64, 0, 0], 10),        // RFC 6598
     ipv6([0xfc00, 0, 0, 0, 0, 0], 7), // RFC 4193
 ];
-/// IPv4 addresses behind a translator are in this range of IPv6 (NAT64, RFC 6052).
+/// The well-known NAT64 prefix (RFC 6052).
 const TRANSLATED: Ipv6Addr = Ipv6Addr::new(0x64, 0xff9b, 0, 0, 0, 0, 0, 0);
-/// The bits of such an address before the IPv4 address.
+/// Length of the NAT64 prefix.
 const TRANSLATED_BITS: u8 = 96;
 
 const fn ipv4([a, b, c, d]: [u8; 4], length: u8) -> IpNet {
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), length)
 }
 
-/// Of the first four, the seventh and the eighth group.
+/// Builds a prefix from groups one to four, seven and eight.
 const fn ipv6([a, b, c, d, g, h]: [u16; 6], length: u8) -> IpNet {
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, g, h)), length)
 }
 
-/// Ranges that every machine has around itself: its packets for them go through no exit.
+/// Ranges that are local to every machine and never routed through an exit node.
 pub fn around_machine() -> impl Iterator<Item = IpNet> {
     LINK.into_iter().chain(CLOUD)
 }
 
-/// All ranges that are not the internet, none in another. An exit forwards nothing into them.
+/// All non-internet ranges, aggregated. An exit node does not forward to them.
 pub fn beyond_internet() -> Vec<IpNet> {
     let ranges = || around_machine().chain(PRIVATE);
     IpNet::aggregate(&ranges().chain(ranges().filter_map(translated)).collect())
 }
 
-/// True for an address that means the same machine everywhere.
+/// Returns true for a globally routable address.
 pub fn is_on_internet(address: IpAddr) -> bool {
     !beyond_internet().iter().any(|range| range.contains(&address))
 }
 
-/// The same range behind a translator.
+/// Maps an IPv4 range into the NAT64 prefix.
 fn translated(range: IpNet) -> Option<IpNet> {
     let IpNet::V4(range) = range else { return None };
     let address = u128::from(TRANSLATED) | u128::from(u32::from(range.network()));

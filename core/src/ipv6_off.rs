@@ -1,10 +1,11 @@
-//! A machine with IPv6 switched off is described to its peers without an IPv6 address.
+//! Omits the IPv6 address from the peer entry of a machine that has IPv6 disabled.
 //!
 //! ```text
 //!  Health.ipv6_off ─► the fault ipv6_off ─► NodeFaults.peer_changed ─► a delta without Peer.ipv6
 //! ```
-//! Hosts files, the gateway's DNS server and the userspace proxy take their names from these descriptions, so agents of
-//! every version leave the address out. The node keeps its address. Lists do not show this fault.
+//! Hosts files, the gateway's DNS server and the userspace proxy take their names from these
+//! entries, so agents of every version omit the address. The node keeps its address. Lists do not
+//! show this fault.
 
 use crate::fault::IPV6_OFF;
 use crate::id::{CvlanId, NodeId};
@@ -13,19 +14,19 @@ use crate::state::TenantState;
 use cvlan_proto::v1;
 
 impl TenantState {
-    /// Returns true if the node's machine has reported that IPv6 is switched off.
+    /// Returns true if the node's machine has reported that IPv6 is disabled.
     pub(crate) fn is_ipv6_off(&self, node: NodeId) -> bool {
         self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
     }
 }
 
-/// Returns true if these faults switch IPv6 of their node on or off.
+/// Returns true if these faults enable or disable IPv6 on their node.
 pub(crate) fn is_switched(tenant: &TenantState, next: &v1::NodeFaults) -> bool {
     let is_off = next.faults.iter().any(|fault| fault.code == IPV6_OFF);
     is_off != tenant.is_ipv6_off(NodeId::of(&next.node_id))
 }
 
-/// The CVLANs in which this event switches IPv6 of a machine.
+/// The CVLANs in which this event enables or disables IPv6 on a machine.
 pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
     let switched = faulty(event).iter().filter(|node| node.peer_changed());
     let nodes = switched.filter_map(|node| tenant.nodes.get(&NodeId::of(&node.node_id)));

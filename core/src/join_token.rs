@@ -1,7 +1,8 @@
-//! Join tokens: where a new member goes, whom it trusts there, and what it proves itself by.
+//! Join tokens, which give a new cluster member the addresses to contact, the CA to pin, and a
+//! secret to authenticate with.
 //!
-//! A token is `cvm_` + base64url(protobuf `JoinTokenClaims`). It needs no signature: the log knows
-//! the hash of its secret and takes the secret once.
+//! A token is `cvm_` + base64url(protobuf `JoinTokenClaims`). It needs no signature: the log stores
+//! the hash of its secret and accepts the secret only once.
 
 use crate::name::{name_check, secret_pasted};
 use crate::rejection::Rejection;
@@ -12,37 +13,36 @@ use cvlan_proto::v1::JoinTokenClaims;
 use sha2::{Digest, Sha256};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Members a cluster may have, those that did not yet join included.
+/// Maximum number of cluster members, including those that have not joined yet.
 pub const MEMBERS_MAX: usize = 64;
 
-/// What every join token starts with.
 pub const PREFIX: &str = "cvm_";
 
-/// The longest join token text, bytes.
+/// Maximum length of a join token in bytes.
 pub const JOIN_TOKEN_MAX: usize = 32 << 10;
 
 const DOMAIN: &[u8] = b"cvlan-join-v1\0";
 
-/// The longest HOST:PORT, bytes: what members tell each other of it has a length of one byte, and a
-/// DNS name is no longer (RFC 1035 §2.3.4).
+/// Maximum length of HOST:PORT in bytes. The peer protocol has a one-byte length field, and a DNS
+/// name is no longer (RFC 1035 §2.3.4).
 const ADDRESS_MAX: usize = 255;
 
-/// The hash of a join token's secret, which the log keeps.
+/// The hash of a join token's secret, which the log stores.
 pub fn secret_hash(secret: &[u8]) -> [u8; 32] {
     Sha256::new().chain_update(DOMAIN).chain_update(secret).finalize().into()
 }
 
-/// The text that a new member is given.
+/// Encodes a join token.
 pub fn join_token_make(claims: &JoinTokenClaims) -> String {
     format!("{PREFIX}{}", BASE64URL.encode(claims.encode_to_vec()))
 }
 
-/// Takes a join token's text apart.
+/// Parses a join token.
 pub fn join_token_parse(text: &str) -> Result<JoinTokenClaims, Rejection> {
     let malformed = || {
         Rejection::invalid(
             "join_token_malformed",
-            "this is not a join token; copy all of it, from cvm_ to its end",
+            "this is not a valid join token; copy the whole token, starting with cvm_",
         )
     };
     let text = secret_pasted(text);
@@ -60,8 +60,8 @@ pub fn join_token_parse(text: &str) -> Result<JoinTokenClaims, Rejection> {
     Ok(claims)
 }
 
-/// HOST:PORT that another machine can connect to: a DNS name, an IPv4 address, or an IPv6 address
-/// in brackets.
+/// Validates a HOST:PORT that other hosts can connect to. HOST is a DNS name, an IPv4 address, or
+/// an IPv6 address in brackets.
 pub fn address_check(address: &str) -> Result<(), Rejection> {
     let fits = |(host, port): (&str, &str)| {
         let host_fits = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
@@ -84,7 +84,8 @@ pub fn address_check(address: &str) -> Result<(), Rejection> {
     Err(Rejection::invalid(
         "address_invalid",
         format!(
-            "{address:?} is not HOST:PORT that other members can connect to ([..] around IPv6)"
+            "{address:?} is not a valid HOST:PORT that other members can connect to (put an IPv6 \
+             address in brackets)"
         ),
     ))
 }

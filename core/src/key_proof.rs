@@ -1,5 +1,4 @@
-//! Proof that a caller holds the private half of its WireGuard key, made with the controllers'
-//! challenge key.
+//! Proof of possession of a WireGuard private key, based on the controllers' challenge key.
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;

@@ -1,21 +1,21 @@
-//! The repair of the log's time, after a leader whose clock was ahead.
+//! Repairs the log's time after a leader whose clock was ahead.
 //!
 //! ```text
 //!  event time   1 May ─► 2 May ─► a year later ─► the same, until the clocks are there, or until TimeSetBack ─► 4 May
 //! ```
-//! | lives by | what |
+//! | expires by | what |
 //! |---|---|
-//! | event time | addresses that rest, keys of idempotency, ended sessions: they count from the repair on |
-//! | the leader's clock | whatever people gave an end to: tokens, admissions. They stay as they are |
+//! | event time | quarantined addresses, idempotency keys, revoked sessions: their periods restart at the repair |
+//! | the leader's clock | anything with a user-set expiry, such as tokens and admissions: unchanged |
 //!
-//! Times at which things were made or changed stay as the events have them.
+//! Creation and modification times stay as recorded in the events.
 
 use crate::id::{CvlanId, TenantId, UserId};
 use crate::state::{State, TenantState};
 use crate::user::ENDED_MS;
 use std::sync::Arc;
 
-/// What came while the log's time was ahead counts as if it came at `now_ms`.
+/// Treats everything recorded while the log's time was ahead as recorded at `now_ms`.
 pub(crate) fn set_back(state: &mut State, now_ms: u64) {
     state.used_keys.set_back(now_ms);
     let rests = |home: &TenantState| {
@@ -83,7 +83,7 @@ mod tests {
         .unwrap();
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) }));
 
-        // A token for an hour ends an hour later by the clock.
+        // A one-hour token expires an hour later by the clock.
         w.ok(token_create(1, 9, 1, 3_600_000));
         let ends_ms = w.state.tenants[&tenant(1)].tokens[&token(9)].expires_ms;
         assert_eq!(ends_ms, now_ms + 3_600_000);

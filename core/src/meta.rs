@@ -1,4 +1,4 @@
-//! Who asks for a command, and what travels with it into the envelopes of its events.
+//! The actor of a command, and the metadata that is copied into the envelopes of its events.
 
 use crate::id::{ApiKeyId, CommandId, NodeId, TokenId, UserId, VRouterId};
 use crate::machine::Once;
@@ -6,27 +6,26 @@ use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Who asks, as proven at the door.
+/// The caller, as authenticated by the listener.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Actor {
     /// The cluster itself.
     #[default]
     System,
-    /// A person with a session.
+    /// A user with a session.
     User(UserId, String),
     /// A machine, by its certificate.
     Node(NodeId, String),
-    /// A machine that is not yet one, by its registration token.
+    /// A machine that is enrolling, by its registration token.
     Token(TokenId),
-    /// A vrouter, by its certificate or its join token. Known since
-    /// [`crate::rules::GATEWAYS_LEVEL`].
+    /// A vrouter, by its certificate or its join token. Requires [`crate::rules::GATEWAYS_LEVEL`].
     VRouter(VRouterId, String),
-    /// A script, by its API key. Known since [`crate::rules::HEALTH_LEVEL`].
+    /// A script, by its API key. Requires [`crate::rules::HEALTH_LEVEL`].
     ApiKey(ApiKeyId, String),
 }
 
 impl Actor {
-    /// Its id, whatever it is; nil for the cluster itself.
+    /// The actor's ID; nil for the cluster itself.
     pub fn uuid(&self) -> Uuid {
         match self {
             Self::System => Uuid::nil(),
@@ -38,7 +37,7 @@ impl Actor {
         }
     }
 
-    /// As events carry it.
+    /// Converts to the form used in events.
     pub fn to_proto(&self) -> v1::Actor {
         let (kind, id, name) = match self {
             Self::System => ("system", String::new(), String::new()),
@@ -52,33 +51,32 @@ impl Actor {
     }
 }
 
-/// What travels with every command into its events' envelopes.
+/// Command metadata, copied into the envelopes of its events.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
-    /// Random, chosen at the door.
+    /// Random, chosen by the listener.
     pub id: CommandId,
-    /// Who.
     pub actor: Actor,
-    /// The door's name for the request.
+    /// The listener's ID for the request.
     pub request_id: String,
-    /// Why, in the caller's words.
+    /// The reason that the caller gave.
     pub reason: String,
     /// The caller's address.
     pub source: String,
-    /// The door's number for it, so that a repeat is not run twice.
+    /// The listener's deduplication number, so that a retry is not executed twice.
     pub once: Option<Once>,
-    /// The caller's own key: the same request again has one effect.
+    /// The caller's idempotency key.
     pub idempotency: Option<Idempotency>,
-    /// Only if the thing's last change has this number (`If-Match`).
+    /// Execute only if the resource has this revision (`If-Match`).
     pub if_revision: Option<u64>,
 }
 
-/// What a caller gives with a write.
+/// The idempotency key of a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idempotency {
-    /// Chosen by the caller; another actor's equal key is another key.
+    /// Chosen by the caller, and scoped to the actor.
     pub key: String,
-    /// Hash of what makes it the same request, under a key of the cluster's: a body may hold a
-    /// password, and whoever reads the log must not guess against it.
+    /// Hash of the request, keyed with a cluster secret. A body may contain a password, which
+    /// readers of the log must not be able to brute-force.
     pub body_hash: [u8; 32],
 }

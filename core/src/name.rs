@@ -1,18 +1,18 @@
-//! Names and texts that people choose: what is allowed, said the same way everywhere.
+//! Validates user-supplied names and text, with consistent error messages.
 
 use crate::rejection::Rejection;
 
-/// The longest name: one DNS label (RFC 1035 §2.3.4).
+/// Maximum length of a name: one DNS label (RFC 1035 §2.3.4).
 pub const NAME_MAX: usize = 63;
-/// The top domain of all machines' names. It is set aside for private use.
+/// The top-level domain of all machine names. It is reserved for private use.
 pub const DOMAIN: &str = "internal";
-/// The longest free text (a display name, a note, a reason).
+/// Maximum length of free text (a display name, a note, a reason).
 pub const TEXT_MAX: usize = 256;
-/// The longest description, bytes.
+/// Maximum length of a description in bytes.
 pub const DESCRIPTION_MAX: usize = 1024;
-/// Tags a node or token may have.
+/// Maximum number of tags on a node or token.
 pub const TAGS_MAX: usize = 32;
-/// Endpoints a node may report.
+/// Maximum number of endpoints that a node may report.
 pub const ENDPOINTS_MAX: usize = 16;
 
 /// `1 machine`, `2 machines`.
@@ -32,7 +32,8 @@ pub fn name_check(what: &str, name: &str) -> Result<(), Rejection> {
     Err(Rejection::invalid(
         "name_invalid",
         format!(
-            "{what} {name:?} is not a name: use 1 to {NAME_MAX} of a-z, 0-9 and -, not - at either end"
+            "{what} {name:?} is not a valid name: use 1 to {NAME_MAX} characters from a-z, 0-9 \
+             and -, with no - at either end"
         ),
     ))
 }
@@ -49,34 +50,35 @@ pub fn login_check(name: &str) -> Result<(), Rejection> {
     Err(Rejection::invalid(
         "name_invalid",
         format!(
-            "user name {name:?} is not a name: use 1 to {NAME_MAX} of a-z, 0-9, '.', '_', '@' and '-'"
+            "user name {name:?} is not valid: use 1 to {NAME_MAX} characters from a-z, 0-9, '.', \
+             '_', '@' and '-'"
         ),
     ))
 }
 
-/// Free text: at most [`TEXT_MAX`] bytes, and every character shows.
+/// Free text: at most [`TEXT_MAX`] bytes, with no invisible characters.
 pub fn text_check(what: &str, text: &str) -> Result<(), Rejection> {
     line_check(what, text, TEXT_MAX).map_err(|detail| Rejection::invalid("text_invalid", detail))
 }
 
-/// One line of at most `max` bytes, of which every character shows.
+/// A single line of at most `max` bytes, with no invisible characters.
 fn line_check(what: &str, text: &str, max: usize) -> Result<(), String> {
     if text.len() > max {
-        return Err(format!("{what} is too long: {} bytes, at most {max}", text.len()));
+        return Err(format!("{what} is too long: {} bytes, the maximum is {max}", text.len()));
     }
     let Some((at, hidden)) = hidden_characters(text).next() else { return Ok(()) };
     let kind = match hidden {
         '\n' | '\r' => "a line break",
-        _ => "a character that does not show",
+        _ => "an invisible character",
     };
     let (code, before) = (u32::from(hidden), text.get(..at).unwrap_or_default());
-    Err(format!("{what} has {kind}, U+{code:04X}, after {before:?}; type the text anew"))
+    Err(format!("{what} contains {kind}, U+{code:04X}, after {before:?}; retype the text"))
 }
 
-/// Characters that do not show, or that reorder the text beside them, with their byte offsets. A
-/// reader would take such a text for another one.
+/// Finds invisible characters and those that reorder adjacent text, with their byte offsets. They
+/// allow one text to spoof another.
 ///
-/// These are control characters, separators of lines, and Unicode's `Default_Ignorable_Code_Point`.
+/// These are control characters, line separators, and Unicode's `Default_Ignorable_Code_Point`.
 /// Joiners and variation selectors count only outside of the scripts and emoji that need them.
 pub fn hidden_characters(text: &str) -> impl Iterator<Item = (usize, char)> {
     let mut before = None;
@@ -109,7 +111,7 @@ fn is_ignorable(c: char) -> bool {
             | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// The text with U+FFFD in the place of each of its [`hidden_characters`].
+/// Replaces each of the text's [`hidden_characters`] with U+FFFD.
 pub fn text_shown(text: &str) -> String {
     let mut hidden = hidden_characters(text).map(|(at, _)| at).peekable();
     let shown = text.char_indices().map(|(at, c)| match hidden.next_if_eq(&at) {
@@ -119,9 +121,9 @@ pub fn text_shown(text: &str) -> String {
     shown.collect()
 }
 
-/// A token, key or fingerprint as somebody copied it: without white space, line breaks, quotation marks
-/// and characters that do not show. None of these contains any of them. Secrets and passwords that people
-/// choose may, so they are not for this function.
+/// Strips whitespace, quotation marks and invisible characters from a pasted token, key or
+/// fingerprint, which never contain them. Do not use it for user-chosen secrets and passwords,
+/// which may.
 pub fn secret_pasted(text: &str) -> String {
     let keep = |c: &char| !(c.is_whitespace() || is_ignorable(*c) || QUOTES.contains(*c));
     text.chars().filter(keep).collect()
@@ -129,15 +131,15 @@ pub fn secret_pasted(text: &str) -> String {
 
 const QUOTES: &str = "\"'`\u{b4}\u{ab}\u{bb}\u{2018}\u{2019}\u{201a}\u{201b}\u{201c}\u{201d}\u{201e}\u{201f}\u{2039}\u{203a}<>";
 
-/// True for a path that has something in it.
+/// Returns true if a path has a particular mistake.
 type PathTest = fn(&str) -> bool;
 
-/// What people leave in the value of a path although only a shell, a service manager or a template
-/// replaces it. A program that takes it literally begins in a new, empty folder of that name.
+/// Syntax that only a shell, service manager or template would expand. Taken literally, such a path
+/// would start the program in a new, empty directory.
 const NOT_REPLACED: [(PathTest, &str); 8] = [
     (
         |path| path.chars().any(char::is_control),
-        "the path has a control character in it; is the file with this setting in the format of another system?",
+        "the path contains a control character; check the line endings of the file with this setting",
     ),
     (
         |path| {
@@ -146,15 +148,15 @@ const NOT_REPLACED: [(PathTest, &str); 8] = [
                 .flatten()
                 .any(|c| " \"'".contains(*c))
         },
-        "the path begins or ends with a blank or a quotation mark; write the setting without it",
+        "the path begins or ends with a space or a quotation mark; remove it from the setting",
     ),
     (
         |path| path.starts_with('~'),
-        "the path begins with ~, which only a shell replaces; write the whole path, as in /home/ada/cvlan",
+        "the path begins with ~, which only a shell expands; use the full path, such as /home/ada/cvlan",
     ),
     (
         |path| path.contains(['$', '`']) || path.contains("{{"),
-        "the path has a variable in it that nothing replaces; write the whole path, as in /home/ada/cvlan",
+        "the path contains an unexpanded variable; use the full path, such as /home/ada/cvlan",
     ),
     (
         |path| {
@@ -163,23 +165,24 @@ const NOT_REPLACED: [(PathTest, &str); 8] = [
             };
             path.match_indices('%').any(|(at, _)| after(path.get(at + 1..)))
         },
-        "the path has a % in it, which is replaced in the unit files of systemd alone; write the whole path",
+        "the path contains a % specifier, which is expanded only in systemd unit files; use the full path",
     ),
     (
         |path| path.starts_with("file:"),
-        "the path begins with file:, which belongs to a URL; write the path alone, as in /home/ada/cvlan",
+        "the path begins with file:, like a URL; use a plain path, such as /home/ada/cvlan",
     ),
     (
         |path| path.contains('\\'),
-        "the path has a \\ in it, which only a shell takes away; write the path without it",
+        "the path contains a \\, which only a shell treats as an escape; remove it",
     ),
     (
         |path| path.contains(" #"),
-        "the path has a remark behind it; put the remark on a line of its own",
+        "the path is followed by a comment; put the comment on its own line",
     ),
 ];
 
-/// Why this is hardly the path that was meant. Something that exists under this very name was.
+/// Returns the reason if the path is probably a mistake. A path that exists under this exact name
+/// is intentional.
 pub fn path_fault(path: &str) -> Option<&'static str> {
     NOT_REPLACED.iter().find(|(is_left, _)| is_left(path)).map(|(_, fault)| *fault)
 }
@@ -195,14 +198,15 @@ pub fn tags_check(tags: &[String]) -> Result<(), Rejection> {
     if tags.len() > TAGS_MAX {
         return Err(Rejection::invalid(
             "too_many_tags",
-            format!("{} tags; at most {TAGS_MAX}", tags.len()),
+            format!("{} tags; the maximum is {TAGS_MAX}", tags.len()),
         ));
     }
     tags.iter().try_for_each(|t| name_check("tag", t))
 }
 
-/// Bytes of an endpoint. The parser accepts any number of leading zeros in a port: without this limit
-/// one endpoint could fill a sync frame and block every agent in the CVLAN.
+/// Maximum length of an endpoint in bytes. The parser accepts any number of leading zeros in a
+/// port: without this limit one endpoint could fill a sync frame and block every agent in the
+/// CVLAN.
 const ENDPOINT_LEN_MAX: usize = 64;
 
 /// Endpoints: at most [`ENDPOINTS_MAX`], each ADDRESS:PORT with a usable unicast address.
@@ -210,7 +214,7 @@ pub fn endpoints_check(endpoints: &[String]) -> Result<(), Rejection> {
     if endpoints.len() > ENDPOINTS_MAX {
         return Err(Rejection::invalid(
             "too_many_endpoints",
-            format!("{} endpoints; at most {ENDPOINTS_MAX}", endpoints.len()),
+            format!("{} endpoints; the maximum is {ENDPOINTS_MAX}", endpoints.len()),
         ));
     }
     for text in endpoints {
@@ -225,7 +229,8 @@ pub fn endpoints_check(endpoints: &[String]) -> Result<(), Rejection> {
             return Err(Rejection::invalid(
                 "endpoint_invalid",
                 format!(
-                    "endpoint {text:?} is not ADDRESS:PORT of a machine (RFC 3986 host syntax, [..] around IPv6)"
+                    "endpoint {text:?} is not a valid unicast ADDRESS:PORT (RFC 3986 host \
+                     syntax; put an IPv6 address in brackets)"
                 ),
             ));
         }
@@ -233,8 +238,8 @@ pub fn endpoints_check(endpoints: &[String]) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Makes a name out of a machine's host name: its first label in lower case, everything else a
-/// hyphen; `node` where nothing is left. An IP address stays whole.
+/// Derives a node name from a hostname: the first label in lower case, with other characters
+/// replaced by hyphens, or `node` if nothing is left. An IP address is used in full.
 pub fn name_of_hostname(hostname: &str) -> String {
     let is_address = hostname.parse::<std::net::IpAddr>().is_ok();
     let label = if is_address { hostname } else { hostname.split('.').next().unwrap_or_default() };

@@ -1,9 +1,9 @@
-//! What an agent is told: the full map, or the delta after its checkpoint. Both are read straight
-//! from a state.
+//! Builds an agent's network map: the full map, or the delta since its checkpoint. Both are read
+//! directly from the state.
 //!
-//! Once a tenant has access rules of its own, a machine is told of those peers alone between which and itself something
-//! is open, and of the gateway. An agent that knows the feature [`POLICY`] is told of the rules, too, and judges packets
-//! by them.
+//! If a tenant has its own access rules, a machine's map has only the gateway and the peers with
+//! which some traffic is allowed. An agent that supports the [`POLICY`] feature also receives the
+//! rules, and filters packets by them.
 
 use crate::change_index::{Row, Thing};
 use crate::event::tenant_of;
@@ -23,24 +23,24 @@ use std::sync::{Arc, OnceLock};
 
 pub use crate::agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, POLICY, PREFIXES, SUBNETS};
 
-/// What of a peer an agent is told, beyond what every version knows: it knows the features [`GATEWAYS`], [`EXITS`] and
-/// [`POLICY`].
+/// Whether an agent supports the features [`GATEWAYS`], [`EXITS`] and [`POLICY`], which add fields
+/// to its peers.
 pub(crate) type Knows = (bool, bool, bool);
 
-/// Nodes that [`NodeView::peers_from`] gives, at most.
+/// Maximum number of nodes that [`NodeView::peers_from`] returns.
 const PEERS_AT_ONCE: usize = 256;
 
-/// Why an agent is sent away. Its stream ends.
+/// Why an agent is rejected. Its stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The node is not, or no longer, there.
+    /// The node does not exist, or was deleted.
     Deleted,
     /// An administrator disabled it.
     Disabled,
 }
 
 impl Refusal {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(self) -> &'static str {
         match self {
             Self::Deleted => "node_deleted",
@@ -51,7 +51,7 @@ impl Refusal {
     /// What happened and what to do.
     pub fn detail(self) -> &'static str {
         match self {
-            Self::Deleted => "this node was deleted; register again with a new token to come back",
+            Self::Deleted => "this node was deleted; register again with a new token to reconnect",
             Self::Disabled => "this node is disabled; an administrator can enable it again",
         }
     }
@@ -60,17 +60,14 @@ impl Refusal {
 /// A node, its CVLAN and its tenant in one state.
 #[derive(Clone)]
 pub struct NodeView {
-    /// Whose.
     pub tenant: Arc<TenantState>,
-    /// Where.
     pub cvlan: Arc<CvlanState>,
-    /// Who.
     pub node: Arc<Node>,
-    /// Who is told of whom, once that was asked.
+    /// Peer visibility, computed on first use.
     sight: OnceLock<Arc<Sight>>,
 }
 
-/// Where a node is, if it may talk.
+/// Returns the view of a node, if it may connect.
 pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
     let (tenant, node) = state.node_find(id).ok_or(Refusal::Deleted)?;
     let cvlan = tenant.cvlans.get(&node.cvlan).ok_or(Refusal::Deleted)?;
@@ -83,19 +80,19 @@ pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
     }
 }
 
-/// What changed for one agent, squashed: things to have, ids to forget.
+/// The squashed changes for one agent: upserts and removals.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changes {
-    /// What it is told of itself, where that changed.
+    /// The node's own entry, if it changed.
     pub own: Option<v1::Self_>,
     /// Peers that are new or changed.
     pub upserts: Vec<Arc<Node>>,
-    /// Peers to forget.
+    /// Peers to remove.
     pub removed: Vec<NodeId>,
 }
 
 impl NodeView {
-    /// What the machine is told about itself; `gateways`: its agent knows the feature [`GATEWAYS`].
+    /// The machine's own entry in its map. `gateways`: its agent supports the feature [`GATEWAYS`].
     pub fn own(&self, gateways: bool) -> v1::Self_ {
         let (node, net) = (&self.node, &self.cvlan.record);
         let mut addresses = vec![format!("{}/{}", node.ipv4, net.ipv4.prefix_len())];
@@ -128,7 +125,7 @@ impl NodeView {
         self.tenant.rules()
     }
 
-    /// When they last changed.
+    /// The event at which the access rules last changed.
     fn rules_since(&self) -> Seq {
         self.rules().map(|rules| rules.revision).unwrap_or_default()
     }
@@ -146,7 +143,7 @@ impl NodeView {
         Some(self.sight.get_or_init(made))
     }
 
-    /// Takes what other machines of the CVLAN have made already.
+    /// Reuses the peer visibility already computed for other machines of the CVLAN.
     pub(crate) fn sight_share(&self, epoch: Epoch, sights: &Sights, viewer: Viewer) {
         if let Some(rules) = self.rules() {
             self.sight
@@ -154,13 +151,13 @@ impl NodeView {
         }
     }
 
-    /// What the machine needs to keep to the access rules; `None` where all packets pass. `subnets`: its agent knows the
-    /// feature [`SUBNETS`].
+    /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
+    /// its agent supports the feature [`SUBNETS`].
     pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
         Some(self.sight()?.compiled.access_rules(&self.tenant, &self.node, subnets))
     }
 
-    /// Returns true if the machine's rules are those that it had by the sight `before`.
+    /// Returns true if the machine's rules are the same as under the visibility `before`.
     pub(crate) fn has_same_access(&self, before: &Sight, subnets: bool) -> bool {
         self.access(subnets)
             == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
@@ -177,21 +174,20 @@ impl NodeView {
         self.cvlan.routes_revision > from && self.rules().is_some()
     }
 
-    /// The networks behind the machine whose hosts may open connections into the CVLAN.
+    /// The machine's subnets whose hosts may open connections into the CVLAN.
     pub fn networks_inbound(&self) -> Option<StringList> {
         self.tenant.networks_behind(self.node.id, |route| route.inbound)
     }
 
-    /// True where some of its peers forward packets.
+    /// Returns true if any of its peers forwards packets.
     pub fn has_routers(&self) -> bool {
         let cvlan = self.node.cvlan;
         self.tenant.gateways.contains_key(&cvlan)
             || self.tenant.routes.values().any(|route| route.cvlan == cvlan)
     }
 
-    /// Some of everyone it may talk to, which are other active nodes of the CVLAN: from this
-    /// row of the scope on, with the row that follows where there is more. Whoever sends a whole
-    /// map to a slow reader need not hold all of them meanwhile.
+    /// Returns a batch of visible peers, starting at this row of the scope, and the next row if
+    /// there are more. Batching avoids holding all peers while a slow reader receives a full map.
     pub fn peers_from(&self, row: Row) -> (VecDeque<Arc<Node>>, Option<Row>) {
         let mut nodes = VecDeque::new();
         for row in self.cvlan.scope.rows_from(row) {
@@ -205,8 +201,8 @@ impl NodeView {
         (nodes, None)
     }
 
-    /// Another node of the CVLAN, as the machine is told of it; `gateways` and `exits`: its agent knows
-    /// the features [`GATEWAYS`] and [`EXITS`].
+    /// Builds the map entry of a peer. `gateways` and `exits`: the agent supports the features
+    /// [`GATEWAYS`] and [`EXITS`].
     pub fn peer(&self, node: &Node, gateways: bool, exits: bool) -> v1::Peer {
         let mut peer = peer_of(node);
         if self.tenant.is_ipv6_off(node.id) {
@@ -232,7 +228,7 @@ impl NodeView {
         peer
     }
 
-    /// The same, with all that an agent of these features is told.
+    /// Builds the map entry of a peer with every field that the agent's features allow.
     pub(crate) fn peer_known(&self, node: &Node, (gateways, exits, policy): Knows) -> v1::Peer {
         let mut peer = self.peer(node, gateways, exits);
         if policy && self.rules().is_some() {
@@ -241,28 +237,28 @@ impl NodeView {
         peer
     }
 
-    /// The node, if the machine is told of it.
+    /// Returns the node if it is visible to the machine.
     pub(crate) fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
         let node = self.tenant.nodes.get(&id)?;
         let is_here = node.cvlan == self.node.cvlan && node.status == Status::Active;
         (id != self.node.id && is_here && self.sees(node)).then_some(node)
     }
 
-    /// The gateway passes on packets of devices, so it knows all machines, and they know it.
+    /// The gateway forwards the packets of devices, so it and all machines see each other.
     fn sees(&self, other: &Node) -> bool {
         self.is_gateway()
             || other.reached == Reached::AsGateway
             || self.sight().is_none_or(|sight| sight.sees(self.node.id, other.id))
     }
 
-    /// Can an agent at this checkpoint be brought forward by a delta?
+    /// Returns true if a delta can bring an agent at this checkpoint up to date.
     pub fn can_delta(&self, epoch: Epoch, from: Checkpoint) -> bool {
         from.epoch == epoch
             && from.seq >= self.cvlan.scope.floor()
             && from.seq >= self.node.home_since
     }
 
-    /// What changed after `from`. Only where [`NodeView::can_delta`]. `gateways` as for
+    /// The changes after `from`. Valid only if [`NodeView::can_delta`]. `gateways` is as for
     /// [`NodeView::own`].
     pub fn changes(&self, from: Seq, gateways: bool) -> Changes {
         let mut changes = Changes::default();
@@ -283,8 +279,9 @@ impl NodeView {
         changes
     }
 
-    /// Takes peers out of `changes` if nothing but their labels has changed after `from`. `before` says which peers the
-    /// machine knew at `from`. Peers that it did not know stay, because it needs their whole descriptions.
+    /// Removes and returns the peers in `changes` whose only change after `from` is to their
+    /// labels. `before` is the visibility at `from`. Newly visible peers stay, because the machine
+    /// needs their full entries.
     pub(crate) fn take_relabelled(
         &self,
         before: &Sight,
@@ -301,15 +298,15 @@ impl NodeView {
         changes.upserts.extract_if(.., is_relabelled).collect()
     }
 
-    /// Who is told of whom; `None` while the tenant has no rules of its own.
+    /// The cached peer visibility; `None` while the tenant has no rules of its own.
     pub(crate) fn sight_kept(&self) -> Option<Arc<Sight>> {
         self.sight.get().filter(|_| self.rules().is_some()).cloned()
     }
 
-    /// Adds the peers that it sees by today's rules and did not see by those `before`, and removes those that it no
-    /// longer sees. `changes` already has the peers that changed after `from`.
+    /// Adds the peers that became visible since `before`, and removes those that no longer are.
+    /// `changes` already has the peers that changed after `from`.
     pub(crate) fn sight_changed(&self, before: &Sight, from: Seq, changes: &mut Changes) {
-        // A gateway saw all, and still does.
+        // A gateway always sees every node.
         let Some(sight) = self.sight().filter(|_| !self.is_gateway()) else { return };
         for (id, sees) in sight.difference(before, self.node.id) {
             if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
@@ -324,13 +321,13 @@ impl NodeView {
         }
     }
 
-    /// Did anything change for it after `from`?
+    /// Returns true if the machine's map may have changed after `from`.
     pub fn changed(&self, from: Seq) -> bool {
         self.cvlan.scope.any_after(from) || self.rules_since() > from || self.is_rerouted(from)
     }
 }
 
-/// The description of another node that every agent gets.
+/// The peer fields that every agent receives.
 fn peer_of(node: &Node) -> v1::Peer {
     v1::Peer {
         node_id: node.id.to_string(),
@@ -343,8 +340,8 @@ fn peer_of(node: &Node) -> v1::Peer {
     }
 }
 
-/// The CVLANs whose streams an event wakes, seen from the state after it: one at most, but for
-/// presence, which can make other machines the routers of several, and access rules.
+/// The CVLANs whose streams an event wakes, given the state after it. At most one, except for
+/// access rules and for presence, which can fail over the routers of several.
 pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantId, CvlanId)> {
     let tenant = tenant_of(event);
     let home = state.tenants.get(&tenant).map(|home| &**home);

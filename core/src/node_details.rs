@@ -1,6 +1,6 @@
-//! What people say of a few nodes: a description, the exit of a device, and the version that a machine is to have. Each goes
-//! from the event into the state, the snapshot and the answer. All of that way is here. `nouns/device_exit.rs` has the rules
-//! for exits, and `nouns/node_change.rs` those for versions.
+//! Optional node attributes: a description, a device's exit node, and a machine's desired version.
+//! This file maps each from events to the state, snapshots and responses. `nouns/device_exit.rs`
+//! has the rules for exit nodes, and `nouns/node_change.rs` those for versions.
 
 use crate::event::DETAILS_LEVEL;
 use crate::id::{NodeId, Seq};
@@ -11,7 +11,7 @@ use crate::rng::Rng;
 use cvlan_proto::v1;
 use std::sync::Arc;
 
-/// Details of a node. Most nodes have none, which takes no memory.
+/// A node's optional attributes. Most nodes have none, and then nothing is allocated.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeDetails(Option<Arc<Given>>);
 
@@ -23,12 +23,12 @@ struct Given {
     config: Option<Arc<IssuedConfig>>,
 }
 
-/// A version that a machine does not run yet.
+/// A desired version that a machine does not run yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// As agents say theirs.
+    /// In the format that agents report.
     pub version: Box<str>,
-    /// The event that asks for it.
+    /// The event that requested it.
     pub request: Seq,
 }
 
@@ -55,12 +55,12 @@ impl NodeDetails {
         self.0.as_ref().map_or("", |given| &given.description)
     }
 
-    /// The machine that takes the packets of a plain device for the internet. It may be deleted.
+    /// The exit node of a plain device. That node may have been deleted.
     pub fn exit(&self) -> Option<NodeId> {
         self.0.as_ref().and_then(|given| given.exit)
     }
 
-    /// The version that a machine is to have; `None` if it runs what it should.
+    /// The machine's desired version; `None` if it is up to date.
     pub fn upgrade(&self) -> Option<&Upgrade> {
         self.0.as_ref().and_then(|given| given.upgrade.as_ref())
     }
@@ -74,17 +74,17 @@ impl NodeDetails {
         *self = Self::new(Given { config: Some(Arc::new(config)), ..self.given() });
     }
 
-    /// True if a request for a new node has any.
+    /// Returns true if a create request sets any details.
     pub(crate) fn in_create(request: &v1::NodeCreateRequest) -> bool {
         !request.description.is_empty()
     }
 
-    /// True if a request to change a node has any.
+    /// Returns true if an update request sets any details.
     pub(crate) fn in_update(request: &v1::NodeUpdateRequest) -> bool {
         request.description.is_some()
     }
 
-    /// Checks those of a new node, and adds them to its event.
+    /// Validates the details of a new node and adds them to its event.
     pub(crate) fn create(
         ctx: &Context,
         request: &v1::NodeCreateRequest,
@@ -98,7 +98,8 @@ impl NodeDetails {
         Ok(())
     }
 
-    /// Checks those that are asked for, and adds the new ones to the event. True if there are any.
+    /// Validates the requested details and adds the changed ones to the event. Returns true if any
+    /// changed.
     pub(crate) fn update(
         &self,
         ctx: &Context,
@@ -113,13 +114,13 @@ impl NodeDetails {
         Ok(true)
     }
 
-    /// Those of a new node.
+    /// Builds the details of a new node from its event.
     pub(crate) fn created(event: &v1::NodeCreated) -> Self {
         let (description, exit) = (event.description().into(), exit_of(event.exit_id()));
         Self::new(Given { description, exit, upgrade: None, config: None })
     }
 
-    /// Folds a change.
+    /// Applies an update event.
     pub(crate) fn updated(&mut self, event: &v1::NodeUpdated, seq: Seq) {
         let mut given = self.given();
         if let Some(description) = &event.description {
@@ -134,14 +135,14 @@ impl NodeDetails {
         *self = Self::new(given);
     }
 
-    /// The machine runs this version.
+    /// Clears the desired version if the machine now runs it.
     pub(crate) fn runs(&mut self, version: &str) {
         if self.upgrade().is_some_and(|upgrade| *upgrade.version == *version) {
             *self = Self::new(Given { upgrade: None, ..self.given() });
         }
     }
 
-    /// Into a snapshot's row, which may still have another node's.
+    /// Writes the details to a snapshot row, which may still hold another node's values.
     pub(crate) fn save(&self, row: &mut v1::SavedNode) {
         self.description().clone_into(&mut row.description);
         row.exit_id.clear();
@@ -155,7 +156,7 @@ impl NodeDetails {
         row.config_issued_ms = self.config().map_or(0, |issued| issued.issued_ms);
     }
 
-    /// Out of a snapshot's row, whose exit is this one.
+    /// Loads the details from a snapshot row and its parsed exit node.
     pub(crate) fn load(row: &v1::SavedNode, exit: Option<NodeId>) -> Self {
         let (description, upgrade) = (row.description.as_str().into(), &row.upgrade_to);
         let upgrade = upgrade_of(upgrade, Seq(row.upgrade_request));
@@ -164,26 +165,26 @@ impl NodeDetails {
         Self::new(Given { description, exit, upgrade, config })
     }
 
-    /// Into what the API answers.
+    /// Copies the details into an API response.
     pub(crate) fn show(&self, shown: &mut v1::Node) {
         self.description().clone_into(&mut shown.description);
         shown.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
         shown.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
     }
 
-    /// A text for random requests; one of the three is refused.
+    /// Picks a description for random requests. One of the three is invalid.
     pub(crate) fn random(rng: &mut Rng) -> String {
         let texts = ["", "a printer", "two\nlines"];
         texts.get(rng.below(3) as usize).copied().unwrap_or_default().to_owned()
     }
 }
 
-/// Out of an event, where no exit is an empty text.
+/// Parses an exit node ID from an event; an empty string means none.
 fn exit_of(text: &str) -> Option<NodeId> {
     (!text.is_empty()).then(|| NodeId::of(text))
 }
 
-/// Out of an event or a row, where no upgrade is an empty text.
+/// Parses a desired version from an event or row; an empty string means none.
 fn upgrade_of(version: &str, request: Seq) -> Option<Upgrade> {
     (!version.is_empty()).then(|| Upgrade { version: version.into(), request })
 }

@@ -1,4 +1,5 @@
-//! [`Noun`]: what every kind of thing in the log does. [`crate::nouns`] has the list of them.
+//! The [`Noun`] trait, which every kind of resource in the log implements. [`crate::nouns`] lists
+//! them.
 
 use crate::event::{Fact, Stamp};
 use crate::forward_policy::TrustedSender;
@@ -11,44 +12,44 @@ use crate::saved_row::Rows;
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::Event;
 
-/// A kind of thing, implemented by the enum of its commands.
+/// A kind of resource, implemented by the enum of its commands.
 pub(crate) trait Noun: Sized {
-    /// Its facts in the log.
+    /// Its events in the log.
     type Event;
-    /// Its row in the saved state.
+    /// Its row in a snapshot.
     type Row;
 
-    /// The facts that carry out the command against this state; none where it changes nothing.
+    /// Returns the facts that execute the command against this state; empty if it changes nothing.
     fn decide(&self, state: &State, context: &Context, meta: &Meta)
     -> Result<Vec<Fact>, Rejection>;
 
-    /// How many events the command makes, about.
+    /// Estimated number of events that the command produces.
     fn weight(&self) -> usize {
         1
     }
 
-    /// Which member may send the command to the one that decides, and the command's name.
+    /// Which members may forward the command to the leader, and the command's name.
     fn forward_policy(&self) -> (TrustedSender, &'static str);
 
     /// Folds an event into the state.
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &Self::Event);
 
-    /// Follows the events of every noun, for things that name others: a deleted node leaves its
-    /// groups.
+    /// Observes the events of every noun, to maintain references. For example, a deleted node
+    /// leaves its groups.
     fn follow(_state: &mut State, _tenant: TenantId, _event: &Event) {}
 
-    /// What the event touches; the first is the thing that it is about.
+    /// The resources that the event affects, starting with its subject.
     fn touched(tenant: TenantId, event: &Self::Event) -> Vec<Key>;
 
-    /// The verb that the audit knows the event by.
+    /// The event's verb in the audit log.
     fn verb(event: &Self::Event) -> &'static str;
 
-    /// Takes every secret out of the event, and every hash that could be guessed against; true where
-    /// this kind of event has any.
+    /// Removes every secret and every brute-forceable hash from the event. Returns true if this
+    /// kind of event has any.
     fn redact(event: &mut Self::Event) -> bool;
 
-    /// The CVLAN whose agents the event concerns, seen from its tenant after it; `None` = the tenant
-    /// is gone by then.
+    /// The CVLAN whose agents the event concerns, given its tenant's state after the event, or
+    /// `None` if the tenant was deleted.
     fn scope(_tenant: Option<&TenantState>, _event: &Self::Event) -> Option<CvlanId> {
         None
     }
@@ -56,18 +57,18 @@ pub(crate) trait Noun: Sized {
     /// Writes the rows that belong to one tenant, in the order of their ids.
     fn save_tenant(_tenant: &TenantState, _rows: &mut Rows<'_>) {}
 
-    /// Writes the rows that belong to no tenant alone, in the order of their ids.
+    /// Writes the rows that belong to no single tenant, in the order of their ids.
     fn save_cluster(_state: &State, _rows: &mut Rows<'_>) {}
 
-    /// Puts a row back; `tenant` is the one whose row came last.
+    /// Loads a row. `tenant` is the most recently loaded tenant.
     fn load(state: &mut State, tenant: TenantId, row: Self::Row) -> Result<(), Unreadable>;
 
-    /// A random command about the tenant's things, for generated histories: mostly a sensible one.
+    /// Generates a random, usually valid, command for the tenant's resources.
     fn random(_rng: &mut Rng, _state: &State, _tenant: &TenantState) -> Option<Self> {
         None
     }
 
-    /// What holds for the tenant's things after every event; the text names the first that breaks it.
+    /// Checks the invariants of the tenant's resources. The error describes the first violation.
     fn check(_state: &State, _tenant: &TenantState) -> Result<(), String> {
         Ok(())
     }

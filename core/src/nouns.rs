@@ -1,12 +1,12 @@
-//! The list of nouns: what the log has events of. Everything that is done with all of them follows
-//! from it.
+//! The registry of nouns: the kinds of resource that have events in the log. All dispatch over
+//! nouns is generated from it.
 //!
 //! A noun is one file in `nouns/` that implements [`Noun`] for its commands, and one line in the
-//! list below. Its events, its row in the saved state and its key are called alike in `log.proto`,
-//! `snapshot.proto` and [`Key`].
+//! list below. Its events, its row in the saved state and its key have the same name in
+//! `log.proto`, `snapshot.proto` and [`Key`].
 //!
-//! The line ends with the feature level that the noun came with. Below it, each command of the noun is
-//! refused. `event_level.rs` has the levels of what a noun learned later.
+//! The line ends with the feature level that introduced the noun. Below that level, all its
+//! commands are rejected. `event_level.rs` has the levels of later additions to a noun.
 
 pub mod api_key;
 pub mod cvlan;
@@ -56,28 +56,27 @@ use crate::state::{State, TenantState};
 use cvlan_proto::v1::{Event, event::Body, saved_row::Row};
 use serde::{Deserialize, Serialize};
 
-/// A command on its way to the member that decides. It is complete with every id, nonce and hash of
-/// a secret, so that deciding it twice gives the same.
+/// A command on its way to the leader. It includes every ID, nonce and secret hash, so that
+/// deciding it is deterministic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEnvelope {
-    /// Who asks, and why.
+    /// The caller and the reason.
     pub meta: Meta,
-    /// The command itself.
     pub command: Command,
 }
 
 macro_rules! nouns {
     ($($(#[$doc:meta])* $Noun:ident: $noun:ident::$Command:ident from $level:ident,)*) => {
-        /// One variant a noun. Members of different versions know commands by their position: new
-        /// variants come last, here and in each noun's own enum. No field is ever added to a struct
-        /// inside a command, because its bytes have no names.
+        /// One variant per noun. Variants are encoded by position, so new ones go last, here and in
+        /// each noun's own enum. Never add a field to a struct inside a command, because the
+        /// encoding has no field names.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
         pub enum Command {$(
             $(#[$doc])*
             $Noun($noun::$Command),
         )*}
 
-        /// The nouns' names, as the audit and the API have them.
+        /// The nouns' names in the audit log and the API.
         pub const NOUNS: &[&str] = &[$(stringify!($noun)),*];
 
         impl Command {
@@ -104,7 +103,7 @@ macro_rules! nouns {
             }
         }
 
-        /// The feature level that the noun of this event came with.
+        /// The feature level that introduced this event's noun.
         pub(crate) fn noun_level(body: &Body) -> u32 {
             match body {$( Body::$Noun(_) => $level, )*}
         }
@@ -134,7 +133,7 @@ macro_rules! nouns {
             }
         }
 
-        /// False for an event of a newer version.
+        /// Returns false for an event from a newer version.
         pub(crate) fn is_known(event: &Event) -> bool {
             match &event.body {
                 $( Some(Body::$Noun(e)) => e.kind.is_some(), )*
@@ -155,7 +154,7 @@ macro_rules! nouns {
             }
         }
 
-        /// A random command of one of the nouns that draw their own.
+        /// A random command from one of the nouns that generate their own.
         pub(crate) fn random(
             rng: &mut Rng,
             state: &State,
@@ -166,7 +165,7 @@ macro_rules! nouns {
             rng.pick(drawn.iter()).cloned()
         }
 
-        /// What holds for a tenant's things after every event.
+        /// Checks the invariants of a tenant's resources.
         pub(crate) fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
             $( $noun::$Command::check(state, tenant)?; )*
             Ok(())
@@ -203,9 +202,9 @@ nouns! {
     Token: token::TokenCommand from FIRST_LEVEL,
     /// Users.
     User: user::UserCommand from FIRST_LEVEL,
-    /// Members.
+    /// Cluster members.
     Member: member::MemberCommand from FIRST_LEVEL,
-    /// Who is connected.
+    /// Node presence.
     Presence: presence::PresenceCommand from FIRST_LEVEL,
     /// Groups.
     Group: group::GroupCommand from DETAILS_LEVEL,

@@ -1,6 +1,6 @@
-//! Protobuf messages inside commands, as serde sees them: their own bytes, since commands travel
-//! between members in a form that has no names. `#[serde(with = "crate::proto_serde")]`, for an optional
-//! one `"crate::proto_serde::option"`.
+//! Serde adapters that serialize protobuf messages inside commands as their protobuf bytes, because
+//! the encoding of commands has no field names. Use `#[serde(with = "crate::proto_serde")]`, or
+//! `"crate::proto_serde::option"` for an optional message.
 
 use cvlan_proto::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

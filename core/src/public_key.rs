@@ -60,7 +60,7 @@ pub fn is_weak_ed25519(key: &[u8]) -> bool {
     !ed25519_dalek::VerifyingKey::try_from(key).is_ok_and(|key| !key.is_weak())
 }
 
-/// Refuses a WireGuard public key that authenticates no peer.
+/// Rejects a WireGuard public key that authenticates no peer.
 pub fn check_wg_key(key: &WgKey) -> Result<(), Rejection> {
     if !is_weak_x25519(key) {
         return Ok(());
@@ -120,7 +120,7 @@ mod tests {
         Command::Node(NodeCommand::Create { tenant: tenant(1), devices: devices.collect() })
     }
 
-    /// The codes for a single device, an import, a registration and a gateway.
+    /// The rejection codes for a single device, an import, a registration and a gateway.
     fn refusals(w: &mut World, wg_key: WgKey) -> [&'static str; 4] {
         let (tenant, cvlan, vrouter) = (tenant(1), cvlan(1), vrouter(1));
         let gateway = GatewayCommand::Key { tenant, cvlan, vrouter, node: node(900), wg_key };

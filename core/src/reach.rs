@@ -1,25 +1,25 @@
-//! How far an IP address reaches: IANA's registries of special-purpose addresses (RFC 6890).
-//! `ui/src/lib/address.ts` has the same list for the web page.
+//! Classifies IP addresses by scope, following IANA's special-purpose address registries (RFC
+//! 6890). `ui/src/lib/address.ts` has the same list for the web UI.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Who can reach an address.
+/// The scope within which an address is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// No other machine, or only machines on the same cable: loopback, link-local, multicast.
+    /// Host or link scope: loopback, link-local, multicast.
     Link,
-    /// Machines of the same site or provider.
+    /// Within one site or provider.
     Site,
-    /// Machines everywhere.
+    /// Globally routable.
     Internet,
 }
 
-/// IPv4 ranges that the internet does not route. Each has its RFC.
+/// IPv4 ranges that are not globally routable, each with its RFC.
 const SPECIAL_IPV4: [(Ipv4Addr, u8, Reach); 14] = [
     (Ipv4Addr::new(0, 0, 0, 0), 8, Reach::Link), // this network, 791
     (Ipv4Addr::new(10, 0, 0, 0), 8, Reach::Site), // private, 1918
-    (Ipv4Addr::new(100, 64, 0, 0), 10, Reach::Site), // shared by a provider's customers, 6598
+    (Ipv4Addr::new(100, 64, 0, 0), 10, Reach::Site), // carrier-grade NAT, 6598
     (Ipv4Addr::new(127, 0, 0, 0), 8, Reach::Link), // loopback, 1122
     (Ipv4Addr::new(169, 254, 0, 0), 16, Reach::Link), // link-local, 3927
     (Ipv4Addr::new(172, 16, 0, 0), 12, Reach::Site), // private, 1918
@@ -33,20 +33,20 @@ const SPECIAL_IPV4: [(Ipv4Addr, u8, Reach); 14] = [
     (Ipv4Addr::new(240, 0, 0, 0), 4, Reach::Site), // reserved, 1112
 ];
 
-/// IPv6 ranges. Where two contain an address, the longer prefix comes first.
+/// IPv6 ranges. If two contain an address, the longer prefix comes first.
 const IPV6: [(Ipv6Addr, u8, Reach); 8] = [
-    (Ipv6Addr::UNSPECIFIED, 127, Reach::Link), // with loopback, 4291
+    (Ipv6Addr::UNSPECIFIED, 127, Reach::Link), // unspecified and loopback, 4291
     (Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10, Reach::Link), // link-local, 4291
     (Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8, Reach::Link), // multicast, 4291
     (Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 0), 48, Reach::Site), // benchmarks, 5180
     (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32, Reach::Site), // documentation, 3849
     (Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 0), 20, Reach::Site), // documentation, 9637
-    (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3, Reach::Internet), // all public ones, 4291
-    (Ipv6Addr::UNSPECIFIED, 0, Reach::Site),   // everything else, with unique local ones, 4193
+    (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3, Reach::Internet), // global unicast, 4291
+    (Ipv6Addr::UNSPECIFIED, 0, Reach::Site),   // everything else, including unique local, 4193
 ];
 
 impl Reach {
-    /// Of this address.
+    /// The scope of an address.
     pub fn of(address: IpAddr) -> Self {
         match address.to_canonical() {
             IpAddr::V4(address) => SPECIAL_IPV4
@@ -64,7 +64,7 @@ impl Reach {
         }
     }
 
-    /// The farthest of a range's first and last address.
+    /// The wider scope of a range's first and last address.
     pub fn of_range(range: &IpNet) -> Self {
         Self::of(range.network()).max(Self::of(range.broadcast()))
     }

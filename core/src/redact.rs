@@ -1,16 +1,15 @@
-//! Events without their secrets, as people and files may have them.
+//! Redacts secrets from events before they are shown to users or written to files.
 
 use crate::nouns;
 use cvlan_proto::v1::{Event, NodeEvent, event::Body, node_event::Kind};
 
-/// Takes every secret out, and every hash that could be guessed against; true where this is an
-/// event that has one.
+/// Removes every secret and every brute-forceable hash. Returns true if this kind of event has any.
 pub fn redact(event: &mut Event) -> bool {
     nouns::redact(event)
 }
 
-/// An event as the API and sinks show it: without secrets, and a new node always with a description. The log's own JSON
-/// lacks an empty one, because the first version refuses the field.
+/// Prepares an event for the API and sinks: redacts it, and gives a new node a description even if
+/// empty. The log's own JSON omits an empty one, because the first version rejects the field.
 pub fn show(event: &mut Event) {
     redact(event);
     if let Some(Body::Node(NodeEvent { kind: Some(Kind::Created(made)) })) = &mut event.body {

@@ -1,5 +1,5 @@
-//! Why a command was refused: a stable code for programs, a sentence for people, a kind for the
-//! door's status.
+//! Why a command was rejected: a stable code for programs, a human-readable message, and a kind
+//! that maps to the HTTP status.
 
 use crate::id::Seq;
 use crate::released_text::{
@@ -11,33 +11,32 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
-/// What sort of refusal; REST maps it to a status.
+/// The kind of rejection. REST maps it to a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// 400: the request itself is wrong.
+    /// 400: the request is invalid.
     Invalid,
-    /// 401: not proven who asks.
+    /// 401: the caller is not authenticated.
     Unproven,
-    /// 403: known, but may not.
+    /// 403: the caller lacks permission.
     Forbidden,
-    /// 404: not there, or another tenant's, which is the same.
+    /// 404: the resource does not exist, or belongs to another tenant.
     NotFound,
-    /// 409: against what is there now.
+    /// 409: the request conflicts with the current state.
     Conflict,
-    /// 412: the thing changed since it was read.
+    /// 412: the resource changed since it was read.
     Stale,
-    /// 422: sound in itself, but its `Idempotency-Key` was used for something else.
+    /// 422: the request is valid, but its `Idempotency-Key` was used for a different one.
     Unprocessable,
-    /// 429: too much of it is kept.
+    /// 429: a storage limit is reached.
     Full,
-    /// It was carried out before, as this event: the door gives that answer again.
+    /// The request was already executed as this event. The listener replays its response.
     Repeated(Seq),
 }
 
-/// A refusal. Nothing was appended to the log.
+/// A rejected command. Nothing was appended to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Rejection {
-    /// What sort.
     pub kind: Kind,
     /// Stable, snake_case.
     pub code: &'static str,
@@ -110,10 +109,11 @@ impl fmt::Display for Rejection {
 
 impl std::error::Error for Rejection {}
 
-/// Codes that have come from other members.
+/// Interned codes received from other members.
 static CODES: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
-/// So many are told apart, of so many bytes at most: more than there are, and a bound.
+/// Maximum number of interned codes, and maximum length of each in bytes. Both exceed what real
+/// codes need.
 const CODES_MAX: (usize, usize) = (1024, 64);
 
 impl<'de> Deserialize<'de> for Rejection {
@@ -124,7 +124,7 @@ impl<'de> Deserialize<'de> for Rejection {
     }
 }
 
-/// A code is static text, also one that another member sent.
+/// Interns a code from another member, because codes are `&'static str`.
 fn code(code: String) -> &'static str {
     let mut codes = CODES.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(known) = codes.get(code.as_str()) {
@@ -141,7 +141,7 @@ fn code(code: String) -> &'static str {
 macro_rules! kinds {
     ($($name:ident $kind:ident),*) => {
         impl Rejection {$(
-            #[doc = concat!("A refusal of kind [`Kind::", stringify!($kind), "`].")]
+            #[doc = concat!("A rejection of kind [`Kind::", stringify!($kind), "`].")]
             pub fn $name(code: &'static str, detail: impl Into<String>) -> Self {
                 Self::new(Kind::$kind, code, detail)
             }
@@ -150,7 +150,7 @@ macro_rules! kinds {
 }
 kinds!(invalid Invalid, unproven Unproven, forbidden Forbidden, not_found NotFound, conflict Conflict, stale Stale);
 
-/// An error on one line, with what caused it: many say their cause themselves.
+/// Formats an error and its causes on one line, skipping causes that the message already includes.
 pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     for cause in
@@ -163,21 +163,21 @@ pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Refuses what would be more than the `most` that a tenant or a CVLAN may have: every controller
-/// holds all of it in memory.
+/// Rejects a count above its limit. Limits exist because every controller holds all resources in
+/// memory.
 pub(crate) fn check_limit(
     things: &str,
     of: &str,
     wanted: usize,
     most: usize,
 ) -> Result<(), Rejection> {
-    let detail = || format!("a {of} has {most} {things} at most; delete some that are not needed");
+    let detail = || format!("a {of} can have at most {most} {things}; delete some that are no longer needed");
     if wanted <= most { Ok(()) } else { Err(Rejection::conflict("limit_reached", detail())) }
 }
 
-/// Refuses what would be an event that a member does not know yet.
+/// Rejects an operation that needs a higher feature level than the cluster has.
 pub fn level_needed(level: u32, needed: u32) -> Result<(), Rejection> {
-    let detail = "a member runs a version that does not know of this yet; once all are upgraded it can be done";
+    let detail = "a cluster member runs a version that does not support this yet; upgrade all members first";
     if level >= needed { Ok(()) } else { Err(Rejection::conflict("feature_level", detail)) }
 }
 

@@ -1,5 +1,5 @@
-//! The relay: how machines without a direct way to each other exchange their WireGuard packets. Its
-//! frames and its admission; no I/O.
+//! The relay protocol, over which machines without a direct path exchange WireGuard packets. This
+//! file has its frames and authentication, and no I/O.
 //!
 //! ```text
 //!  relay ─► Challenge   client ─► Proof   relay ─► Welcome
@@ -8,91 +8,87 @@
 //!
 //!  frame = kind u8 ‖ length u16, big endian ‖ body
 //! ```
-//! Two machines need not be connected to the same controller: [`Between`] is how relays pass their
-//! packets on to each other.
+//! Two machines need not be connected to the same controller: [`Between`] forwards packets between
+//! relays.
 //!
-//! A client proves that it holds the WireGuard key which the log knows of its node. The relay is a
-//! controller, so it has the log: there is no ticket to issue or to renew, and a node that is
-//! deleted has no way in from that event on.
+//! A client proves possession of the WireGuard key that the log records for its node. The relay is
+//! a controller and has the log, so there are no tickets to issue or renew. A deleted node is
+//! locked out from that event on.
 
 use crate::id::{CvlanId, NodeId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 
-/// The node door's path.
+/// The URL path on the agent listener.
 pub const PATH: &str = "/client/relay";
-/// What a client asks to upgrade to.
+/// The protocol name in a client's HTTP upgrade request.
 pub const PROTOCOL: &str = "cvlan-relay/1";
-/// The feature that an agent names in order to be told of relays.
+/// The feature that an agent announces to receive the list of relays.
 pub const FEATURE: &str = "relay";
-/// The longest body of a frame.
+/// Maximum size of a frame's body.
 pub const BODY_MAX: usize = 4_200;
-/// The longest packet that a relay takes.
+/// Maximum size of a relayed packet.
 pub const PACKET_MAX: usize = BODY_MAX - KEY_BYTES;
-/// A client says this often that it is still there, milliseconds.
+/// A client's keepalive interval in milliseconds.
 pub const ALIVE_MS: u64 = 60_000;
-/// A client that was silent for so long is gone.
+/// A client that is silent for this long is considered disconnected.
 pub const DEAD_MS: u64 = 150_000;
 
 const HEAD_BYTES: usize = 3;
 const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 16;
 const MAC_BYTES: usize = 32;
-/// The longest body between two relays: a packet with its CVLAN, sender and receiver.
+/// Maximum body size between two relays: a packet with its CVLAN, sender and receiver.
 const BETWEEN_MAX: usize = ID_BYTES + 2 * KEY_BYTES + PACKET_MAX;
 
 /// An X25519 public key (RFC 7748).
 pub type Key = [u8; KEY_BYTES];
 
-/// One frame.
+/// A frame between a client and a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// From the relay, first: an X25519 key of this connection alone.
+    /// The relay's first frame: an ephemeral X25519 key for this connection.
     Challenge(Key),
-    /// The answer: which node, and [`proof_make`].
+    /// The client's response: its node and the output of [`proof_make`].
     Proof {
-        /// Which node.
         node: NodeId,
-        /// That it holds its WireGuard key.
+        /// Proof of possession of its WireGuard key.
         mac: [u8; MAC_BYTES],
     },
-    /// The relay forwards from now on.
+    /// The client is authenticated, and the relay starts forwarding.
     Welcome,
-    /// A packet for the holder of a key.
+    /// A packet to the peer with this key.
     Send {
-        /// Whose.
         to: Key,
         /// At most [`PACKET_MAX`] bytes.
         packet: Bytes,
     },
-    /// A packet of the holder of a key.
+    /// A packet from the peer with this key.
     Got {
-        /// Whose.
         from: Key,
         /// At most [`PACKET_MAX`] bytes.
         packet: Bytes,
     },
-    /// The holder of this key is not here.
+    /// The peer with this key is not connected.
     Gone(Key),
-    /// A sign of life.
+    /// A keepalive.
     Alive,
-    /// The relay stops: come back after so many milliseconds, here or elsewhere.
+    /// The relay is shutting down. Reconnect, to it or another relay, after this many milliseconds.
     Leaving(u32),
 }
 
-/// Bytes that are no frame; the connection is of no more use.
+/// A malformed frame. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a malformed frame of kind {kind}, with {length} bytes")]
+#[error("malformed frame of kind {kind} with {length} bytes")]
 pub struct Malformed {
     /// Its first byte.
     pub kind: u8,
-    /// As it says.
+    /// Its declared length.
     pub length: usize,
 }
 
 impl Frame {
-    /// Appends it to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             Frame::Challenge(key) => put(out, BODY_MAX, 1, &[key]),
@@ -106,7 +102,7 @@ impl Frame {
         }
     }
 
-    /// Takes the next whole frame out of `buffer`. Kinds of a later version are skipped.
+    /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = body_take(buffer, BODY_MAX)? {
             if (1..=8).contains(&malformed.kind) {
@@ -135,28 +131,24 @@ impl Frame {
     }
 }
 
-/// One frame from a controller's relay to that of another controller, in the same form.
+/// A frame between the relays of two controllers, with the same framing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Between {
     /// A machine is connected to the sender.
     Here {
-        /// Its CVLAN.
         cvlan: CvlanId,
-        /// Its WireGuard key.
         key: Key,
-        /// It has come just now: its connections to other relays are older.
+        /// True if it has just connected, so that its connections to other relays are older.
         new: bool,
     },
-    /// It no longer is.
+    /// A machine has disconnected from the sender.
     Left {
-        /// Its CVLAN.
         cvlan: CvlanId,
-        /// Its WireGuard key.
         key: Key,
     },
     /// A packet for a machine that is connected to the receiver.
     Pass {
-        /// Of both machines.
+        /// The CVLAN of both machines.
         cvlan: CvlanId,
         /// The sending machine.
         from: Key,
@@ -170,7 +162,6 @@ pub enum Between {
 }
 
 impl Between {
-    /// Appends it to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Here { cvlan, key, new } => {
@@ -184,7 +175,7 @@ impl Between {
         }
     }
 
-    /// Takes the next whole frame out of `buffer`. Kinds of a later version are skipped.
+    /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = body_take(buffer, BETWEEN_MAX)? {
             if (1..=4).contains(&malformed.kind) {
@@ -214,8 +205,8 @@ impl Between {
     }
 }
 
-/// Takes the next frame out of `buffer`, if it is there: its body, and what to call it if that makes no
-/// sense.
+/// Consumes the next complete frame from `buffer`. Returns its body, and the error to use if that
+/// does not parse.
 fn body_take(
     buffer: &mut BytesMut,
     body_max: usize,
@@ -233,7 +224,7 @@ fn body_take(
     Ok(Some((malformed, buffer.split_to(length).freeze())))
 }
 
-/// Appends a frame whose body is in parts; one that would be too long is left out.
+/// Appends a frame whose body is in parts. An oversized frame is dropped.
 fn put(out: &mut BytesMut, body_max: usize, kind: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let Some(short) = u16::try_from(length).ok().filter(|_| length <= body_max) else { return };
@@ -257,7 +248,7 @@ pub fn proof_make(shared: &[u8; 32], node: NodeId, challenge: &Key) -> [u8; MAC_
     proof_mac(shared, node, challenge).finalize().into_bytes().into()
 }
 
-/// Checks [`proof_make`] in constant time.
+/// Verifies the output of [`proof_make`] in constant time.
 pub fn proof_check(proof: &[u8; 32], shared: &[u8; 32], node: NodeId, challenge: &Key) -> bool {
     proof_mac(shared, node, challenge).verify_slice(proof).is_ok()
 }
@@ -277,8 +268,9 @@ fn proof_mac(shared: &[u8; 32], node: NodeId, challenge: &Key) -> Hmac<Sha256> {
     mac
 }
 
-/// The relays of a CVLAN in its own order: highest SHA-256(CVLAN ‖ URL) first. So its machines meet
-/// at one relay, and at the next when that one is lost, and different CVLANs use different ones.
+/// Orders the relays for a CVLAN by rendezvous hashing: highest SHA-256(CVLAN ‖ URL) first. Its
+/// machines then meet at one relay and fail over to the same next one, and CVLANs spread across
+/// relays.
 pub fn relays_of(cvlan: CvlanId, mut urls: Vec<String>) -> Vec<String> {
     urls.sort_by_cached_key(|url| {
         let digest: [u8; 32] =
@@ -336,7 +328,7 @@ mod tests {
         ];
         let mut bytes = BytesMut::new();
         for frame in &frames {
-            // Before each one, a frame of a later version.
+            // Each is preceded by a frame from a newer version.
             bytes.extend_from_slice(&[99, 0, 1, 0]);
             frame.encode(&mut bytes);
         }
@@ -354,7 +346,7 @@ mod tests {
         check(&[], Ok(None));
         check(&[7, 0], Ok(None));
         check(&[7, 0, 0], Ok(Some(Frame::Alive)));
-        // Of a later version.
+        // From a newer version.
         check(&[99, 0, 2, 1, 1, 7, 0, 0], Ok(Some(Frame::Alive)));
         check(&[99, 0, 2, 1], Ok(None));
         check(&[7, 0, 1, 0], Err(Malformed { kind: 7, length: 1 }));

@@ -1,26 +1,24 @@
-//! What a user or an API key may do, in one word. `access.rs` has what each role stands for.
+//! The roles of users and API keys. `access.rs` defines each role's permissions.
 
-/// What a user is, or an API key.
+/// The role of a user or an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Everything; global.
+    /// All permissions, across all tenants.
     Superadmin,
-    /// Everything in its tenant.
+    /// All permissions within its tenant.
     Tenantadmin,
-    /// Networks, nodes and tokens of its tenant.
+    /// Manages the networks, nodes and tokens of its tenant.
     Member,
-    /// Looks, but not at audit or keys.
+    /// Read-only, without access to the audit log or keys.
     Readonly,
-    /// Reads everything incl. audit, writes nothing; a tenant's or global.
+    /// Reads everything, including the audit log, and writes nothing. Scoped to a tenant or global.
     Auditor,
 }
 
 impl Role {
-    /// Every role.
     pub const ALL: [Self; 5] =
         [Self::Superadmin, Self::Tenantadmin, Self::Member, Self::Readonly, Self::Auditor];
 
-    /// The word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Superadmin => "superadmin",
@@ -31,7 +29,6 @@ impl Role {
         }
     }
 
-    /// Reads the word.
     pub fn of(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|r| r.as_str() == text)
     }

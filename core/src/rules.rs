@@ -1,5 +1,5 @@
-//! [`Rules`]: our [`Machine`]. Sends each command and event to its noun, and makes the envelope
-//! around every fact.
+//! [`Rules`] implements [`Machine`]. It dispatches each command and event to its noun, and wraps
+//! every fact in an event envelope.
 
 use crate::access::permit_event;
 use crate::event::{Fact, Stamp};
@@ -91,7 +91,7 @@ impl Machine for Rules {
             return Ok(event);
         }
         Err(unreadable(format!(
-            "event {} is of a kind that this version does not know; it was written by a newer one",
+            "event {} was written by a newer version, and this version does not support its kind",
             event.seq
         )))
     }
@@ -166,7 +166,7 @@ impl Machine for Rules {
 
 fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {
     let (one, mut events) = (facts.len() == 1, Vec::with_capacity(facts.len()));
-    // Few: most commands are about one tenant.
+    // A Vec suffices, because most commands affect one tenant.
     let mut counts: Vec<(TenantId, u64)> = Vec::new();
     for (i, fact) in facts.into_iter().enumerate() {
         let (tenant_id, tenant_seq) = if fact.tenant.is_nil() {

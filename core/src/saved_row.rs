@@ -1,5 +1,5 @@
-//! What nouns write their rows of the saved state with, and read them by: ids are 16 bytes, and
-//! something that is absent is empty.
+//! Helpers with which nouns write and read their snapshot rows. IDs are 16 bytes, and an absent
+//! value is empty.
 
 use crate::id::TenantId;
 use crate::machine::Unreadable;
@@ -8,7 +8,7 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{SavedRow, saved_row::Row};
 use uuid::Uuid;
 
-/// Takes rows and passes on their bytes, each with its length in front.
+/// Encodes rows with a length prefix and passes on their bytes.
 pub(crate) struct Rows<'r> {
     into: &'r mut dyn FnMut(&[u8]),
     bytes: Vec<u8>,
@@ -23,7 +23,7 @@ impl<'r> Rows<'r> {
         self.put_saved(&SavedRow { row: Some(row) });
     }
 
-    /// For a caller that fills one row again and again.
+    /// For a caller that reuses one row buffer.
     pub(crate) fn put_saved(&mut self, row: &SavedRow) {
         self.bytes.clear();
         // A Vec grows as needed, so encoding into it cannot fail.
@@ -40,7 +40,7 @@ pub(crate) fn raw(id: Uuid) -> Vec<u8> {
     id.as_bytes().to_vec()
 }
 
-/// The tenant that a row names where it is not below its tenant's; nil is empty.
+/// Encodes the tenant of a row that is not stored under its tenant; nil is empty.
 pub(crate) fn raw_tenant(id: TenantId) -> Vec<u8> {
     if id.is_nil() { Vec::new() } else { raw(id.0) }
 }
@@ -54,10 +54,10 @@ pub(crate) fn tenant_id(bytes: &[u8]) -> Result<TenantId, Unreadable> {
 }
 
 pub(crate) fn array<const N: usize>(bytes: &[u8]) -> Result<[u8; N], Unreadable> {
-    bytes.try_into().map_err(|_| bad(format!("{} bytes where {N} belong", bytes.len())))
+    bytes.try_into().map_err(|_| bad(format!("found {} bytes, expected {N}", bytes.len())))
 }
 
 /// The tenant that a row belongs to.
 pub(crate) fn tenant(state: &mut State, id: TenantId) -> Result<&mut TenantState, Unreadable> {
-    state.tenant_mut(id).ok_or_else(|| bad("a row before its tenant's"))
+    state.tenant_mut(id).ok_or_else(|| bad("a row precedes its tenant's row"))
 }

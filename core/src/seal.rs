@@ -1,6 +1,6 @@
-//! Secrets that must be used again, sealed under a cluster key: XChaCha20-Poly1305
-//! (draft-irtf-cfrg-xchacha-03), with the name of the secret's use as associated data, so that one
-//! sealed for one use does not open for another.
+//! Seals secrets that must be recoverable under a cluster key, with XChaCha20-Poly1305
+//! (draft-irtf-cfrg-xchacha-03). The secret's purpose is the associated data, so a secret sealed
+//! for one purpose cannot be opened for another.
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -8,21 +8,22 @@ use cvlan_proto::v1::Sealed;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-/// A key that lives on voters only, in `keys/`, and is named in what it sealed.
+/// A key that is stored only on voters, in `keys/`. Sealed secrets record its ID.
 #[derive(Clone)]
 pub struct ClusterKey {
-    /// Its name.
     pub id: String,
     /// 32 random bytes.
     pub key: [u8; 32],
-    /// Keys of before and after a replacement, newest first. They open what they have sealed.
+    /// The previous and next keys of a key rotation, newest first. They can still open what they
+    /// sealed.
     pub others: Vec<ClusterKey>,
 }
 
-/// Keys beside the one that seals. An earlier key opens backups of its time.
+/// Maximum number of keys besides the active one. An earlier key is needed for backups from its
+/// time.
 const OTHERS_MAX: usize = 4;
 
-/// Takes a secret out of an event that people and files may have.
+/// Redacts a sealed secret in an event.
 pub(crate) fn clear(sealed: &mut Option<Sealed>) {
     if let Some(sealed) = sealed {
         sealed.ciphertext.clear();
@@ -30,19 +31,19 @@ pub(crate) fn clear(sealed: &mut Option<Sealed>) {
     }
 }
 
-/// A sealed secret does not open.
+/// A sealed secret cannot be opened.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SealError {
-    /// Sealed under a key that is not here.
+    /// Sealed under a key that this member lacks.
     #[error("sealed under cluster key {0}, which is not on this member")]
     OtherKey(String),
-    /// Altered, or sealed for another use.
-    #[error("the sealed secret does not open: it was altered, or sealed for another use")]
+    /// Altered, or sealed for another purpose.
+    #[error("cannot decrypt the sealed secret: it was altered, or sealed for another purpose")]
     Broken,
 }
 
 impl SealError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::OtherKey(_) => "seal_other_key",
@@ -52,19 +53,20 @@ impl SealError {
 }
 
 impl ClusterKey {
-    /// Without others.
+    /// Creates a key without previous or next keys.
     pub fn new(id: impl Into<String>, key: [u8; 32]) -> Self {
         Self { id: id.into(), key, others: Vec::new() }
     }
 
-    /// The same with one more key that opens secrets.
+    /// Returns a copy with one more key for opening secrets.
     pub fn with_other(&self, other: Self) -> Self {
         let rest = self.others.iter().filter(|each| each.id != other.id).cloned();
         let others = std::iter::once(other.clone()).chain(rest).take(OTHERS_MAX).collect();
         Self { others, ..self.clone() }
     }
 
-    /// The same keys, of which the one with this name seals from now on; `None` if it is not one of the others.
+    /// Returns a copy in which the key with this ID is the active one; `None` if it is not among
+    /// the others.
     pub fn sealing_with(&self, id: &str) -> Option<Self> {
         let next = self.others.iter().find(|other| other.id == id)?;
         let rest = self.others.iter().filter(|other| other.id != id).cloned();
@@ -96,8 +98,8 @@ impl ClusterKey {
 }
 
 impl ClusterKey {
-    /// A hash of `parts`, one after the other, that only who has the key can make, and so guess
-    /// against: HMAC-SHA256 under a key for this purpose alone (HKDF, RFC 5869).
+    /// A keyed hash of the concatenated `parts`, which cannot be brute-forced without the cluster
+    /// key: HMAC-SHA256 under a key derived for this purpose (HKDF, RFC 5869).
     pub fn mac(&self, purpose: &str, parts: &[&[u8]]) -> [u8; 32] {
         // One HMAC block; a 32-byte key is padded with zeros to it (RFC 2104 §2).
         let mut key = [0u8; 64];

@@ -1,32 +1,29 @@
-//! Finds things by keys that come in no order: nodes by WireGuard key and by name, the tenant of a
-//! node.
+//! A hash index for unordered keys, shared by all copies of a state: nodes by WireGuard key and by
+//! name, and the tenant of a node.
 //!
 //! ```text
 //! state after event 7 ─┐
 //! state after event 8 ─┼─► one table: hash of the key ─► candidates
 //! a state never agreed ┘
 //! ```
-//! In a persistent map each such insert copies another leaf and the way to it: that of a WireGuard
-//! key cost as much as everything else that a new node changes. A table is not persistent: all
-//! copies of a state share it, and it only grows, so that it has what each of them has, but for
-//! each one's newest keys, and more. Whoever asks looks at each candidate in the state that the
-//! question is about; what is not so there is none. Nothing of the answer depends on what else is
-//! in the table, nor on its order.
+//! In a persistent map each such insert copies a leaf and its path, which cost as much as the rest
+//! of creating a node. This table is instead shared by all copies and only grows, so it is a
+//! superset of each copy's keys, except the newest. The caller verifies each candidate against its
+//! own state. Results therefore depend neither on the table's other entries nor on their order.
 //!
-//! The newest keys of a state are in a short list of its own first, and come into the table
-//! together: the memory that they go to is in no cache, and the processor fetches it for many at
-//! once, but not over the lock of each.
+//! A state's newest keys are buffered in a short list and inserted in a batch. Their slots are
+//! cache misses, which the CPU can overlap within a batch but not across lock acquisitions.
 //!
-//! A slot of the table is 8 bytes, so that as many of them as can be are in the processor's caches;
-//! what it points to is in a list beside it, in the order in which it came.
+//! A slot is 8 bytes, so that as many as possible fit in the CPU caches. The values are in a
+//! separate list, in insertion order.
 //!
-//! Hashes are made by foldhash: three keys are hashed twice for each new node. Their seeds are
-//! secret, but it does not withstand who can tell hashes from how long answers take; what such a
-//! tenant gains is a new table now and then, as below.
+//! Hashing uses foldhash, because each new node hashes three keys twice. Its seeds are secret, but
+//! it does not resist timing attacks. Such an attack only causes an occasional rebuild, as
+//! described below.
 //!
-//! What is removed stays in the table. Once more is stale than is alive, or many candidates share a
-//! hash, the state that noticed it makes a table of its own for itself and what follows it; others
-//! keep the old one.
+//! Removed entries stay in the table. Once stale entries outnumber live ones, or many candidates
+//! share a hash, the state builds a new table for itself and its successors. Other copies keep the
+//! old one.
 
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
@@ -34,44 +31,44 @@ use hashbrown::hash_table::Entry;
 use std::hash::{BuildHasher, Hash};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-/// Stale items that are not worth a new table: 24 KB.
+/// Number of stale entries (24 KB) below which a rebuild is not worthwhile.
 const STALE_MIN: usize = 1024;
 
-/// Candidates under one hash that are worth a new table: each is looked at by whoever asks. A name
-/// or a key that comes and goes all the time has another node each time.
+/// Number of candidates with one hash that triggers a rebuild, because every lookup checks them
+/// all. A name or key that is repeatedly reused adds a candidate each time.
 const ALIKE_MAX: usize = 256;
 
-/// Newest keys that are not in the table yet, at most.
+/// Maximum number of buffered keys that are not in the table yet.
 const NEWEST_MAX: usize = 32;
 
-/// See the module.
+/// See the module documentation.
 #[derive(Clone)]
 pub struct SharedIndex<V> {
     table: Arc<RwLock<Table<V>>>,
-    /// Hash and value of what this state has and the table perhaps not.
+    /// Hash and value of this state's entries that may not be in the table yet.
     newest: Vec<(u32, V)>,
-    /// Makes the hashes: that of the table.
+    /// The table's hasher.
     hasher: RandomState,
-    /// Keys of this state.
+    /// Number of keys in this state.
     len: usize,
-    /// Removed since the table was made, on the way to this state.
+    /// Number of keys removed in this state's history since the table was built.
     stale: usize,
 }
 
 struct Table<V> {
-    /// Hash, and place in `values`.
+    /// Hash, and index into `values`.
     slots: HashTable<(u32, u32)>,
     values: Vec<V>,
 }
 
 impl<V: Copy + Eq> Table<V> {
-    /// What is under a hash.
+    /// The values with this hash.
     fn of(&self, hash: u32) -> impl Iterator<Item = V> {
         let slots = self.slots.iter_hash(wide(hash)).filter(move |slot| slot.0 == hash);
         slots.filter_map(|slot| self.values.get(slot.1 as usize).copied())
     }
 
-    /// Puts in what is not there, and returns how many others of its hash were met.
+    /// Inserts the value if it is absent. Returns the number of entries seen with the same hash.
     fn put(&mut self, hash: u32, value: V) -> usize {
         let Self { slots, values } = self;
         let mut alike = 0;
@@ -88,7 +85,7 @@ impl<V: Copy + Eq> Table<V> {
     }
 }
 
-/// As the table wants it: it looks at both ends.
+/// Repeats the hash in both halves, because the table uses both its high and its low bits.
 fn wide(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
@@ -102,14 +99,14 @@ impl<V> Default for SharedIndex<V> {
 }
 
 impl<V: Copy + Eq> SharedIndex<V> {
-    /// One that has just these.
+    /// Builds an index of exactly these items.
     pub(crate) fn of<K: Hash>(items: impl Iterator<Item = (K, V)>) -> Self {
         let mut finder = Self::default();
         items.for_each(|(key, value)| finder.insert(&key, value));
         finder
     }
 
-    /// A key that this state did not have.
+    /// Adds a key that this state did not have.
     pub(crate) fn insert(&mut self, key: &(impl Hash + ?Sized), value: V) {
         self.len += 1;
         self.newest.push((self.hash(key), value));
@@ -118,7 +115,7 @@ impl<V: Copy + Eq> SharedIndex<V> {
         }
     }
 
-    /// Puts the newest keys into the table.
+    /// Flushes the buffered keys into the table.
     fn settle(&mut self) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let most = self.newest.drain(..).map(|(hash, value)| table.put(hash, value)).max();
@@ -127,18 +124,18 @@ impl<V: Copy + Eq> SharedIndex<V> {
         }
     }
 
-    /// A key that this state had.
+    /// Records the removal of a key that this state had.
     pub(crate) fn remove(&mut self) {
         self.len = self.len.saturating_sub(1);
         self.stale = self.stale.saturating_add(1);
     }
 
-    /// Time for a new table.
+    /// Returns true if the table should be rebuilt.
     pub(crate) fn due(&self) -> bool {
         self.stale > self.len.max(STALE_MIN)
     }
 
-    /// The first candidate that is what was asked for.
+    /// Returns the first candidate that `check` accepts.
     pub(crate) fn find<T>(
         &self,
         key: &(impl Hash + ?Sized),
@@ -149,9 +146,9 @@ impl<V: Copy + Eq> SharedIndex<V> {
         newest.or_else(|| self.read().of(hash).find_map(check))
     }
 
-    /// True where none of these has a candidate.
+    /// Returns true if none of these keys has a candidate.
     pub(crate) fn has_none<K: Hash>(&self, keys: impl Iterator<Item = K>) -> bool {
-        // All hashes first: the memory of one is fetched while the next are looked up.
+        // Compute all hashes first, so that the lookups' memory accesses overlap.
         let hashes: Vec<u32> = keys.map(|key| self.hash(&key)).collect();
         let table = self.read();
         let known = |hash: &u32| table.slots.find(wide(*hash), |slot| slot.0 == *hash).is_some();
@@ -167,12 +164,11 @@ impl<V: Copy + Eq> SharedIndex<V> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keys of this state.
+    /// Number of keys in this state.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// True where this state has none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -191,7 +187,7 @@ mod tests {
         });
         assert_eq!(none, None);
         found.sort();
-        // What a copy has in its list may be in the table already.
+        // A copy's buffered keys may already be in the table.
         found.dedup();
         found
     }
@@ -243,7 +239,7 @@ mod tests {
             finder.remove();
             finder.due()
         });
-        // As many as are in the table by then.
+        // The number of keys in the table by then.
         assert_eq!(due, Some(ALIKE_MAX.next_multiple_of(NEWEST_MAX) + NEWEST_MAX - 1));
     }
 

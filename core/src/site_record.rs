@@ -1,18 +1,17 @@
-//! A site, as the state has it.
+//! The in-memory record of an IPsec site.
 
 use crate::id::{CvlanId, RouteId, Seq, SiteId, TenantId};
 use cvlan_proto::v1::Sealed;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// A network elsewhere that the gateway of a CVLAN reaches through a tunnel.
+/// A remote network that a CVLAN's gateway reaches through an IPsec tunnel.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Site {
-    /// Chosen at the door.
+    /// Chosen by the listener.
     pub id: SiteId,
-    /// Whose.
     pub tenant: TenantId,
-    /// Whose machines reach it.
+    /// The CVLAN whose machines can reach it.
     pub cvlan: CvlanId,
     /// Unique in the tenant.
     pub name: Arc<str>,
@@ -20,14 +19,14 @@ pub struct Site {
     pub remote: Ipv4Addr,
     /// The route to its network, through the gateway.
     pub route: RouteId,
-    /// The secret that both ends share.
+    /// The pre-shared key.
     pub secret: Sealed,
-    /// Its tunnel is up.
+    /// True while its tunnel is up.
     pub is_connected: bool,
     /// When it last connected or disconnected, event time; 0 = never.
     pub changed_ms: u64,
     /// Event time.
     pub created_ms: u64,
-    /// Last change; a tunnel that comes or goes is none.
+    /// The last change, not counting the tunnel going up or down.
     pub revision: Seq,
 }

@@ -1,7 +1,7 @@
-//! The saved state: canonical bytes, so that two replicas with equal states have equal snapshots
-//! and equal digests.
+//! Serializes the state canonically, so that replicas with equal states have equal snapshots and
+//! digests.
 //!
-//! Rows of `snapshot.proto`, each with its length in front, in the order of [`save`]. Each noun writes
+//! Rows of `snapshot.proto`, each with a length prefix, in the order of [`save`]. Each noun writes
 //! and reads its own. Indexes, address pools and live rows of the change index are derived from the
 //! rows when they are read back.
 
@@ -13,7 +13,7 @@ use crate::{idempotency, nouns, system};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{SavedRow, saved_row::Row};
 
-/// Gives the canonical bytes to `into`, a row at a time.
+/// Passes the canonical bytes to `into`, one row at a time.
 pub(crate) fn save(state: &State, into: &mut dyn FnMut(&[u8])) {
     let mut rows = Rows::new(into);
     rows.put(Row::System(system::system_row(state)));
@@ -29,7 +29,7 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
         let saved =
             SavedRow::decode_length_delimited(&mut bytes).map_err(|e| bad(e.to_string()))?;
         let row =
-            saved.row.ok_or_else(|| bad("a row of a kind that this version does not know"))?;
+            saved.row.ok_or_else(|| bad("this version does not support a row's kind"))?;
         if let Row::Tenant(row) = &row {
             tenant = TenantId(id(&row.id)?);
         }
@@ -38,7 +38,8 @@ pub(crate) fn load(mut bytes: &[u8]) -> Result<State, Unreadable> {
     Ok(state)
 }
 
-/// A snapshot does not record when routes last changed, so its last event stands in. Only access rules need that.
+/// A snapshot does not record when routes last changed, so its last event is used instead. Only
+/// access rules need this.
 pub(crate) fn set_loaded_at(state: &mut State, seq: Seq) {
     let ruled = state.tenants.values().filter(|home| home.rules().is_some());
     let cvlans = ruled.flat_map(|home| home.cvlans.keys().map(|id| (home.record.id, *id)));

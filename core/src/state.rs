@@ -1,4 +1,4 @@
-//! The state: everything that the log says, as persistent maps, so that a copy is O(1).
+//! The replicated state derived from the log. It uses persistent maps, so a copy is O(1).
 //!
 //! ```text
 //! State ─ tenants ─► TenantState ─ cvlans ─► CvlanState (record, address pools, scope index)
@@ -18,7 +18,7 @@
 //!       └ indexes: slugs, user names, WireGuard keys, node → tenant, who is online where,
 //!                  who plays which gateway, routes by prefix and machine (derived, rebuilt on load)
 //! ```
-//! Only `apply` changes it. Maps are ordered: two replicas walk them alike.
+//! Only `apply` changes it. Maps are ordered, so all replicas iterate over them in the same order.
 
 use crate::address::Pool;
 use crate::api_key_record::ApiKeys;
@@ -50,22 +50,20 @@ pub use crate::system_state::SystemState;
 /// An X25519 public key.
 pub type WgKey = [u8; 32];
 
-/// Everything.
+/// The whole replicated state.
 #[derive(Clone, Default)]
 pub struct State {
-    /// What belongs to the cluster.
     pub system: Arc<SystemState>,
-    /// By id.
     pub tenants: OrdMap<TenantId, Arc<TenantState>>,
-    /// By id, global ones and every tenant's.
+    /// Global users and those of all tenants.
     pub users: OrdMap<UserId, Arc<User>>,
-    /// By id; at most [`crate::member::MEMBERS_MAX`].
+    /// At most [`crate::member::MEMBERS_MAX`].
     pub members: OrdMap<MemberId, Arc<Member>>,
-    /// By id; at most [`crate::vrouter::VROUTERS_MAX`].
+    /// At most [`crate::vrouter::VROUTERS_MAX`].
     pub vrouters: OrdMap<VRouterId, Arc<VRouter>>,
-    /// The cluster's own and every tenant's.
+    /// Global API keys and those of all tenants.
     pub api_keys: ApiKeys,
-    /// Callers' keys, each kept for a day.
+    /// Callers' idempotency keys, each kept for a day.
     pub used_keys: UsedKeys,
     /// slug → tenant.
     pub slugs: OrdMap<Arc<str>, TenantId>,
@@ -73,22 +71,20 @@ pub struct State {
     pub user_names: OrdMap<(TenantId, Arc<str>), UserId>,
     /// WireGuard keys are unique in the whole cluster.
     pub wg_keys: SharedIndex<NodeId>,
-    /// A certificate names only the node.
+    /// Node → tenant, because a certificate identifies only the node.
     pub node_tenants: SharedIndex<TenantId>,
-    /// Nodes that are connected, by the member that they are connected to.
+    /// Connected nodes, by the cluster member that they are connected to.
     pub online: OrdSet<(MemberId, NodeId)>,
-    /// Vrouter and number → the CVLAN whose gateway it plays there.
+    /// (vrouter, gateway number) → the CVLAN whose gateway it hosts under that number.
     pub played: OrdMap<(VRouterId, u32), (TenantId, CvlanId)>,
 }
 
-/// One tenant and all it has.
+/// A tenant and all its resources.
 #[derive(Clone)]
 pub struct TenantState {
-    /// The tenant itself.
     pub record: Tenant,
-    /// The tenant's own running number: events so far.
+    /// Number of this tenant's events so far.
     pub events: u64,
-    /// By id.
     pub cvlans: OrdMap<CvlanId, Arc<CvlanState>>,
     /// name → CVLAN.
     pub cvlan_names: OrdMap<Arc<str>, CvlanId>,
@@ -96,32 +92,27 @@ pub struct TenantState {
     pub ranges4: OrdMap<Ipv4Addr, Ipv4Net>,
     /// Network address → range; sorted and free of overlaps.
     pub ranges6: OrdMap<Ipv6Addr, Ipv6Net>,
-    /// By id.
     pub nodes: OrdMap<NodeId, Arc<Node>>,
-    /// By id.
     pub tokens: OrdMap<TokenId, Arc<Token>>,
-    /// Nonces of registrations, while their token lives: a nonce belongs to one (token, key, CSR
+    /// Registration nonces, kept while their token exists. A nonce belongs to one (token, key, CSR
     /// key).
     pub nonces: OrdMap<(TokenId, [u8; 16]), NodeId>,
-    /// The last session of each node that ever had one.
+    /// The last session of each node that has ever connected.
     pub presence: OrdMap<NodeId, Presence>,
-    /// Plain devices that the gateway of their CVLAN has heard.
+    /// Plain devices that their CVLAN's gateway has seen.
     pub devices: OrdMap<NodeId, DeviceHeard>,
-    /// What keeps packets from passing, of the nodes where something does.
+    /// The faults of nodes that have any.
     pub faults: OrdMap<NodeId, Arc<[Fault]>>,
-    /// By id.
     pub groups: OrdMap<GroupId, Arc<Group>>,
-    /// By CVLAN.
     pub gateways: OrdMap<CvlanId, Arc<Gateway>>,
-    /// By id.
     pub routes: OrdMap<RouteId, Arc<Route>>,
-    /// CVLAN, prefix and first event → route: those with one prefix stand together, oldest first.
+    /// (CVLAN, prefix, first event) → route. Routes with the same prefix are adjacent, oldest
+    /// first.
     pub route_prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
-    /// Machine and route → whether packets go through this machine.
+    /// (machine, route) → whether this machine is the active subnet router.
     pub route_machines: OrdMap<(NodeId, RouteId), bool>,
-    /// By id.
     pub sites: OrdMap<SiteId, Arc<Site>>,
-    /// The access rules; `None` = those that every tenant begins with.
+    /// The access rules; `None` = the default rules.
     pub policy: Option<Arc<Policy>>,
     /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
     pub rollouts: Vec<Arc<Rollout>>,
@@ -154,32 +145,31 @@ impl TenantState {
     }
 }
 
-/// One CVLAN, its addresses and what changed in it.
+/// A CVLAN with its address pools and change index.
 #[derive(Clone)]
 pub struct CvlanState {
-    /// The CVLAN itself.
     pub record: Cvlan,
     /// IPv4 addresses.
     pub pool4: Pool,
-    /// IPv6 addresses; empty where the CVLAN has no IPv6.
+    /// IPv6 addresses; empty if the CVLAN has no IPv6.
     pub pool6: Pool,
-    /// Node name → node, of those in it.
+    /// Node name → node, within this CVLAN.
     pub names: SharedIndex<NodeId>,
-    /// What changed when: the class "all in the CVLAN".
+    /// The change index of all nodes in the CVLAN.
     pub scope: ChangeIndex,
-    /// Neither the routes nor the labels of their routers have changed after this event. Snapshots omit it, so members
-    /// may have different values, and no decision may read it.
+    /// Neither the routes nor the labels of their routers have changed after this event. Snapshots
+    /// omit it, so cluster members may have different values, and no decision may read it.
     pub routes_revision: Seq,
 }
 
 impl State {
-    /// A tenant by id or exact slug.
+    /// Finds a tenant by id or exact slug.
     pub fn tenant_find(&self, text: &str) -> Option<&Arc<TenantState>> {
         let by_id = text.parse().ok().and_then(|id: TenantId| self.tenants.get(&id));
         by_id.or_else(|| self.tenants.get(self.slugs.get(text)?))
     }
 
-    /// The tenant and node that a certificate's id names.
+    /// Finds a node and its tenant by the id in a certificate.
     pub fn node_find(&self, id: NodeId) -> Option<(&Arc<TenantState>, &Arc<Node>)> {
         self.node_tenants.find(&id, |tenant| {
             let tenant = self.tenants.get(&tenant)?;
@@ -187,14 +177,14 @@ impl State {
         })
     }
 
-    /// True where it is remembered that this node was deleted.
+    /// Returns true if the node still has a tombstone.
     pub fn node_deleted(&self, id: NodeId) -> bool {
         let mut scopes =
             self.tenants.values().flat_map(|t| t.cvlans.values()).map(|cvlan| &cvlan.scope);
         scopes.any(|scope| scope.tombstones().any(|(_, gone)| gone == id))
     }
 
-    /// Whose node it is.
+    /// The node's tenant.
     pub fn node_tenant(&self, id: NodeId) -> Option<TenantId> {
         self.node_find(id).map(|(_, node)| node.tenant)
     }
@@ -204,28 +194,28 @@ impl State {
         self.tenants.values().flat_map(|tenant| tenant.nodes.values())
     }
 
-    /// The tenant and node that have this WireGuard key.
+    /// Finds a node and its tenant by WireGuard key.
     pub fn node_by_key(&self, key: &WgKey) -> Option<(&Arc<TenantState>, &Arc<Node>)> {
         self.wg_keys.find(key, |id| self.node_find(id).filter(|(_, node)| node.wg_key == *key))
     }
 
-    /// The user that logs in under this name in this tenant (nil = global).
+    /// Finds a user by login name in a tenant (nil = global).
     pub fn user_find(&self, tenant: TenantId, name: &str) -> Option<&Arc<User>> {
         self.users.get(self.user_names.get(&(tenant, Arc::from(name)))?)
     }
 
-    /// A member by id or exact name.
+    /// Finds a cluster member by id or exact name.
     pub fn member_find(&self, text: &str) -> Option<&Arc<Member>> {
         let by_id = text.parse().ok().and_then(|id: MemberId| self.members.get(&id));
         by_id.or_else(|| self.members.values().find(|m| *m.name == *text))
     }
 
-    /// Nodes in all tenants.
+    /// Number of nodes in all tenants.
     pub fn node_count(&self) -> usize {
         self.node_tenants.len()
     }
 
-    /// The last change of a thing, if it is there.
+    /// A resource's revision, if it exists.
     pub fn revision(&self, key: &Key) -> Option<Seq> {
         let tenant = self.tenants.get(&key.tenant());
         match key {
@@ -252,14 +242,14 @@ impl State {
 }
 
 impl TenantState {
-    /// A CVLAN by id or exact name.
+    /// Finds a CVLAN by id or exact name.
     pub fn cvlan_find(&self, text: &str) -> Option<&Arc<CvlanState>> {
         let by_id = text.parse().ok().and_then(|id: CvlanId| self.cvlans.get(&id));
         by_id.or_else(|| self.cvlans.get(self.cvlan_names.get(text)?))
     }
 
-    /// A node by id, or by its exact name where only one CVLAN of the tenant has it; `Err` =
-    /// several have.
+    /// Finds a node by id or exact name; `Err` if several of the tenant's CVLANs have a node of
+    /// that name.
     pub fn node_find(&self, text: &str) -> Result<Option<&Arc<Node>>, Ambiguous> {
         if let Some(node) = text.parse().ok().and_then(|id: NodeId| self.nodes.get(&id)) {
             return Ok(Some(node));
@@ -272,13 +262,13 @@ impl TenantState {
         }
     }
 
-    /// The node with this name in DNS, `web.office.internal`; the last word may be absent.
+    /// Finds a node by DNS name, such as `web.office.internal`. The last label is optional.
     pub fn node_in_dns(&self, text: &str) -> Option<&Arc<Node>> {
         let (name, cvlan) = text.strip_suffix(DOMAIN).unwrap_or(text).split_once('.')?;
         self.node_named(self.cvlan_find(cvlan.trim_end_matches('.'))?, name)
     }
 
-    /// The node of this name in one of this tenant's CVLANs.
+    /// Finds a node by name in one of this tenant's CVLANs.
     pub fn node_named(&self, cvlan: &CvlanState, name: &str) -> Option<&Arc<Node>> {
         cvlan.names.find(name, |id| {
             self.nodes.get(&id).filter(|n| n.cvlan == cvlan.record.id && *n.name == *name)
@@ -290,32 +280,31 @@ impl TenantState {
     }
 }
 
-/// A name that several CVLANs of the tenant have.
+/// The name matches in several of the tenant's CVLANs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ambiguous;
 
 /// A key that may sign registration tokens.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SigningKey {
-    /// Its name in tokens.
+    /// The key id in tokens.
     pub id: KeyId,
     /// Ed25519 (RFC 8032).
     pub public_key: [u8; 32],
-    /// The private half, where it is the server's own.
+    /// The sealed private key, if the controller owns it.
     #[serde(with = "crate::proto_serde::option")]
     pub seed: Option<Sealed>,
 }
 
-/// A tenant.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tenant {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: TenantId,
     /// Unique in the cluster; part of DNS names.
     pub slug: Arc<str>,
-    /// For people.
+    /// Display name.
     pub name: Arc<str>,
-    /// Keys that may sign tokens; the first with a seed is the server's.
+    /// Keys that may sign tokens; the first with a seed is the controller's.
     pub signing_keys: Vec<SigningKey>,
     /// Event time.
     pub created_ms: u64,
@@ -325,18 +314,14 @@ pub struct Tenant {
     pub revision: Seq,
 }
 
-/// A CVLAN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cvlan {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: CvlanId,
-    /// Whose.
     pub tenant: TenantId,
     /// Unique in the tenant.
     pub name: Arc<str>,
-    /// Its IPv4 range.
     pub ipv4: Ipv4Net,
-    /// Its IPv6 range, if it has one.
     pub ipv6: Option<Ipv6Net>,
     /// Event time.
     pub created_ms: u64,
@@ -346,17 +331,14 @@ pub struct Cvlan {
     pub revision: Seq,
 }
 
-/// May it talk?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Yes.
     Active,
-    /// No: its peers do not know it and its streams are ended.
+    /// Hidden from its peers, and its sync streams are closed.
     Disabled,
 }
 
 impl Status {
-    /// The word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -364,7 +346,6 @@ impl Status {
         }
     }
 
-    /// Reads the word.
     pub fn of(text: &str) -> Option<Self> {
         [Self::Active, Self::Disabled].into_iter().find(|s| s.as_str() == text)
     }
@@ -373,17 +354,17 @@ impl Status {
 /// How a node's peers reach it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reached {
-    /// By its own endpoints, or a relay.
+    /// At its own endpoints, or through a relay.
     #[default]
     Directly,
-    /// Through the gateway of its CVLAN, because it knows no other peer: a plain device.
+    /// Through its CVLAN's gateway: a plain device with no other peer.
     ThroughGateway,
-    /// It is the gateway.
+    /// The node is the gateway.
     AsGateway,
 }
 
 impl Reached {
-    /// From an event or a saved row.
+    /// Converts from the flags in an event or a snapshot row.
     pub(crate) fn of(through_gateway: bool, gateway: bool) -> Self {
         match (gateway, through_gateway) {
             (true, _) => Self::AsGateway,
@@ -393,40 +374,35 @@ impl Reached {
     }
 }
 
-/// How a machine came by a token, and what it said of itself. The same token, CSR key and WireGuard
-/// key again are the same machine.
+/// How a machine enrolled, and the details that it reported. The same token, CSR key and WireGuard
+/// key identify the same machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Enrolment {
-    /// With which token.
+    /// The registration token used.
     pub token: TokenId,
     /// SHA-256 of the CSR's SubjectPublicKeyInfo.
     pub csr_key_hash: [u8; 32],
     /// SHA-256(mac ‖ nonce), in the certificate.
     pub device_binding: [u8; 32],
-    /// Host name.
     pub hostname: Box<str>,
-    /// Operating system.
     pub os: Box<str>,
-    /// Version of its agent.
     pub agent_version: Box<str>,
 }
 
-/// A machine.
+/// A machine, device or gateway in a CVLAN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: NodeId,
-    /// Whose.
     pub tenant: TenantId,
-    /// Where.
     pub cvlan: CvlanId,
     /// Unique in the CVLAN.
     pub name: Arc<str>,
     /// X25519 public key, unique in the cluster.
     pub wg_key: WgKey,
-    /// Given by the server.
+    /// Assigned by the controller.
     pub ipv4: Ipv4Addr,
-    /// Given by the server where the CVLAN has IPv6.
+    /// Assigned by the controller if the CVLAN has IPv6.
     pub ipv6: Option<Ipv6Addr>,
     /// ADDRESS:PORT, best first.
     pub endpoints: Arc<[String]>,
@@ -434,14 +410,12 @@ pub struct Node {
     pub tags: Arc<[String]>,
     /// The user who owns it.
     pub owner: Option<UserId>,
-    /// May it talk?
     pub status: Status,
-    /// `None` = a plain WireGuard device, as most of a large network may be: they do without the
-    /// room for it.
+    /// `None` = a plain WireGuard device. Boxed to save memory, because most nodes of a large
+    /// network may be devices.
     pub enrolment: Option<Arc<Enrolment>>,
-    /// How its peers reach it.
     pub reached: Reached,
-    /// What no rule reads; `None` where there is nothing, as for most nodes.
+    /// Data that no rule reads; empty for most nodes.
     pub details: NodeDetails,
     /// Event time.
     pub created_ms: u64,
@@ -449,36 +423,36 @@ pub struct Node {
     pub updated_ms: u64,
     /// Last change.
     pub revision: Seq,
-    /// Last change that peers are told of: of itself, or of the networks behind it.
+    /// Last change visible to peers, to the node itself or to its subnets.
     pub peer_revision: Seq,
-    /// Last change that peers are told of, without changes of tags and groups.
+    /// Last change visible to peers, ignoring changes of tags and groups.
     pub described_revision: Seq,
-    /// A checkpoint before this was in another home, or rules saw the node differently: full map.
+    /// An agent with an earlier checkpoint needs a full map, because the node's scope or its
+    /// classification by the access rules has changed.
     pub home_since: Seq,
-    /// Certificates made before this are refused.
+    /// Certificates issued before this time are rejected.
     pub certs_valid_from_ms: u64,
 }
 
-/// A token as the log knows it.
+/// A registration token, as recorded in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: TokenId,
-    /// Whose.
     pub tenant: TenantId,
-    /// Where it leads.
+    /// The CVLAN that machines enrol into.
     pub cvlan: CvlanId,
     /// The signing key.
     pub key: KeyId,
     /// Tags that its nodes get; sorted.
     pub tags: Arc<[String]>,
-    /// Machines it lets in.
+    /// Maximum number of machines that may enrol.
     pub max_uses: u32,
-    /// Machines it has let in.
+    /// Number of machines that have enrolled.
     pub uses: u32,
     /// Event time.
     pub expires_ms: u64,
-    /// For people.
+    /// Free text for administrators.
     pub note: Arc<str>,
     /// Event time.
     pub created_ms: u64,
@@ -486,22 +460,21 @@ pub struct Token {
     pub revision: Seq,
 }
 
-/// A person.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: UserId,
     /// Nil = global.
     pub tenant: TenantId,
     /// Unique in its tenant.
     pub name: Arc<str>,
-    /// What it may do.
     pub role: Role,
     /// PHC string.
     pub password_hash: Arc<str>,
-    /// Sessions from before this are refused: event time of the last change of password or role.
+    /// Event time of the last password or role change. Earlier sessions are rejected.
     pub sessions_valid_from_ms: u64,
-    /// Logged out since, sorted by id; until when, event time, each is remembered.
+    /// Sessions logged out since then, sorted by id, each with the event time until which it is
+    /// kept.
     pub ended: Arc<[(SessionId, u64)]>,
     /// Event time.
     pub created_ms: u64,
@@ -511,26 +484,26 @@ pub struct User {
     pub revision: Seq,
 }
 
-/// A controller.
+/// A controller in the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// Its number in Raft too.
+    /// Also its Raft id.
     pub id: MemberId,
-    /// Unique among members.
+    /// Unique among cluster members.
     pub name: Arc<str>,
     /// `None` = the founder.
     pub admission: Option<Admission>,
-    /// `None` = it was not heard of yet.
+    /// `None` = it has not joined yet.
     pub joined: Option<Joined>,
-    /// Its node doors.
+    /// URLs of its agent listener.
     pub node_urls: Arc<[String]>,
-    /// Its REST doors.
+    /// URLs of its admin listener.
     pub api_urls: Arc<[String]>,
-    /// Its last event; what it advertises does not count.
+    /// Its last event, not counting advertised URLs.
     pub revision: Seq,
 }
 
-/// An open invitation: a controller joins the cluster with it, or a program becomes a vrouter.
+/// The join token of a new controller or vrouter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admission {
     /// Hash of the join token's secret.
@@ -541,54 +514,51 @@ pub struct Admission {
     pub admitted_ms: u64,
 }
 
-/// What a member says of itself.
+/// The details that a cluster member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// SHA-256 of its certificate's SubjectPublicKeyInfo; stays.
+    /// SHA-256 of its certificate's SubjectPublicKeyInfo; never changes.
     pub key_sha256: [u8; 32],
-    /// HOST:PORT for other members.
+    /// HOST:PORT of its peer listener.
     pub address: Arc<str>,
-    /// What it runs.
+    /// Its software version.
     pub version: Arc<str>,
-    /// Ed25519 public key that it signs tree heads with; `None` = it did not say, or runs a version
-    /// that does not.
+    /// Ed25519 public key with which it signs tree heads; `None` if it has not reported one or its
+    /// version has none.
     pub note_key: Option<[u8; 32]>,
-    /// Event time of the first time.
+    /// Event time of the first join.
     pub joined_ms: u64,
 }
 
 /// A node's last session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Presence {
-    /// It goes on.
+    /// The session is still open.
     pub online: bool,
-    /// With whom.
+    /// The cluster member that serves the session.
     pub member: MemberId,
-    /// Which.
     pub session: u64,
-    /// Event time of its beginning, or of its end.
+    /// Event time of the session's start, or of its end.
     pub since_ms: u64,
 }
 
-/// How a gateway last heard a plain device.
+/// When a gateway last saw a plain device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceHeard {
-    /// The gateway still hears the device.
+    /// The gateway still sees the device.
     pub online: bool,
-    /// When the device came, or when the gateway last heard it.
+    /// When the device came online, or when the gateway last saw it.
     pub heard_ms: u64,
 }
 
 /// A named set of nodes and users of one tenant.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: GroupId,
-    /// Whose.
     pub tenant: TenantId,
     /// Unique in the tenant.
     pub name: Arc<str>,
-    /// What it is for.
     pub description: Arc<str>,
     /// Its nodes; all exist.
     pub nodes: OrdSet<NodeId>,
@@ -598,43 +568,43 @@ pub struct Group {
     pub created_ms: u64,
     /// Event time.
     pub updated_ms: u64,
-    /// Last change; a member that was deleted is none.
+    /// Last change. The deletion of a group member does not count.
     pub revision: Seq,
 }
 
-/// A program that plays gateways.
+/// A host that runs vrouterd and hosts gateways.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VRouter {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: VRouterId,
     /// Unique among vrouters.
     pub name: Arc<str>,
-    /// What it joins with.
+    /// Its join token.
     pub admission: Admission,
     /// `None` = it has not joined yet.
     pub joined: Option<VRouterJoined>,
     /// X25519 public key, to which other vrouters seal the keys of gateways.
     pub box_key: Option<[u8; 32]>,
-    /// Its gateways move to their other vrouters, and it gets no new ones.
+    /// Its gateways fail over to their standby vrouters, and it gets no new ones.
     pub is_draining: bool,
     /// Its last event.
     pub revision: Seq,
 }
 
-/// What a vrouter says of itself.
+/// The details that a vrouter reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VRouterJoined {
-    /// SHA-256 of its certificate's SubjectPublicKeyInfo; stays.
+    /// SHA-256 of its certificate's SubjectPublicKeyInfo; never changes.
     pub key_sha256: [u8; 32],
     /// HOST:PORT of its first gateway.
     pub endpoint: Arc<str>,
-    /// What it runs.
+    /// Its software version.
     pub version: Arc<str>,
     /// Its gateways answer DNS queries.
     pub answers_names: bool,
     /// Its gateways connect sites.
     pub connects_sites: bool,
-    /// The vrouter has reported which devices it hears, with this version.
+    /// The vrouter has reported device presence with this version.
     pub reports_devices: bool,
     /// Event time.
     pub joined_ms: u64,
@@ -643,19 +613,17 @@ pub struct VRouterJoined {
 /// The gateway of one CVLAN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gateway {
-    /// Whose.
     pub tenant: TenantId,
-    /// Where.
     pub cvlan: CvlanId,
-    /// Who plays it; the first is the active one.
+    /// The vrouters that host it; the first is the active one.
     pub vrouters: Arc<[VRouterId]>,
-    /// Its number on them.
+    /// Its slot number on those vrouters.
     pub number: u32,
-    /// The node that it is; `None` until its vrouter has made a key.
+    /// The gateway's node; `None` until its vrouter has generated a key.
     pub node: Option<NodeId>,
     /// The vrouters that have its private key.
     pub keys: BTreeMap<VRouterId, GatewayKey>,
-    /// Why the vrouter that stands by could not take over; empty if it could.
+    /// Why the standby vrouter could not take over; empty if it could.
     pub standby_fault: Box<str>,
     /// Event time.
     pub created_ms: u64,
@@ -663,35 +631,32 @@ pub struct Gateway {
     pub revision: Seq,
 }
 
-/// A network behind a machine.
+/// A subnet behind a subnet router.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Route {
-    /// Chosen at the door.
+    /// Assigned by the listener.
     pub id: RouteId,
-    /// Whose.
     pub tenant: TenantId,
-    /// Whose machines reach the network.
+    /// The CVLAN whose machines can reach the subnet.
     pub cvlan: CvlanId,
-    /// The network.
     pub prefix: IpNet,
-    /// The machine that forwards into it.
+    /// The subnet router.
     pub via: NodeId,
-    /// Packets get the machine's own address in the network.
+    /// Source NAT: packets get the subnet router's own address in the subnet.
     pub masquerade: bool,
-    /// Hosts of the network may open connections to machines of the CVLAN.
+    /// Hosts in the subnet may initiate connections to the CVLAN's machines.
     pub inbound: bool,
-    /// The machine offers it, and may end it.
+    /// The machine advertised the route and may withdraw it.
     pub offered: bool,
     /// An offer that no administrator has approved yet.
     pub waits: bool,
-    /// What it is for.
     pub description: Arc<str>,
-    /// Its first event; of an offer, its approval.
+    /// Its first event; for an offer, its approval.
     pub created: Seq,
     /// Event time.
     pub created_ms: u64,
     /// Event time.
     pub updated_ms: u64,
-    /// Last change; another router is none.
+    /// Last change. A failover does not count.
     pub revision: Seq,
 }

@@ -1,16 +1,16 @@
-//! How long something has to work before a gateway goes back to it. Times are milliseconds of a clock
-//! that never goes back.
+//! Flap damping: how long a vrouter must be healthy before a gateway fails back to it. Times are
+//! milliseconds of a monotonic clock.
 
-/// Usually.
+/// The base hold-down time.
 const STEADY_MS: u64 = 60_000;
-/// After so many breaks the time doubles with each further one, up to so often: a gateway does not follow
-/// a vrouter that comes and goes.
+/// Number of flaps without a penalty, and the maximum number of doublings. Each further flap
+/// doubles the hold-down time.
 const BREAKS_FREE: u32 = 3;
 const DOUBLED_MOST: u32 = 5;
-/// Breaks are forgotten after so long without one.
+/// The flap count resets after this long without a flap.
 const FORGOTTEN_MS: u64 = 3_600_000;
 
-/// Since when a vrouter, or its part of one gateway, works without a break.
+/// Tracks how long a vrouter, or one gateway on it, has been healthy without interruption.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Steady {
     since_ms: u64,
@@ -18,18 +18,18 @@ pub(crate) struct Steady {
 }
 
 impl Steady {
-    /// Nothing is known of the time before.
+    /// Starts the hold-down time now, with no history.
     pub fn new(now_ms: u64) -> Self {
         Self { since_ms: now_ms, breaks: 0 }
     }
 
-    /// A break ends now.
+    /// Records an outage that ends now.
     pub fn broken(&mut self, now_ms: u64) {
         let breaks = if self.is_old(now_ms) { 0 } else { self.breaks };
         *self = Self { since_ms: now_ms, breaks: breaks.saturating_add(1) };
     }
 
-    /// The last break goes on.
+    /// Records that the last outage is still in progress.
     pub fn lasts(&mut self, now_ms: u64) {
         self.since_ms = now_ms;
     }
@@ -39,7 +39,7 @@ impl Steady {
         now_ms.saturating_sub(self.since_ms) >= STEADY_MS << doubled
     }
 
-    /// Its breaks no longer count.
+    /// Returns true if earlier flaps no longer count.
     pub fn is_old(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.since_ms) >= FORGOTTEN_MS
     }

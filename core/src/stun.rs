@@ -1,19 +1,19 @@
-//! STUN (RFC 8489), as far as a machine needs it to learn under which address others see it: one
-//! request and one answer, with the address as the only attribute.
+//! The subset of STUN (RFC 8489) that a machine needs to discover its public address: a Binding
+//! request and a response with one attribute.
 //!
 //! ```text
 //!  request: type ‖ length ‖ magic ‖ transaction ‖ PADDING
 //!  answer:  type ‖ length ‖ magic ‖ transaction ‖ XOR-MAPPED-ADDRESS
 //! ```
-//! An answer is never longer than its request, so a request with a forged sender cannot be used to
-//! flood that address.
+//! A response is never larger than its request, so spoofed requests cannot be used for
+//! amplification.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Tells which request an answer is for.
+/// The transaction id, which matches a response to its request.
 pub type Transaction = [u8; 12];
 
-/// Every request has this length, and no answer is longer.
+/// The size of every request, and the maximum size of a response.
 pub const REQUEST_BYTES: usize = 44;
 
 const BINDING: [u8; 2] = [0x00, 0x01];
@@ -25,20 +25,20 @@ const PADDING: [u8; 2] = [0x00, 0x26];
 const ADDRESS: [u8; 2] = [0x00, 0x20];
 const PADDED: u16 = 20;
 
-/// A request, padded to [`REQUEST_BYTES`].
+/// Encodes a request, padded to [`REQUEST_BYTES`].
 pub fn request(transaction: Transaction) -> Vec<u8> {
     let length = (PADDED + 4).to_be_bytes();
     let head = [&BINDING[..], &length, &MAGIC, &transaction].concat();
     [&head[..], &PADDING, &PADDED.to_be_bytes(), &[0; PADDED as usize]].concat()
 }
 
-/// Reads a request; None where the packet is none, or too short to be answered.
+/// Parses a request; `None` if the packet is not one or is too short to get a response.
 pub fn request_read(packet: &[u8]) -> Option<Transaction> {
     let (transaction, _) = message(packet, BINDING)?;
     (packet.len() >= REQUEST_BYTES).then_some(transaction)
 }
 
-/// The answer to a request that came from `from`.
+/// Encodes the response to a request received from `from`.
 pub fn answer(transaction: Transaction, from: SocketAddr) -> Vec<u8> {
     let (family, ip) = match from.ip().to_canonical() {
         IpAddr::V4(ip) => (1, ip.octets().to_vec()),
@@ -52,7 +52,7 @@ pub fn answer(transaction: Transaction, from: SocketAddr) -> Vec<u8> {
     [&head[..], &ADDRESS, &length.to_be_bytes(), &value].concat()
 }
 
-/// Reads an answer, and the address in it.
+/// Parses a response and returns its mapped address.
 pub fn answer_read(packet: &[u8]) -> Option<(Transaction, SocketAddr)> {
     let (transaction, mut rest) = message(packet, SUCCESS)?;
     loop {
@@ -63,7 +63,7 @@ pub fn answer_read(packet: &[u8]) -> Option<(Transaction, SocketAddr)> {
         if *kind == ADDRESS {
             return Some((transaction, address(value, &transaction)?));
         }
-        // Attributes begin at multiples of four.
+        // Attributes are aligned to four bytes.
         rest = after.get(length.next_multiple_of(4) - length..)?;
     }
 }
@@ -81,7 +81,7 @@ fn address(value: &[u8], transaction: &Transaction) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// Masks an address, as some routers translate addresses wherever they find them in a packet.
+/// XORs an address, because some NATs rewrite addresses wherever they appear in a packet.
 fn masked(bytes: &[u8], transaction: &Transaction) -> Vec<u8> {
     bytes.iter().zip(MAGIC.iter().chain(transaction)).map(|(byte, mask)| byte ^ mask).collect()
 }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_answer_of_rfc_5769_is_read() {
-        // Section 2.2, without what follows the address.
+        // Section 2.2, without the attributes after the address.
         let packet = [
             0x01, 0x01, 0x00, 0x0c, 0x21, 0x12, 0xa4, 0x42, 0xb7, 0xe7, 0xa7, 0x01, 0xbc, 0x34,
             0xd6, 0x86, 0xfa, 0x87, 0xdf, 0xae, 0x00, 0x20, 0x00, 0x08, 0x00, 0x01, 0xa1, 0x47,

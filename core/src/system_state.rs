@@ -1,27 +1,26 @@
-//! The cluster's own part of the state.
+//! The cluster-wide part of the state.
 
 use crate::ca::CaState;
 use crate::id::Seq;
 use cvlan_proto::v1::{CheckpointRecord, JwtKey, Sealed};
 
-/// What belongs to the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SystemState {
     /// DER of the embedded CA's certificate; empty before the bootstrap.
     pub ca_certificate: Vec<u8>,
-    /// What came with an authority that took the place of the first one.
+    /// The state of CA rotation.
     pub ca: CaState,
     /// X25519 key that machines prove their WireGuard key against.
     pub challenge_public_key: [u8; 32],
-    /// Its private half.
+    /// The sealed private key for `challenge_public_key`.
     pub challenge_key: Sealed,
-    /// HMAC keys of people's sessions, newest last.
+    /// HMAC keys of user sessions, newest last.
     pub jwt_keys: Vec<JwtKey>,
     /// The founder was removed.
     pub founder_gone: bool,
     /// The last `CHECKPOINTS_MAX` completed checkpoints, oldest first.
     pub checkpoints: Vec<CheckpointRecord>,
-    /// Events before this one need not be kept; 0: all of them.
+    /// Events before this one may be trimmed; 0 = keep all.
     pub history_from: Seq,
     /// The log's feature level from [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
     pub feature_level: u32,

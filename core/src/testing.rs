@@ -1,4 +1,4 @@
-//! Given / when / then for the nouns' tests: a small world, one command, what comes of it.
+//! A given / when / then test kit: a small world, one command and its result.
 
 use crate::cvlan::CvlanCommand;
 use crate::generator::Generator;
@@ -46,13 +46,13 @@ pub(crate) fn seed(n: u128) -> [u8; 32] {
     [n as u8 + 1; 32]
 }
 
-/// Tenants 1 and 2, each with CVLAN of its number (10.0.0.0/24), token of its number for two
-/// machines, and its key.
+/// Tenants 1 and 2. Each has a CVLAN (10.0.0.0/24), a token for two machines and a signing key, all
+/// with the tenant's number.
 pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) seq: u64,
     pub(crate) now_ms: u64,
-    /// Where it differs from the log's time.
+    /// The leader's clock, if it differs from the log's time.
     pub(crate) clock_ms: Option<u64>,
 }
 
@@ -104,7 +104,7 @@ impl World {
         self.when(Actor::System, command).unwrap()
     }
 
-    /// The code of the refusal.
+    /// Returns the rejection's code.
     pub(crate) fn code(&mut self, command: Command) -> &'static str {
         self.when(Actor::System, command).unwrap_err().code
     }

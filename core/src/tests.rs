@@ -1,4 +1,4 @@
-//! Properties over random histories: what holds for every log that could ever be written.
+//! Property tests over random histories: invariants that hold for every possible log.
 
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
@@ -46,7 +46,7 @@ impl Run {
 
     fn step(&mut self) {
         self.now_ms += self.rng.below(90_000);
-        // Now and then long enough for keys to end.
+        // Occasionally advance far enough for keys to expire.
         if self.keys.one_in(100) {
             self.now_ms += 20 * 3_600_000;
         }
@@ -92,7 +92,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
     for seed in 0..60 {
         let mut run = Run::new(seed);
         if seed % 2 == 0 {
-            // It takes many steps to two vrouters with one gateway.
+            // Two vrouters sharing one gateway take many steps to arise.
             run.grammar.weights[KINDS.len() - 1] = 120;
         }
         for step in 0..400 {
@@ -107,7 +107,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
         run.events.iter().for_each(|e| Rules::apply(&mut replayed, e));
         assert_eq!(saved(&replayed), live, "seed {seed}: replay differs");
 
-        // From a snapshot half way, then the tail.
+        // Load a snapshot from halfway, then replay the tail.
         let half = run.events.len() / 2;
         let mut early = State::default();
         run.events[..half].iter().for_each(|e| Rules::apply(&mut early, e));
@@ -121,7 +121,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
         codes.extend(run.codes.keys().copied());
         for event in &run.events {
             bodies.insert(kind_of(event));
-            // The log's own, and presence, are in no view.
+            // The log's own events and presence are in no view.
             let nowhere =
                 Rules::event_fact(event).is_some() || matches!(event.body, Some(Body::Presence(_)));
             assert_eq!(Rules::touched(event).is_empty(), nowhere, "{event:?}");
@@ -131,7 +131,7 @@ fn replay_is_live_a_saved_state_is_the_state_and_invariants_hold() {
     for code in ["idempotency_repeated", "idempotency_key_reused"] {
         assert!(codes.contains(code), "nothing was refused with {code}");
     }
-    // Every event kind that a command can make was made (checkpoints are made by raft/).
+    // Every event kind that a command can produce has occurred (raft/ produces the checkpoints).
     for kind in ALL_EVENTS {
         assert!(bodies.contains(kind), "no history made {kind}; there were {bodies:?}");
     }
@@ -195,7 +195,7 @@ const ALL_EVENTS: [&str; 55] = [
     "vrouterUpdated",
 ];
 
-/// As the JSON names it: noun and verb.
+/// The event's noun and verb, as named in JSON.
 fn kind_of(event: &Event) -> String {
     let json = serde_json::to_value(event).unwrap();
     let mut nouns = crate::rules::NOUNS.iter().map(|noun| noun.replace("api_key", "apiKey"));
@@ -208,8 +208,8 @@ fn kind_of(event: &Event) -> String {
     }
 }
 
-/// Events that were written before there were members lead to the state, byte for byte, that they
-/// led to then: logs have its digest in them.
+/// Events written before clustering must still produce the same state, byte for byte, because logs
+/// contain its digest.
 #[test]
 fn an_old_log_keeps_its_digests_and_its_urls_are_the_founders() {
     let golden: Vec<serde_json::Value> = include_str!("../../proto/golden/events.jsonl")
@@ -233,7 +233,7 @@ fn an_old_log_keeps_its_digests_and_its_urls_are_the_founders() {
 /// As computed by the version that wrote those events.
 const OLD_DIGEST: &str = "1f559a3baac2837b94c35f5c3cc6230b179260c471223e94b9a1cd3c26d41f3c";
 
-/// What an agent knows: folded from frames as an agent folds them.
+/// An agent's view, folded from frames as a real agent does.
 #[derive(Default, Clone, Debug, PartialEq)]
 struct Agent {
     checkpoint: String,
@@ -266,11 +266,11 @@ impl Agent {
         }
     }
 
-    /// Connects at its checkpoint and takes what comes.
+    /// Connects at its checkpoint and applies the frames that it receives.
     fn sync(&mut self, node: NodeId, run: &Run) {
         let mut session = Session::new(node, 0);
         let checkpoint = self.checkpoint.clone();
-        // Half of all agents are told of routes.
+        // Half of the agents support routes.
         let knows = node.0.as_bytes()[1].is_multiple_of(2);
         let features = knows.then(|| GATEWAYS.to_owned()).into_iter().collect();
         let hello = v1::Hello { checkpoint, features, ..v1::Hello::default() };
@@ -305,7 +305,7 @@ fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives() {
                 matches!(run.events.last().map(|e| &e.body), Some(Some(Body::Presence(_))));
             moved += u32::from(is_presence && routers != self::routers(&run.state));
             let all: Vec<NodeId> = run.state.nodes().map(|node| node.id).collect();
-            // Some agents are online and take every step, others sleep for long.
+            // Some agents are online and receive every step; others are offline for long periods.
             for id in all {
                 if id.0.as_bytes()[0].is_multiple_of(4) || run.rng.one_in(30) {
                     agents.entry(id).or_default().sync(id, &run);
@@ -333,7 +333,8 @@ fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives() {
     );
 }
 
-/// For histories in which machines join, routes come and go, and routers connect and leave.
+/// Weights for histories in which machines join, routes change, and subnet routers connect and
+/// disconnect.
 fn route_weight(kind: &str) -> u64 {
     match kind {
         "presence_report" => 60,
@@ -345,7 +346,7 @@ fn route_weight(kind: &str) -> u64 {
     }
 }
 
-/// Machines that networks are behind.
+/// The machines that are subnet routers.
 fn routers(state: &State) -> BTreeSet<NodeId> {
     let all = state.tenants.values().flat_map(|tenant| &tenant.route_machines);
     all.filter(|(_, in_force)| **in_force).map(|((node, _), _)| *node).collect()

@@ -1,12 +1,12 @@
-//! The leader's memory of vrouters, which is in no log: when the leader last heard each vrouter, which
-//! gateways the vrouter cannot play, and where the peers of their gateways are.
+//! The leader's in-memory view of vrouters, which is not in the log. It holds each vrouter's last
+//! heartbeat, the gateways that it cannot host, and the endpoints of the gateways' peers.
 //!
 //! ```text
 //!  active vrouter ─ a sign of life, with peers that moved ─► VRouterMemory ─► standby vrouter, in the answer to its own
 //!                                                                  └─► due: gateways that should move
 //! ```
-//! Each member has such a memory, with a name of its own. A vrouter that finds another name tells the
-//! new leader everything again. Times are milliseconds of the member's clock that never goes back.
+//! Each cluster member has its own uniquely named instance. A vrouter that sees a different name
+//! resends everything to the new leader. Times are milliseconds of the member's monotonic clock.
 
 use crate::gateway::{Due, Heard, OFFLINE_MS, SILENCE_MS, StandbyNews, due, played, standby_news};
 use crate::id::{CvlanId, VRouterId};
@@ -18,41 +18,41 @@ use cvlan_proto::v1::{PeerEndpoint, VRouterAliveRequest, VRouterAliveResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// Endpoints in a request, and in an answer.
+/// Maximum number of endpoints in a request or response.
 const ENDPOINTS_MAX: usize = 1_000;
-/// Endpoints in memory: the oldest go first.
+/// Maximum number of stored endpoints; the oldest are evicted first.
 const MEMORY_MAX: usize = 200_000;
-/// Addresses of a vrouter.
+/// Maximum number of addresses per vrouter.
 const ADDRESSES_MAX: usize = 8;
-/// How often gateways of healthy vrouters are looked at.
+/// How often the gateways of healthy vrouters are checked.
 const LOOK_EVERY_MS: u64 = 1_000;
-/// A member that did not look for so long was paused, and may have missed signs of life.
+/// A cluster member that has not checked for this long was paused, and may have missed heartbeats.
 const PAUSE_MS: u64 = 1_000;
 
-/// The memory.
 pub struct VRouterMemory {
     name: String,
     signs: BTreeMap<VRouterId, Signs>,
-    /// Since when this member leads without a pause, and when it last looked.
+    /// Since when this cluster member has been the leader without a pause, and the time of its last
+    /// check.
     listens: Option<(u64, u64)>,
-    /// When it last looked at every gateway.
+    /// When all gateways were last checked.
     looked: Option<u64>,
-    /// Where each peer is, and the number of that news.
+    /// Each peer's endpoint, and the sequence number of that update.
     endpoints: BTreeMap<(CvlanId, WgKey), (SocketAddr, u64)>,
-    /// The same by number.
+    /// The peers by sequence number.
     news: BTreeMap<u64, (CvlanId, WgKey)>,
     last: u64,
 }
 
-/// The signs of life of one vrouter.
+/// The heartbeat state of one vrouter.
 struct Signs {
     at_ms: u64,
     addresses: Vec<IpAddr>,
-    /// How often it came back after it had been silent.
+    /// How many times it has returned after being silent.
     returns: u64,
-    /// Since its last silence or start.
+    /// Flap damping since its last silence or restart.
     steady: Steady,
-    /// Gateways that it could not play lately, and whether it still cannot.
+    /// Gateways that it recently failed to host, and whether each is still failing.
     failing: BTreeMap<CvlanId, (Steady, bool)>,
 }
 
@@ -62,7 +62,7 @@ impl Signs {
         Self { at_ms: now_ms, addresses, returns, steady: Steady::new(now_ms), failing }
     }
 
-    /// Returns whether a gateway fails that did not fail before.
+    /// Returns true if a gateway has newly started to fail.
     fn failing_set(&mut self, failing: &BTreeSet<CvlanId>, now_ms: u64) -> bool {
         let mut is_news = false;
         for cvlan in failing {
@@ -83,7 +83,7 @@ impl Signs {
     }
 }
 
-/// The memory at one moment.
+/// The view at one point in time.
 struct Now<'a>(&'a VRouterMemory, u64);
 
 impl Heard for Now<'_> {
@@ -105,13 +105,13 @@ impl Heard for Now<'_> {
 }
 
 impl VRouterMemory {
-    /// An empty memory. No other one has this name.
+    /// Creates an empty view. `name` must be unique.
     pub fn new(name: String) -> Self {
         let (signs, listens, looked, endpoints, news, last) = Default::default();
         Self { name, signs, listens, looked, endpoints, news, last }
     }
 
-    /// Takes a vrouter's sign of life, and answers it.
+    /// Handles a vrouter's heartbeat and returns the response.
     pub fn hear(
         &mut self,
         state: &State,
@@ -128,7 +128,7 @@ impl VRouterMemory {
         let signs = self.signs.entry(from).or_insert_with(|| Signs::new(now_ms));
         let was_silent = now_ms.saturating_sub(signs.at_ms) >= SILENCE_MS;
         signs.returns += u64::from(was_silent);
-        // A vrouter that has just started knows no memory.
+        // A vrouter that has just started has no leader's name yet.
         if was_silent || said.memory.is_empty() {
             signs.steady.broken(now_ms);
         }
@@ -169,8 +169,8 @@ impl VRouterMemory {
         VRouterAliveResponse { memory: self.name.clone(), at, endpoints, gateways, returns }
     }
 
-    /// The gateways that should move now, with the addresses of their next vrouter. To be asked all the
-    /// time: `leads` is whether this member leads.
+    /// Returns the gateways that should move now, with the addresses of their next vrouter. Must be
+    /// called continuously, even when this cluster member is not the leader.
     pub fn due(&mut self, state: &State, leads: bool, now_ms: u64) -> Vec<(Due, Vec<IpAddr>)> {
         let since = match self.listens.filter(|_| leads) {
             Some((since, looked)) if now_ms.saturating_sub(looked) < PAUSE_MS => since,
@@ -189,14 +189,14 @@ impl VRouterMemory {
         found.into_iter().map(|due| (due, addresses(&due).unwrap_or_default())).collect()
     }
 
-    /// What the log is to be told of vrouters that stand by; nothing unless this member leads.
+    /// The standby changes to write to the log; empty unless this cluster member is the leader.
     pub fn standby_news(&self, state: &State, now_ms: u64) -> Vec<StandbyNews> {
         let listens = self.listens.map(|(since, _)| now_ms.saturating_sub(since));
         listens.map(|ms| standby_news(state, ms, &Now(self, now_ms))).unwrap_or_default()
     }
 
-    /// Whether a vrouter is connected, and how many ms ago it was last heard; `None` unless this member leads and
-    /// has listened for long enough.
+    /// Whether a vrouter is connected, and the milliseconds since it was last seen. `None` unless
+    /// this cluster member has been the leader for long enough.
     pub fn seen(&self, vrouter: VRouterId, now_ms: u64) -> Option<(bool, Option<u64>)> {
         let (since, _) = self.listens?;
         let silence_ms = Now(self, now_ms).silence_ms(vrouter);
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(memory.seen(silent, OFFLINE_MS), Some((false, None)));
     }
 
-    /// Vrouter edge1 plays the gateway of CVLAN 1, and edge2 stands by.
+    /// Vrouter edge1 is active for the gateway of CVLAN 1, and edge2 is the standby.
     fn world() -> World {
         let mut w = given();
         for n in 1..=2 {
@@ -272,8 +272,8 @@ mod tests {
     #[test]
     fn a_gateway_moves_once_a_leader_that_listens_does_not_hear_its_vrouter() {
         let w = world();
-        // Until when each vrouter gives a sign of life a second, and in which times this member looks as the
-        // leader; when the gateway moves.
+        // Columns: until when each vrouter sends a heartbeat per second, the periods in which this
+        // member is the leader, and when the gateway moves.
         let check = |until: [u64; 2], leads: [std::ops::Range<u64>; 2], wanted: Option<u64>| {
             let mut memory = memory();
             let moves = (0..20_000).step_by(100).find(|now| {

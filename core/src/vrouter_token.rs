@@ -1,7 +1,7 @@
 //! Join tokens of vrouters, and the proof that a vrouter holds the key of a gateway.
 //!
-//! A token is `cvr_` + base64url(protobuf `VRouterTokenClaims`). It needs no signature: the log knows
-//! the hash of its secret, and the first key that comes with it is the vrouter's.
+//! A token is `cvr_` + base64url(protobuf `VRouterTokenClaims`). It needs no signature: the log has
+//! the hash of its secret, and the first key presented with it becomes the vrouter's.
 
 use crate::id::{CvlanId, VRouterId};
 use crate::key_proof::mac;
@@ -15,31 +15,31 @@ use cvlan_proto::v1::VRouterTokenClaims;
 use hmac::Mac;
 use sha2::{Digest, Sha256};
 
-/// The start of every join token of a vrouter.
+/// The prefix of every vrouter join token.
 pub const PREFIX: &str = "cvr_";
 
-/// The longest join token text, bytes.
+/// Maximum length of a join token in bytes.
 pub const VROUTER_TOKEN_MAX: usize = 8192;
 
 const DOMAIN: &[u8] = b"cvlan-vrouter-v1\0";
 const PROOF_LABEL: &[u8] = b"cvlan-gateway-v1";
 
-/// The hash of a join token's secret, which the log keeps.
+/// The hash of a join token's secret, as stored in the log.
 pub fn secret_hash(secret: &[u8]) -> [u8; 32] {
     Sha256::new().chain_update(DOMAIN).chain_update(secret).finalize().into()
 }
 
-/// The text that a new vrouter is given.
+/// Encodes a join token for a new vrouter.
 pub fn vrouter_token_make(claims: &VRouterTokenClaims) -> String {
     format!("{PREFIX}{}", BASE64URL.encode(claims.encode_to_vec()))
 }
 
-/// Takes a join token's text apart.
+/// Parses a join token.
 pub fn vrouter_token_parse(text: &str) -> Result<VRouterTokenClaims, Rejection> {
     let malformed = || {
         Rejection::invalid(
             "vrouter_token_malformed",
-            "this is not a vrouter's join token; copy all of it, from cvr_ to its end",
+            "not a valid vrouter join token; copy the whole token, starting with cvr_",
         )
     };
     let text = secret_pasted(text);
@@ -56,9 +56,9 @@ pub fn vrouter_token_parse(text: &str) -> Result<VRouterTokenClaims, Rejection> 
     Ok(claims)
 }
 
-/// Proof that a vrouter holds the WireGuard key that it offers for a CVLAN's gateway. `shared` is
-/// X25519 of that key and the controllers' challenge key, which `/client/discover` tells. The caller's
-/// certificate and the CVLAN are in it, so a proof says nothing for anyone else.
+/// Proves that a vrouter holds the WireGuard key that it registers for a CVLAN's gateway. `shared`
+/// is the X25519 secret of that key and the challenge key from `/client/discover`. The proof covers
+/// the vrouter's identity and the CVLAN, so it cannot be reused by another caller.
 pub fn key_proof_make(
     shared: &[u8; 32],
     vrouter: VRouterId,

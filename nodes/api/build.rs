@@ -1,4 +1,4 @@
-//! The web page is built by `make ui` into ui/dist, which git keeps, and embedded from there. cargo
+//! `make ui` builds the web UI into ui/dist, which is checked in and embedded from there. cargo
 //! never runs npm.
 
 fn main() {

@@ -1,9 +1,9 @@
-//! Table `audit`: which event touched what. Bodies are read from the log. Presence is in the log
-//! alone: it would drown the rest.
+//! The `audit` table records which event touched which resource. Event bodies are read from the
+//! log. Presence events are left out, because they would swamp the rest.
 //!
-//! The only fold over events. It covers a range of the log that ends at the view's checkpoint and
-//! grows backwards after a rebuild; answers say where it starts. Rows stay when their events are
-//! trimmed from the log: a cleanup would fight the backfill, which restores what the log still has.
+//! This is the only table that is folded from events. It covers a log range that ends at the view's
+//! checkpoint and is backfilled after a rebuild. Responses report where it starts. Rows remain when
+//! their events are trimmed from the log, because a cleanup would conflict with the backfill.
 
 use crate::error::Error;
 use crate::list::{LIMIT_DEFAULT, LIMIT_MAX};
@@ -24,7 +24,7 @@ pub(crate) static TABLE: Table = Table {
         ("tenant", Kind::Id),
         ("actor", Kind::IdOrNull),
         ("noun", Kind::Text),
-        // A member's id is its number in 16 bytes.
+        // A cluster member's id is its number, encoded in 16 bytes.
         ("id", Kind::IdOrNull),
         ("kind", Kind::Text),
         ("time_ms", Kind::Int),
@@ -42,39 +42,40 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// What of the audit is asked for. `Default` = the newest of everything.
+/// An audit query. The default returns the newest events, unfiltered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditQuery {
-    /// Only this tenant's; nil = only the cluster's own.
+    /// Filters by tenant. Nil selects the cluster's own events.
     pub tenant: Option<TenantId>,
-    /// Only this noun's: system, tenant, cvlan, node, token, user, member, api_key. Empty = all.
+    /// Filters by noun: system, tenant, cvlan, node, token, user, member or api_key. Empty matches
+    /// all.
     pub noun: String,
-    /// Only events about this thing.
+    /// Filters by resource id.
     pub id: Option<Uuid>,
-    /// Only what this user, API key, node or token did.
+    /// Filters by the acting user, API key, node or token.
     pub actor: Option<Uuid>,
-    /// Start here; 0 = at the end that the order starts from.
+    /// The event to start at. 0 starts at the beginning of the sort order.
     pub from: Seq,
-    /// Oldest first; else newest first.
+    /// Sorts oldest first instead of newest first.
     pub oldest_first: bool,
-    /// Events, at most [`LIMIT_MAX`]; 0 = [`LIMIT_DEFAULT`].
+    /// Page size, at most [`LIMIT_MAX`]. 0 means [`LIMIT_DEFAULT`].
     pub limit: usize,
 }
 
-/// One page of the audit.
+/// One page of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditPage {
-    /// The events' numbers, in the order asked for.
+    /// Event sequence numbers, in the requested order.
     pub seqs: Vec<Seq>,
-    /// Goes into the next [`AuditQuery::from`]; `None` = this was the last page.
+    /// The [`AuditQuery::from`] of the next page, or `None` on the last page.
     pub next: Option<Seq>,
-    /// The first event that the audit knows of; 1 = it is complete.
+    /// The first event in the audit table. 1 means that the table is complete.
     pub complete_from: Seq,
-    /// How fresh the page is.
+    /// The checkpoint of the view that the page was read from.
     pub checkpoint: Checkpoint,
 }
 
-/// Adds one event; `about` is the first thing that it touches.
+/// Inserts one event. `about` is the first resource that it touches.
 pub(crate) fn insert(
     tables: &mut impl Tables,
     event: &Event,
@@ -104,7 +105,6 @@ fn replaces_key(event: &Event) -> bool {
     matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
 }
 
-/// One page.
 pub(crate) fn page(db: &(impl Ask + ?Sized), query: &AuditQuery) -> Result<AuditPage, Error> {
     let limit = if query.limit == 0 { LIMIT_DEFAULT } else { query.limit.min(LIMIT_MAX) };
     let mut seqs = Vec::new();
@@ -117,20 +117,17 @@ pub(crate) fn page(db: &(impl Ask + ?Sized), query: &AuditQuery) -> Result<Audit
     Ok(AuditPage { seqs, next, complete_from, checkpoint })
 }
 
-/// The event that made a thing, and its actor.
+/// The event that created a resource, and its actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Making {
-    /// The thing.
     pub id: Uuid,
-    /// The event.
     pub seq: Seq,
-    /// Its actor.
     pub actor: Uuid,
 }
 
 const MAKING: &str = "SELECT seq, actor FROM audit WHERE actor IS NOT NULL AND kind IN ('created', 'admitted') AND id = ";
 
-/// How each of these things was made, as far as the audit goes back.
+/// Returns the creation event of each resource, if the audit table reaches back that far.
 pub(crate) fn makings(db: &(impl Ask + ?Sized), ids: &[Uuid]) -> Result<Vec<Making>, Error> {
     let mut found = Vec::new();
     for id in ids {
@@ -168,7 +165,7 @@ const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS 
     WHERE later.id = audit.id AND later.kind = audit.kind AND later.seq > audit.seq \
     AND (later.kind <> 'password_changed' OR later.actor IS NULL OR later.actor <> later.id)))) AND actor = ";
 
-/// The newest `limit` grants of an actor.
+/// Returns the newest `limit` grants of an actor.
 pub(crate) fn grants(
     db: &(impl Ask + ?Sized),
     actor: Uuid,
@@ -247,7 +244,7 @@ pub(crate) mod tests {
         shapes().iter().for_each(|sql| crate::list::tests::prepares(&db, sql));
     }
 
-    /// All that can be asked of the audit.
+    /// Returns every possible audit query shape.
     pub(crate) fn shapes() -> Vec<String> {
         let shape = |bits: u32| {
             let some = |bit: u32| (bits & bit != 0).then_some(Uuid::nil());

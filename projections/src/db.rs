@@ -1,4 +1,5 @@
-//! The file: one connection that writes, a few that read, and what happens when it is damaged.
+//! The SQLite file of the views: one write connection, a pool of read connections, and recovery
+//! from corruption.
 
 use crate::audit::{self, AuditPage, AuditQuery, Grant, Making};
 use crate::error::Error;
@@ -17,15 +18,15 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Connections that read at the same time.
+/// Number of read connections.
 const READERS: usize = 4;
-/// How long a read waits for one of them.
+/// How long a read waits for a free connection.
 const READER_WAIT: Duration = Duration::from_secs(5);
-/// Prepared statements a connection keeps; there are fewer shapes of lists in use than that.
+/// Prepared statement cache size per connection. It exceeds the number of list query shapes in use.
 const STATEMENTS: usize = 128;
 
-/// Views of the state in a SQLite file. Every call blocks: from async code, call it on a thread
-/// that may.
+/// Views of the state in a SQLite file. Every call blocks, so async code must use a blocking
+/// thread.
 pub struct Views {
     path: PathBuf,
     file: RwLock<Arc<File>>,
@@ -40,30 +41,30 @@ struct File {
 }
 
 impl Views {
-    /// Opens or makes the file. One that is damaged, or of another schema, is replaced by an empty
-    /// one at checkpoint 0: its [`Writer`](crate::Writer) then rebuilds it.
+    /// Opens or creates the file. A corrupt file, or one with a different schema, is replaced by an
+    /// empty one at checkpoint 0. Its [`Writer`](crate::Writer) then rebuilds it.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, Error> {
         let path = path.into();
         let file = match File::open(&path) {
             Ok(Some(file)) => file,
-            Ok(None) => File::replace(&path, "of another schema")?,
+            Ok(None) => File::replace(&path, "different schema")?,
             Err(error) if error.is_damage() => File::replace(&path, &error.to_string())?,
             Err(error) => return Err(error),
         };
         Ok(Self { path, file: RwLock::new(Arc::new(file)), damaged: AtomicBool::new(false) })
     }
 
-    /// The checkpoint, and the first event that the audit knows of.
+    /// Returns the checkpoint and the first event in the audit table.
     pub(crate) fn meta(&self) -> Result<(Checkpoint, Seq), Error> {
         self.read(meta::read)
     }
 
-    /// Up to where everything is in.
+    /// Returns the checkpoint up to which the view is complete.
     pub fn checkpoint(&self) -> Result<Checkpoint, Error> {
         self.read(|db| Ok(meta::read(db)?.0))
     }
 
-    /// The first event that the audit knows of; 1 = it is complete.
+    /// Returns the first event in the audit table. 1 means that the table is complete.
     pub fn audit_from(&self) -> Result<Seq, Error> {
         self.read(|db| Ok(meta::read(db)?.1))
     }
@@ -76,11 +77,11 @@ impl Views {
         })
     }
 
-    /// Writes everything anew, as `state` has it at `checkpoint`. The audit starts after it.
+    /// Rewrites all tables from `state` at `checkpoint`. The audit table starts after it.
     pub fn rebuild(&self, state: &State, checkpoint: Checkpoint) -> Result<(), Error> {
         let damaged = self.is_damaged();
         if damaged {
-            let file = File::replace(&self.path, "found damaged")?;
+            let file = File::replace(&self.path, "corruption detected")?;
             *self.file.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(file);
         }
         self.write(|db| {
@@ -93,7 +94,8 @@ impl Views {
         Ok(())
     }
 
-    /// Adds events to the audit that come right before its first one. Returns its new first one.
+    /// Adds the events that directly precede the audit table's first event. Returns the new first
+    /// event.
     pub fn audit_backfill(&self, events: &[Event]) -> Result<Seq, Error> {
         self.write(|db| {
             let was = meta::read(db)?.0;
@@ -101,7 +103,7 @@ impl Views {
         })
     }
 
-    /// A page of tenants; `only` = the one that the caller may see, `None` = all.
+    /// Returns a page of tenants. `only` restricts it to the tenant that the caller may see.
     pub fn tenants(
         &self,
         only: Option<TenantId>,
@@ -110,12 +112,12 @@ impl Views {
         self.read(|db| list::page(db, &tenant::TABLE, only, query, tenant::read))
     }
 
-    /// A page of the audit.
+    /// Returns a page of the audit log.
     pub fn audit(&self, query: &AuditQuery) -> Result<AuditPage, Error> {
         self.read(|db| audit::page(db, query))
     }
 
-    /// How each of these things was made, as far as the audit goes back.
+    /// Returns the creation event of each resource, if the audit table reaches back that far.
     pub fn makings(&self, ids: &[Uuid]) -> Result<Vec<Making>, Error> {
         self.read(|db| audit::makings(db, ids))
     }
@@ -130,8 +132,8 @@ impl Views {
         self.read(|db| audit::namings(db, id, before))
     }
 
-    /// True once a read or write met damage: reads say [`Error::Busy`] until [`Views::rebuild`] has
-    /// replaced the file.
+    /// Returns true once a read or write has detected corruption. Reads return [`Error::Busy`]
+    /// until [`Views::rebuild`] has replaced the file.
     pub fn is_damaged(&self) -> bool {
         self.damaged.load(Ordering::Acquire)
     }
@@ -145,7 +147,7 @@ impl Views {
         }
         let file = self.current();
         let db = file.reader()?;
-        // One transaction: what is read is of the same moment.
+        // Use one transaction, so that all reads see the same snapshot.
         let result = db.unchecked_transaction().map_err(Error::from).and_then(|tx| f(&tx));
         file.give_back(db);
         self.note(result)
@@ -160,7 +162,7 @@ impl Views {
     fn note<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match result {
             Err(error) if error.is_damage() => {
-                tracing::warn!(%error, path = %self.path.display(), "the view is damaged");
+                tracing::warn!(%error, path = %self.path.display(), "the view is corrupt");
                 self.damaged.store(true, Ordering::Release);
                 Err(Error::Busy)
             }
@@ -220,7 +222,7 @@ impl Target for Arc<Views> {
 }
 
 impl File {
-    /// `None` = its tables are of another schema.
+    /// Returns `None` if the tables have a different schema.
     fn open(path: &Path) -> Result<Option<Self>, Error> {
         let mut writer = writer(path)?;
         let tables: i64 =
@@ -244,9 +246,9 @@ impl File {
         }))
     }
 
-    /// Throws the file away and makes an empty one. Readers of the old one finish on it.
+    /// Replaces the file with an empty one. Reads in progress finish on the old file.
     fn replace(path: &Path, why: &str) -> Result<Self, Error> {
-        tracing::warn!(path = %path.display(), why, "the view is thrown away and rebuilt");
+        tracing::warn!(path = %path.display(), why, "discarding and rebuilding the view");
         for tail in ["", "-wal", "-shm"] {
             let mut name = path.as_os_str().to_owned();
             name.push(tail);
@@ -271,15 +273,16 @@ impl File {
     }
 }
 
-/// SQLite maps the index of its write-ahead log from a file, and the system kills a process that
-/// writes to a mapped page for which a full disk has no room. This VFS keeps the index in memory. No
-/// other process can open the file meanwhile.
+/// SQLite memory-maps its WAL index from a file, and the kernel kills a process that dirties a
+/// mapped page on a full disk. This VFS keeps the index in memory instead. No other process can
+/// open the file in the meantime.
 const ONE_PROCESS: &CStr = c"unix-excl";
 
 fn connect(path: &Path) -> Result<Connection, Error> {
     let db = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), ONE_PROCESS)?;
     db.busy_timeout(Duration::from_millis(5000))?;
-    // NORMAL: a power cut may lose the newest folds, never tear one; the log has them.
+    // With NORMAL, a power loss may lose the newest folds but never tears one. The log still has
+    // them.
     db.execute_batch(
         "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA temp_store = MEMORY",
     )?;
@@ -289,9 +292,8 @@ fn connect(path: &Path) -> Result<Connection, Error> {
 
 fn writer(path: &Path) -> Result<Connection, Error> {
     let db = connect(path)?;
-    // Folds touch pages all over the indexes: 16 MiB of them in memory. The write-ahead log is
-    // moved into the file whenever it has 1 MiB: syncing 16 at once held up the cluster's log, on
-    // the same disk, for 40 ms each time.
+    // Folds touch pages all over the indexes, so cache 16 MiB. Checkpoint the WAL at 1 MiB: syncing
+    // 16 MiB at once stalls the Raft log on the same disk for 40 ms.
     db.execute_batch(
         "PRAGMA cache_size = -16384; PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = 67108864",
     )?;

@@ -1,38 +1,37 @@
-//! What can go wrong with a view.
+//! Errors of the views.
 
 use cvlan_core::id::Seq;
 
 /// Why a view could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The database said no.
+    /// SQLite returned an error.
     #[error("view: {0}")]
     Sql(#[from] rusqlite::Error),
-    /// PostgreSQL said no, or nothing.
+    /// PostgreSQL returned an error or did not respond.
     #[error("PostgreSQL: {0}")]
     Postgres(String),
-    /// The URL of a PostgreSQL database is none. Its text is not repeated: a password may be in it.
+    /// The PostgreSQL URL is invalid. The URL is not included, because it may contain a password.
     #[error(
-        "the URL of the PostgreSQL view: {0}; it is postgres://USER:PASSWORD@HOST:PORT/DATABASE"
+        "invalid URL for the PostgreSQL view: {0}; expected \
+         postgres://USER:PASSWORD@HOST:PORT/DATABASE"
     )]
     Url(String),
-    /// Another member writes the view.
-    #[error("another member writes the view")]
+    #[error("another cluster member is writing the view")]
     Standby,
-    /// The view is further than this member.
+    /// The view is ahead of this member.
     #[error(
-        "the view is at event {there}, this member at {here}: a member that is further writes it"
+        "the view is at event {there}, but this member is at {here}; a more up-to-date member is \
+         writing it"
     )]
     Ahead {
-        /// Where the view is.
         there: Seq,
-        /// Where this member is.
         here: Seq,
     },
-    /// The view is of another log, and this member does not lead.
-    #[error("the view is of another epoch; the member that leads replaces it")]
+    /// The view belongs to a different log, and this member is not the leader.
+    #[error("the view belongs to a different epoch; the leader will replace it")]
     Foreign,
-    /// A value that no column of that kind has.
+    /// A column holds a value that is invalid for its type.
     #[error("a column of the view holds {0}")]
     Column(&'static str),
     /// The file could not be replaced.
@@ -41,39 +40,37 @@ pub enum Error {
     /// All read connections were in use for too long, or the view is being rebuilt.
     #[error("the view is busy or being rebuilt; try again")]
     Busy,
-    /// The view moved under its writer: two processes write it.
+    /// The view changed under its writer, so two processes are writing it.
     #[error("the view was changed by another writer")]
     Fenced,
-    /// Events are missing before the ones that were given.
-    #[error("the view needs event {needed} next, not {given}")]
+    /// Events are missing before the supplied ones.
+    #[error("the view expected event {needed}, but received {given}")]
     Gap {
         /// The event after the view's checkpoint.
         needed: Seq,
-        /// The first event that was given.
+        /// The first supplied event.
         given: Seq,
     },
-    /// The log did not give the events that the view needs.
-    #[error("the log: {0}")]
+    /// The log did not return the events that the view needs.
+    #[error("reading the log: {0}")]
     Log(String),
-    /// The cursor is not one that this list has given.
-    #[error("the cursor is not one of this list; leave it out to start from the beginning")]
+    /// The cursor was not issued by this list.
+    #[error("invalid cursor for this list; omit it to start from the beginning")]
     Cursor,
-    /// The list cannot be sorted by that.
+    /// The sort key is unknown.
     #[error(
-        "this list cannot be sorted by {sort:?}; use one of {known}, with - in front for descending"
+        "this list cannot be sorted by {sort:?}; use one of {known}, prefixed with - for \
+         descending order"
     )]
     Sort {
-        /// What was asked for.
         sort: String,
-        /// What there is.
+        /// The valid sort keys.
         known: String,
     },
-    /// The list has no such filter, or the filter no such value.
+    /// The filter or its value is not valid for this list.
     #[error("this list cannot be filtered by {filter} = {value:?}")]
     Filter {
-        /// Name of the filter.
         filter: &'static str,
-        /// What was asked for.
         value: String,
     },
     /// The search text is too long.
@@ -82,7 +79,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Stable name.
+    /// Returns the stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Sql(_) | Self::File(_) | Self::Postgres(_) | Self::Column(_) => "view_failed",
@@ -101,7 +98,7 @@ impl Error {
         }
     }
 
-    /// True where the caller's request is at fault, not the view.
+    /// Returns true if the caller's request is at fault rather than the view.
     pub fn is_request(&self) -> bool {
         match self {
             Self::Cursor | Self::Sort { .. } | Self::Filter { .. } | Self::Search(_) => true,
@@ -116,7 +113,7 @@ impl Error {
         }
     }
 
-    /// True where the file itself is damaged: it is thrown away and rebuilt.
+    /// Returns true if the file is corrupt and must be discarded and rebuilt.
     pub(crate) fn is_damage(&self) -> bool {
         use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase};
         match self {

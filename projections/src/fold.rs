@@ -1,8 +1,8 @@
-//! What changes between two checkpoints, for whichever database writes it.
+//! Computes the row changes between two checkpoints, independently of the database.
 //!
-//! Rows come from the state, never from an event: for each touched key the row is written as the
-//! state has it, or deleted. [`nouns::all`] is the same for all keys. The database does each of these in
-//! one transaction that also moves `meta`.
+//! Rows come from the state, never from an event: each touched key's row is written from the state,
+//! or deleted. [`nouns::all`] does the same for all keys. The database runs each of these in one
+//! transaction that also advances `meta`.
 
 use crate::error::Error;
 use crate::table::Tables;
@@ -13,8 +13,8 @@ use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
 use std::collections::BTreeSet;
 
-/// Folds the events that follow `was`; `state` is at or after the last of them. Returns where that
-/// is.
+/// Folds the events that follow the previous checkpoint, and returns the new one. `state` is at or
+/// after the last event.
 pub(crate) fn fold(
     tables: &mut impl Tables,
     was: Checkpoint,
@@ -36,8 +36,8 @@ pub(crate) fn fold(
     Ok(to)
 }
 
-/// Adds events to the audit that come right before `from`, its first one. Returns the new first
-/// one.
+/// Adds the events that directly precede `from`, the audit table's first event. Returns the new
+/// first event.
 pub(crate) fn backfill(
     tables: &mut impl Tables,
     mut from: Seq,
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_state_ahead_of_the_events_is_caught_up_with() {
-        // Replaying the log folds old events against the newest state: the end is the same.
+        // Replaying the log folds old events against the newest state, with the same result.
         let world = World::new(5, 200);
         let folder = tempfile::tempdir().unwrap();
         let (early, ahead) = (folder.path().join("early.db"), folder.path().join("ahead.db"));

@@ -1,4 +1,4 @@
-//! The views: SQL tables folded from the log, and the lists and searches that they answer.
+//! The views: SQL tables projected from the log, and the list and search queries that they serve.
 //!
 //! ```text
 //!  applied entry ──push──► Writer ── coalesced ≤ 50 ms ──► Views::fold ── one transaction ──► views.db ──► lists, audit
@@ -6,16 +6,17 @@
 //!                            └─ reads what it missed        │ audit: one row an event
 //!                               from the log (History)      └ meta: the checkpoint, as fence
 //! ```
-//! Invariants: a row is a function of the state, so a kept view equals a rebuilt one; rows, audit
-//! and checkpoint change in one transaction; a view of another epoch or schema, or a damaged file,
-//! is thrown away and rebuilt; no decision reads a view; every list takes the tenant it is for.
+//! Invariants: A row is a function of the state, so an incrementally updated view equals a rebuilt
+//! one. Rows, audit and checkpoint change in one transaction. A corrupt view, or one of a different
+//! epoch or schema, is discarded and rebuilt. No decision reads a view. Every list is scoped to a
+//! tenant.
 //!
-//! One file a noun: its table, `row` and `rows` from a state, its mapping to the API's message.
-//! What is done with them is in `fold.rs`, once; `sqlite.rs` and `postgres/` are where it goes to.
-//! Doors read SQLite alone.
+//! Each noun has one file with its table, `row` and `rows` from a state, and its mapping to the API
+//! message. `fold.rs` holds the shared logic; `sqlite.rs` and `postgres/` are the backends.
+//! Listeners read only SQLite.
 //!
-//! Start reading at `nouns/node.rs`, then `fold.rs` and [`Writer`]. Deliberately absent: async (but
-//! inside `postgres/`), the log itself, presence, secrets.
+//! Start reading at `nouns/node.rs`, then `fold.rs` and [`Writer`]. Deliberately absent: async
+//! (except inside `postgres/`), the log itself, presence, secrets.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

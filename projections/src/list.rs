@@ -1,7 +1,7 @@
-//! Lists: one page of a table for one tenant, filtered, sorted, and a cursor to go on with.
+//! List queries: one filtered and sorted page of a tenant's table, with a cursor for the next page.
 //!
-//! Paging is by key, never by offset: a cursor names the last row's sort value and id, so that rows
-//! that come or go between two pages neither repeat nor hide others.
+//! Pagination is by key, never by offset. A cursor holds the last row's sort value and id, so
+//! inserts and deletes between pages neither repeat nor hide other rows.
 
 use crate::error::Error;
 use crate::sql::{Ask, Sql};
@@ -11,48 +11,47 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
 use cvlan_core::id::{Checkpoint, CvlanId, TenantId};
 use uuid::Uuid;
 
-/// Rows of a page where the caller names no number.
+/// Default page size.
 pub const LIMIT_DEFAULT: usize = 100;
-/// Rows of a page at most.
+/// Maximum page size.
 pub const LIMIT_MAX: usize = 1000;
-/// Longest search text, bytes.
+/// Maximum length of the search text in bytes.
 pub const SEARCH_MAX: usize = 256;
 
-/// What a list is asked for. `Default` = the first page of everything.
+/// A list query. The default returns the first page, unfiltered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// Only what is in this CVLAN (nodes, tokens).
+    /// Filters by CVLAN (nodes, tokens).
     pub cvlan: Option<CvlanId>,
-    /// Only what has this status (nodes: active, disabled; tokens: active, expired, used_up,
-    /// cvlan_deleted; API keys: active, expired). Empty = all.
+    /// Filters by status (nodes: active, disabled; tokens: active, expired, used_up, cvlan_deleted;
+    /// API keys: active, expired). Empty matches all.
     pub status: String,
-    /// Only what has this text in its name, host name, address or note (case does not matter), or
-    /// an id that starts with it. Empty = all.
+    /// Matches a case-insensitive substring of the name, host name, address or note, or an id
+    /// prefix. Empty matches all.
     pub q: String,
-    /// One of the table's sorts, `-` in front for descending. Empty = the first of them.
+    /// One of the table's sort keys, prefixed with `-` for descending order. Empty selects the
+    /// first key.
     pub sort: String,
-    /// Rows, at most [`LIMIT_MAX`]; 0 = [`LIMIT_DEFAULT`].
+    /// Page size, at most [`LIMIT_MAX`]. 0 means [`LIMIT_DEFAULT`].
     pub limit: usize,
-    /// The page before's [`Page::next_cursor`]. Empty = from the beginning.
+    /// The previous page's [`Page::next_cursor`]. Empty starts from the beginning.
     pub cursor: String,
-    /// Event time that tokens and API keys are judged at, milliseconds since 1970 (UTC).
+    /// Event time at which the expiry of tokens and API keys is evaluated, in Unix milliseconds.
     pub now_ms: u64,
 }
 
-/// One page.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Page<T> {
-    /// The rows, in order.
     pub items: Vec<T>,
-    /// Rows on all pages.
+    /// Number of rows on all pages.
     pub total: u64,
-    /// Goes into the next [`Query::cursor`]; empty on the last page.
+    /// The [`Query::cursor`] of the next page. Empty on the last page.
     pub next_cursor: String,
-    /// How fresh the page is.
+    /// The checkpoint of the view that the page was read from.
     pub checkpoint: Checkpoint,
 }
 
-/// What [`statements`] made of a query.
+/// The SQL that [`statements`] built for a query.
 pub(crate) struct Statements {
     pub(crate) count: Sql,
     pub(crate) page: Sql,
@@ -60,8 +59,8 @@ pub(crate) struct Statements {
     limit: usize,
 }
 
-/// One page of `table`. `home`: whose rows; `None` = everybody's (the list of tenants, for who may
-/// see them all).
+/// Returns one page of `table` for a tenant. `None` selects all tenants, for callers that may list
+/// them all.
 pub(crate) fn page<T>(
     db: &(impl Ask + ?Sized),
     table: &Table,
@@ -91,7 +90,7 @@ pub(crate) fn page<T>(
     Ok(Page { items, total, next_cursor, checkpoint })
 }
 
-/// The two statements of a page.
+/// Builds the count and page statements.
 pub(crate) fn statements(
     table: &Table,
     home: Option<TenantId>,
@@ -196,7 +195,7 @@ fn search(sql: &mut Sql, q: &str) {
     sql.push(")");
 }
 
-/// The first and last id that start with this text, if ids can.
+/// Returns the first and last id with this prefix, or `None` if the text is not a valid id prefix.
 fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
     let id = digits.len() <= 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
@@ -208,7 +207,8 @@ fn id_range(text: &str) -> Option<([u8; 16], [u8; 16])> {
     }
 }
 
-/// base64url(sort \n id \n kind of value and value); the row is read up to its sort value.
+/// Encodes base64url(sort \n id \n value type and value). The row must have been read up to its
+/// sort value.
 fn cursor_write(sort: &str, row: &mut Reader<'_>) -> Result<String, Error> {
     let value = match row.value()? {
         Value::Int(n) => format!("i{n}"),
@@ -243,7 +243,7 @@ pub(crate) mod tests {
     use rusqlite::Connection;
     use std::collections::BTreeSet;
 
-    /// It prepares, and `$n` first appear in ascending order.
+    /// Asserts that the statement prepares, and that its `$n` first appear in ascending order.
     pub(crate) fn prepares(db: &Connection, sql: &str) {
         let statement = db.prepare(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
         for i in 1..=statement.parameter_count() {
@@ -265,7 +265,7 @@ pub(crate) mod tests {
         shapes().iter().for_each(|sql| prepares(&db, sql));
     }
 
-    /// All that lists can ask.
+    /// Returns every possible list query shape.
     pub(crate) fn shapes() -> BTreeSet<String> {
         let mut shapes = BTreeSet::new();
         for table in TABLES.iter().filter(|table| table.name != "audit") {
@@ -347,7 +347,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// The same questions to each kind of database.
+    /// Runs the same check against each database backend.
     fn each(check: impl Fn(World, &dyn Lists)) {
         let folder = tempfile::tempdir().unwrap();
         for views in both(&World::new(11, 1500), folder.path()) {
@@ -395,7 +395,7 @@ pub(crate) mod tests {
         let home = *home;
         let whole = all(LIMIT_MAX, &Query::default(), |q| views.nodes(home, q).unwrap());
         let page = views.nodes(home, &Query { limit: 5, ..Query::default() }).unwrap();
-        // The very row that the cursor names.
+        // Delete the row that the cursor points to.
         let gone = page.items[4].id.parse().unwrap();
         let before = world.events.len();
         let delete = cvlan_core::node::NodeCommand::Delete { tenant: home, id: gone };
@@ -512,7 +512,7 @@ pub(crate) mod tests {
                     .iter()
                     .all(|k| k.tenant_id == own)
             );
-            // Not by naming another's CVLAN or node either.
+            // Not even by naming another tenant's CVLAN or node.
             for other in world.state.tenants.values().filter(|t| t.record.id != *home) {
                 for cvlan in other.cvlans.keys() {
                     let query = Query { cvlan: Some(*cvlan), ..Query::default() };

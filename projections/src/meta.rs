@@ -1,5 +1,5 @@
-//! Table `meta`: one row that says up to where everything is in. It fences: whoever moves it names
-//! where it left it.
+//! The `meta` table: one row with the checkpoint up to which the view is complete. It fences
+//! writers, because an update must name the previous checkpoint.
 
 use crate::error::Error;
 use crate::sql::{Ask, Sql};
@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 pub(crate) static TABLE: Table = Table {
     name: "meta",
     columns: &[
-        // There is one row.
+        // The table has a single row.
         ("one", Kind::Int),
         ("schema", Kind::Int),
         ("epoch", Kind::Bytes),
@@ -33,15 +33,14 @@ pub(crate) const CREATE: &str =
 pub(crate) const MOVE: &str =
     "UPDATE meta SET epoch = $1, seq = $2, audit_from = $3 WHERE epoch = $4 AND seq = $5";
 
-/// The version of tables that are made by these statements: FNV-1a over their text, so that no
-/// change is forgotten.
+/// Returns the schema version: FNV-1a over the statements' text, so that every change is detected.
 pub(crate) fn version<'s>(statements: impl IntoIterator<Item = &'s String>) -> i64 {
     let fnv = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = statements.into_iter().flat_map(|sql| sql.bytes()).fold(0xcbf2_9ce4_8422_2325, fnv);
     int(hash >> 1)
 }
 
-/// The checkpoint, and the first event that the audit knows of.
+/// Returns the checkpoint and the first event in the audit table.
 pub(crate) fn read(db: &(impl Ask + ?Sized)) -> Result<(Checkpoint, Seq), Error> {
     let mut found = (Checkpoint::default(), Seq(1));
     db.ask(&Sql { text: READ.to_owned(), args: Vec::new() }, &mut |row| {

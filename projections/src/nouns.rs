@@ -1,5 +1,5 @@
-//! The list of tables. A noun's table is one file in `nouns/` and one line in the list below; its
-//! key, its message and its list in the API follow from that line.
+//! The registry of tables. Each noun's table is one file in `nouns/` and one line in the list
+//! below, from which its key, message and API list are derived.
 
 pub(crate) mod api_key;
 pub(crate) mod cvlan;
@@ -16,30 +16,32 @@ use crate::{audit, meta};
 use cvlan_core::State;
 use cvlan_core::rules::Key;
 
-/// Passes the list to another macro. `db.rs` makes a function of each line, and imports this file.
+/// Passes the list to another macro. `db.rs` generates a function for each line, and imports this
+/// file.
 macro_rules! for_each_noun {
     ($make:ident) => {
         $make! {
             /// A page of a tenant's CVLANs.
             cvlans: cvlan::Cvlan,
-            /// A page of a tenant's nodes; presence is the door's to add.
+            /// A page of a tenant's nodes. The listener adds presence.
             nodes: node::Node,
-            /// A page of a tenant's tokens, judged at [`Query::now_ms`].
+            /// A page of a tenant's tokens, with expiry evaluated at [`Query::now_ms`].
             tokens: token::Token,
-            /// A page of a tenant's users; nil = the global ones.
+            /// A page of a tenant's users. The nil tenant selects global users.
             users: user::User,
-            /// A page of a tenant's groups; their sizes are the door's to add.
+            /// A page of a tenant's groups. The listener adds their sizes.
             groups: group::Group,
-            /// A page of a tenant's routes; names and states are the door's to add.
+            /// A page of a tenant's routes. The listener adds names and states.
             routes: route::Route,
-            /// A page of a tenant's API keys, judged at [`Query::now_ms`]; nil = those of the cluster.
+            /// A page of a tenant's API keys, with expiry evaluated at [`Query::now_ms`]. The nil
+            /// tenant selects cluster keys.
             api_keys: api_key::ApiKey,
         }
     };
 }
 pub(crate) use for_each_noun;
 
-/// All statements that make the tables and their indexes.
+/// Returns the statements that create the tables and their indexes.
 pub(crate) fn create(dialect: Dialect) -> Vec<String> {
     let tables = || std::iter::once(&meta::TABLE).chain(TABLES.iter().copied());
     tables()
@@ -50,11 +52,11 @@ pub(crate) fn create(dialect: Dialect) -> Vec<String> {
 
 macro_rules! tables {
     ($($(#[$doc:meta])* $list:ident: $noun:ident::$Noun:ident,)*) => {
-        /// Every table, but for `meta`.
+        /// Every table except `meta`.
         pub(crate) static TABLES: &[&Table] =
             &[&tenant::TABLE, $(&$noun::TABLE,)* &audit::TABLE];
 
-        /// Writes or deletes the row of one key, as the state has it.
+        /// Writes or deletes the row of one key to match the state.
         pub(crate) fn write(tables: &mut impl Tables, state: &State, key: Key) -> Result<(), Error> {
             if let Key::Node(tenant, id) = key
                 && node::row(state, tenant, id).is_none()
@@ -65,7 +67,8 @@ macro_rules! tables {
                 Key::Tenant(id) => match tenant::row(state, id) {
                     Some(row) => tables.put(&tenant::TABLE, &tenant::cells(row)),
                     None => {
-                        // Nothing of a tenant outlives it: its tokens may be left when it goes.
+                        // Remove all of the tenant's rows. It may still have tokens when it is
+                        // deleted.
                         $( tables.sweep(&$noun::TABLE, id.0)?; )*
                         tables.take(&tenant::TABLE, id.0)
                     }
@@ -74,7 +77,7 @@ macro_rules! tables {
                     Some(row) => tables.put(&$noun::TABLE, &$noun::cells(row)),
                     None => tables.take(&$noun::TABLE, id.0),
                 }, )*
-                // These are few and read from the state: they have no table.
+                // These are few and are read from the state, so they have no table.
                 Key::Member(_)
                 | Key::Vrouter(_)
                 | Key::Gateway(..)

@@ -1,9 +1,9 @@
-//! A question to a database, whichever it is.
+//! A database-independent SQL query.
 
 use crate::error::Error;
 use crate::table::{Reader, Value};
 
-/// SQL with its arguments, numbered as they come.
+/// SQL text with its arguments, numbered in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sql {
     pub(crate) text: String,
@@ -21,10 +21,9 @@ impl Sql {
     }
 }
 
-/// A database that is read from; the caller holds one transaction, so that all is of the same
-/// moment.
+/// A database to read from. The caller holds one transaction, so that all reads are consistent.
 pub(crate) trait Ask {
-    /// Gives `each` the rows, until it says false.
+    /// Calls `on_row` for each row, until it returns false.
     fn ask(
         &self,
         sql: &Sql,

@@ -1,4 +1,4 @@
-//! The projections on SQLite: what is done in one transaction, row by row.
+//! The SQLite backend of the projections. Each change is written row by row in one transaction.
 
 use crate::error::Error;
 use crate::fold;
@@ -13,12 +13,12 @@ use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params, params_from_iter};
 use uuid::Uuid;
 
-/// The tables' version.
+/// The schema version.
 pub(crate) fn schema() -> i64 {
     meta::version(&nouns::create(Dialect::Sqlite))
 }
 
-/// Makes the tables, at checkpoint 0 of no epoch.
+/// Creates the tables, at checkpoint 0 with no epoch.
 pub(crate) fn create(db: &mut Connection) -> Result<(), Error> {
     let tx = db.transaction()?;
     for ddl in nouns::create(Dialect::Sqlite) {
@@ -28,7 +28,7 @@ pub(crate) fn create(db: &mut Connection) -> Result<(), Error> {
     Ok(tx.commit()?)
 }
 
-/// Folds the events that follow `was`; `state` is at or after the last of them.
+/// Folds the events that follow `previous`; `state` is at or after the last of them.
 pub(crate) fn fold(
     db: &mut Connection,
     was: Checkpoint,
@@ -43,7 +43,7 @@ pub(crate) fn fold(
     Ok(to)
 }
 
-/// Writes everything anew; the audit starts after `to`.
+/// Rewrites all tables. The audit table starts after `to`.
 pub(crate) fn rebuild(
     db: &mut Connection,
     was: Checkpoint,
@@ -59,7 +59,8 @@ pub(crate) fn rebuild(
     Ok(tx.commit()?)
 }
 
-/// Adds events to the audit that come right before its first one. Returns the new first one.
+/// Adds the events that directly precede the first one in the audit table. Returns the new first
+/// one.
 pub(crate) fn backfill(
     db: &mut Connection,
     was: Checkpoint,
@@ -73,7 +74,7 @@ pub(crate) fn backfill(
     Ok(from)
 }
 
-/// Moves the checkpoint from where this writer left it.
+/// Moves the checkpoint, unless another writer has moved it.
 fn meta_move(
     db: &Connection,
     was: Checkpoint,
@@ -127,7 +128,7 @@ impl Ask for Connection {
 
 fn value(of: ValueRef<'_>) -> Value {
     match of {
-        // No column of ours has a fraction.
+        // The schema has no floating-point columns.
         ValueRef::Null | ValueRef::Real(_) => Value::Null,
         ValueRef::Integer(n) => Value::Int(n),
         ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),

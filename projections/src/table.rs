@@ -1,9 +1,9 @@
-//! What every noun's file says about its table, the SQL that follows from it, and the small
-//! conversions between rows and messages.
+//! Table definitions, the SQL that is generated from them, and conversions between rows and
+//! messages.
 //!
-//! Ids are 16 bytes (SQLite BLOB, PostgreSQL uuid), times integers, milliseconds since 1970 (UTC),
-//! lists JSON arrays. Arguments are `$1…$n` in ascending order of first appearance: SQLite numbers
-//! them so, PostgreSQL by their digits.
+//! IDs are 16 bytes (SQLite BLOB, PostgreSQL uuid), times are integer milliseconds since 1970
+//! (UTC), and lists are JSON arrays. Arguments are `$1…$n` in ascending order of first appearance,
+//! because SQLite numbers them by position and PostgreSQL by their digits.
 
 use crate::error::Error;
 use base64::Engine as _;
@@ -16,22 +16,20 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 use uuid::Uuid;
 
-/// What a column holds.
+/// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// 16 bytes that name something.
+    /// A 16-byte ID.
     Id,
-    /// The same, or nothing.
+    /// A nullable ID.
     IdOrNull,
-    /// Other bytes.
     Bytes,
     /// UTF-8, compared byte by byte.
     Text,
-    /// 64 bits.
+    /// A 64-bit integer.
     Int,
 }
 
-/// A database's own words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Sqlite,
@@ -48,7 +46,8 @@ impl Kind {
             (Self::Id, Dialect::Postgres) => "uuid NOT NULL",
             (Self::IdOrNull, Dialect::Postgres) => "uuid",
             (Self::Bytes, Dialect::Postgres) => "bytea NOT NULL",
-            // As SQLite sorts and compares: a cursor of one goes on in the other.
+            // Sorts and compares like SQLite, so that a cursor from one database works in the
+            // other.
             (Self::Text, Dialect::Postgres) => "text COLLATE \"C\" NOT NULL",
             (Self::Int, Dialect::Postgres) => "bigint NOT NULL",
         }
@@ -58,66 +57,65 @@ impl Kind {
 /// A noun's table.
 pub(crate) struct Table {
     pub(crate) name: &'static str,
-    /// The first is the key. Lists give them in this order to the noun's `read`, but for the last
-    /// one, `search`.
+    /// The first is the key. Lists pass them in this order to the noun's `read`, except for the
+    /// last one, `search`.
     pub(crate) columns: &'static [(&'static str, Kind)],
     /// Name and columns of each index.
     pub(crate) indexes: &'static [(&'static str, &'static str)],
-    /// Rows are written once: a second one with the same key changes nothing.
+    /// Rows are insert-only: a second one with the same key is ignored.
     pub(crate) once: bool,
-    /// Column that says whose a row is.
+    /// The column that holds a row's tenant.
     pub(crate) home: &'static str,
-    /// What lists can be sorted by, as the API says it and as the column is called; the first is
-    /// the default.
+    /// The sort keys of lists, each as API name and column name. The first is the default.
     pub(crate) sorts: &'static [(&'static str, &'static str)],
-    /// True where rows can be filtered by their CVLAN.
+    /// True if rows can be filtered by their CVLAN.
     pub(crate) by_cvlan: bool,
-    /// The condition for a status, with `{now}` for the time it is judged at.
+    /// The SQL condition for a status. `{now}` stands for the time of evaluation.
     pub(crate) status: fn(&str) -> Option<&'static str>,
-    /// [`Table::sql`], once it was asked for.
+    /// The cache of [`Table::sql`].
     pub(crate) texts: OnceLock<Texts>,
 }
 
-/// The statements on one row.
+/// The SQL statements for writing rows.
 pub(crate) struct Texts {
-    /// Writes it: as many arguments as columns.
+    /// Takes one argument per column.
     pub(crate) upsert: String,
-    /// Takes it away: its key.
+    /// Takes the row's key.
     pub(crate) delete: String,
-    /// Takes away what is of one tenant.
+    /// Deletes all rows of one tenant.
     pub(crate) sweep: String,
 }
 
 impl Table {
-    /// The column that rows are told apart by.
+    /// The primary key column.
     pub(crate) fn key(&self) -> &'static str {
         self.columns.first().map_or("", |(name, _)| name)
     }
 
-    /// All columns, with a comma between them.
+    /// All columns, separated by commas.
     pub(crate) fn all(&self) -> String {
         self.columns.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
     }
 
-    /// Those that a list reads.
+    /// The columns that a list reads.
     pub(crate) fn listed(&self) -> String {
         let listed = self.columns.iter().map(|(name, _)| *name).filter(|name| *name != "search");
         listed.collect::<Vec<_>>().join(", ")
     }
 
-    /// The columns that are no key.
+    /// The non-key columns.
     pub(crate) fn others(&self) -> impl Iterator<Item = &'static str> {
         self.columns.iter().skip(1).map(|(name, _)| *name)
     }
 
-    /// What makes the table, without its indexes.
+    /// The `CREATE TABLE` statement, without indexes.
     pub(crate) fn create(&self, dialect: Dialect) -> String {
         let columns = self.columns.iter().enumerate().map(|(i, (name, kind))| {
             let key = if i == 0 { " PRIMARY KEY" } else { "" };
             format!("  {name} {}{key}", kind.sql(dialect))
         });
         let columns = columns.collect::<Vec<_>>().join(",\n");
-        // Keys that are no number come in no order: without a second tree.
+        // A non-integer key would need a second B-tree in addition to the rowid's.
         let end = match (dialect, self.columns.first()) {
             (Dialect::Sqlite, Some((_, Kind::Id))) => " WITHOUT ROWID",
             _ => "",
@@ -125,13 +123,13 @@ impl Table {
         format!("CREATE TABLE {} (\n{columns}\n){end}", self.name)
     }
 
-    /// What makes its indexes.
+    /// The `CREATE INDEX` statements.
     pub(crate) fn create_indexes(&self) -> impl Iterator<Item = String> {
         let name = self.name;
         self.indexes.iter().map(move |(index, on)| format!("CREATE INDEX {index} ON {name} {on}"))
     }
 
-    /// What `INSERT` does with a row that is there.
+    /// The `ON CONFLICT` clause of `INSERT`.
     pub(crate) fn conflict(&self) -> String {
         if self.once {
             return format!("ON CONFLICT ({}) DO NOTHING", self.key());
@@ -141,7 +139,7 @@ impl Table {
         format!("ON CONFLICT ({}) DO UPDATE SET {set}", self.key())
     }
 
-    /// The statements on one row, the same for all databases.
+    /// The statements for writing rows, which are the same for all databases.
     pub(crate) fn sql(&self) -> &Texts {
         self.texts.get_or_init(|| {
             let (name, key) = (self.name, self.key());
@@ -210,9 +208,9 @@ impl From<Option<Uuid>> for Cell<'_> {
 pub(crate) trait Tables {
     /// Writes a row; `row` has the table's columns.
     fn put(&mut self, table: &'static Table, row: &[Cell<'_>]) -> Result<(), Error>;
-    /// Takes away the row of this key, if it is there.
+    /// Deletes the row with this key, if it exists.
     fn take(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error>;
-    /// Takes away the rows of this tenant.
+    /// Deletes all rows of this tenant.
     fn sweep(&mut self, table: &'static Table, tenant: Uuid) -> Result<(), Error>;
 }
 
@@ -222,7 +220,7 @@ pub(crate) enum Value {
     Null,
     Int(i64),
     Text(String),
-    /// Ids too.
+    /// Also used for IDs.
     Bytes(Vec<u8>),
 }
 
@@ -231,23 +229,23 @@ pub(crate) fn no_status(_: &str) -> Option<&'static str> {
     None
 }
 
-/// What a search looks into: the texts of a row that people know it by.
+/// Builds the `search` column from the texts by which users identify a row.
 pub(crate) fn search<const N: usize>(texts: [&str; N]) -> String {
     texts.join("\n").to_lowercase()
 }
 
-/// As SQL's signed integers; beyond them is beyond any log.
+/// Converts to SQL's signed integer. It saturates at a value that no log reaches.
 pub(crate) fn int(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
 /// A list as a JSON array.
 pub(crate) fn json<T: Serialize>(list: &[T]) -> String {
-    // Strings and our own messages always serialize.
+    // Strings and CVLAN's messages always serialize.
     serde_json::to_string(list).unwrap_or_else(|_| "[]".to_owned())
 }
 
-/// Reads a row's columns one after another.
+/// Reads a row's columns in order.
 pub(crate) struct Reader<'r> {
     row: &'r mut dyn Iterator<Item = Result<Value, Error>>,
 }
@@ -257,12 +255,12 @@ impl<'r> Reader<'r> {
         Self { row }
     }
 
-    /// The next column, whatever it is.
+    /// The next column, of any type.
     pub(crate) fn value(&mut self) -> Result<Value, Error> {
         self.row.next().unwrap_or(Ok(Value::Null))
     }
 
-    /// NULL where it is of no use to the caller.
+    /// The next column as `N` bytes; `None` for NULL.
     fn bytes<const N: usize>(&mut self) -> Result<Option<[u8; N]>, Error> {
         match self.value()? {
             Value::Null => Ok(None),

@@ -38,7 +38,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// `steps` random commands, some of which are refused.
+    /// `steps` random commands, some of which are rejected.
     pub(crate) fn new(seed: u64, steps: usize) -> Self {
         let epoch = Epoch((u128::from(seed) + 1).to_be_bytes());
         let mut world = Self {
@@ -59,7 +59,7 @@ impl World {
         Checkpoint { epoch: self.epoch, seq: Seq(self.events.len() as u64) }
     }
 
-    /// Events that the audit has.
+    /// The number of events in the audit table.
     pub(crate) fn audited(&self) -> usize {
         self.events.iter().filter(|event| transitions(event).is_none()).count()
     }
@@ -138,7 +138,7 @@ impl World {
                 return;
             }
             1 => Command::Tenant(TenantCommand::Update { id: tenant, name: Some(name) }),
-            // An empty tenant does not always go at once, else nothing would ever grow.
+            // Delete an empty tenant only rarely, or nothing would ever grow.
             2 if self.below(8) > 0 => return,
             2 => Command::Tenant(TenantCommand::Delete { id: tenant }),
             3 | 4 => self.cvlan_create(tenant, name),
@@ -186,7 +186,8 @@ impl World {
         }
     }
 
-    /// A command about an API key, with dice of its own: what else happens does not depend on it.
+    /// Runs an API key command with its own random stream, so that the other commands do not depend
+    /// on it.
     fn api_key(&mut self, tenant: TenantId) {
         let dice = self.seed;
         self.seed = !dice;
@@ -208,7 +209,7 @@ impl World {
         self.seed = dice;
     }
 
-    /// A token whose CVLAN is gone: nothing keeps its tenant from being deleted.
+    /// Leaves a token whose CVLAN was deleted. It does not prevent deleting its tenant.
     pub(crate) fn token_left_behind(&mut self, tenant: TenantId) {
         let command = self.cvlan_create(tenant, "gone".to_owned());
         assert!(self.run(command));
@@ -301,7 +302,7 @@ impl World {
         })
     }
 
-    /// One is admitted and comes; else a machine connects, or the log's own.
+    /// Admits or joins a cluster member. Otherwise a machine connects, or a checkpoint opens.
     fn member(&self, tenant: TenantId, node: NodeId) -> Command {
         let (n, secret_hash) = (self.events.len(), [3; 32]);
         match self.state.members.values().find(|m| !m.is_in()).map(|m| m.id) {
@@ -361,9 +362,9 @@ impl World {
     }
 }
 
-/// What tests ask of a view, whichever database it is in.
+/// The interface through which tests read a view in any database.
 pub(crate) trait Lists {
-    /// Gives `read` the database, once.
+    /// Calls `read` once with the database.
     fn open(&self, read: &mut dyn FnMut(&dyn Ask));
     fn fold(&self, state: &State, events: &[&Event]) -> Result<Checkpoint, Error>;
 }
@@ -447,7 +448,7 @@ pub(crate) fn rows(db: &impl Ask) -> Vec<String> {
     all
 }
 
-/// The same for a file.
+/// Every row of a SQLite file.
 pub(crate) fn dump(path: &Path) -> Vec<String> {
     rows(&rusqlite::Connection::open(path).unwrap())
 }
@@ -459,7 +460,7 @@ pub(crate) fn all<T>(limit: usize, query: &Query, list: impl Fn(&Query) -> Page<
         let page = list(&query);
         assert!(page.items.len() <= limit);
         items.extend(page.items);
-        assert!(items.len() as u64 <= page.total, "a row comes twice");
+        assert!(items.len() as u64 <= page.total, "a row is listed twice");
         if page.next_cursor.is_empty() {
             assert_eq!(items.len() as u64, page.total);
             return items;
@@ -468,12 +469,12 @@ pub(crate) fn all<T>(limit: usize, query: &Query, list: impl Fn(&Query) -> Page<
     }
 }
 
-/// The views say what the state says, message by message.
+/// Asserts that the views match the state, message by message.
 pub(crate) fn agree(views: &Views, state: &State, now_ms: u64) {
     agrees(views, state, now_ms);
 }
 
-/// The same, whichever database they are in.
+/// Asserts that the views in any database match the state.
 pub(crate) fn agrees(views: &dyn Lists, state: &State, now_ms: u64) {
     let query = Query { now_ms, ..Query::default() };
     fn sorted<T: std::fmt::Debug>(items: impl IntoIterator<Item = T>) -> Vec<String> {

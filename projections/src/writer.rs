@@ -1,4 +1,4 @@
-//! The thread that keeps the views up with the log.
+//! The thread that keeps the views in sync with the log.
 //!
 //! ```text
 //! push(state, checkpoint, events) ── never blocks; at most PENDING_MAX events are kept, the log has the others
@@ -26,53 +26,52 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Events kept in memory for the next fold; further ones are read from the log.
+/// Maximum number of events buffered for the next fold. Beyond that, events are read from the log.
 pub const PENDING_MAX: usize = 65_536;
-/// Events folded in one transaction.
+/// Maximum number of events folded in one transaction.
 const FOLD_MAX: usize = 16_384;
-/// Events of one step of the audit's backfill.
+/// Events per step of the audit backfill.
 const BACKFILL: usize = 4_096;
-/// Shortest time between two folds, unless a reader wants the second.
+/// Minimum interval between folds, unless a reader is waiting.
 const COALESCE: Duration = Duration::from_millis(50);
-/// Between two attempts after a failure, and between two looks whether all is well.
+/// Retry interval after a failure, and the interval between idle checks.
 const RETRY: Duration = Duration::from_secs(1);
-/// The same for a database that is elsewhere and does not answer: half of the first, and the
-/// longest.
+/// Backoff for an unresponsive remote database: half the first delay, and the maximum delay.
 const AWAY: Duration = Duration::from_millis(125);
 const AWAY_MAX: Duration = Duration::from_secs(5);
 
-/// Why the log does not give the events asked for.
+/// Why the log cannot return the requested events.
 #[derive(Debug)]
 pub enum Past {
-    /// They are gone; this is the oldest there is.
+    /// The events were trimmed. Holds the oldest remaining one.
     Gone(Seq),
-    /// Not now.
+    /// The log is temporarily unavailable.
     Unavailable(String),
 }
 
-/// Reads events from the log: from a number on, in order, at most so many (fewer are fine; none =
-/// not there yet). Called on the writer's thread; it may block.
+/// Reads up to the given number of events from the log, in order, from a sequence number. An empty
+/// result means that they do not exist yet. Called on the writer's thread, and may block.
 pub type History = Box<dyn FnMut(Seq, usize) -> Result<Vec<Event>, Past> + Send>;
-/// Called on the writer's thread each time the views have moved.
+/// Called on the writer's thread each time the views advance.
 pub type Advanced = Box<dyn Fn(Checkpoint) + Send>;
 
 type Batch = Box<dyn Deref<Target = [Event]> + Send>;
 
-/// Keeps a view up with the log. Dropping it ends its thread: [`Views`] get what was pushed,
-/// PostgreSQL is left where it is.
+/// Keeps a view in sync with the log. Dropping it stops its thread: [`Views`] are flushed first,
+/// PostgreSQL is not.
 pub struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
-    /// Ends what waits for a database that is elsewhere.
+    /// Interrupts a wait on a remote database.
     interrupt: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
 #[derive(Default)]
 struct Shared {
     inbox: Mutex<Inbox>,
-    /// Something was pushed, is wanted, or the writer stops.
+    /// Signalled when events are pushed or wanted, or the writer stops.
     pushed: Condvar,
-    /// The views moved.
+    /// Signalled when the views advance.
     moved: Condvar,
 }
 
@@ -87,16 +86,16 @@ struct Inbox {
 }
 
 impl Writer {
-    /// Starts the thread. Push the current state once (with no events) to have the views brought up
-    /// to it.
+    /// Starts the thread. Push the current state once, without events, to bring the views up to
+    /// date.
     pub fn start(views: Arc<Views>, history: History, advanced: Advanced) -> Result<Self, Error> {
         let done = views.checkpoint()?;
         Self::spawn("views", views, done, history, advanced, None)
     }
 
-    /// The same for PostgreSQL; does not wait for it. One of the members that ask for it writes,
-    /// the others stand by. `leads` says whether this member's log is the newest there is: one of
-    /// another epoch is replaced by its leader alone.
+    /// Starts a writer for PostgreSQL without waiting for a connection. One of the configured
+    /// members writes and the others stand by. `leads` returns whether this member has the newest
+    /// log; only the leader replaces a view of a different epoch.
     pub fn postgres(
         url: PostgresUrl,
         history: History,
@@ -128,8 +127,7 @@ impl Writer {
         Ok(Self { shared, thread: Some(thread), interrupt })
     }
 
-    /// Hands over an applied entry: the state after it, its checkpoint, its events. Quick, never
-    /// blocks.
+    /// Queues an applied entry: the resulting state, its checkpoint and its events. Never blocks.
     pub fn push(
         &self,
         state: State,
@@ -145,20 +143,20 @@ impl Writer {
         });
         let old = inbox.newest.replace((Box::new(state), checkpoint));
         drop(inbox);
-        // Whoever has something to fold waits for the time to do so, not for more.
+        // If work is already queued, the thread is waiting for its timer and needs no wakeup.
         if old.is_none() {
             self.shared.pushed.notify_one();
         }
         drop((dropped, old));
     }
 
-    /// Up to where the views are.
+    /// Returns the checkpoint that the views have reached.
     pub fn checkpoint(&self) -> Checkpoint {
         self.shared.inbox().done
     }
 
-    /// A reader waits for this event: fold without waiting for more. [`Advanced`] tells when it is
-    /// in.
+    /// Requests an immediate fold, because a reader is waiting for this event. [`Advanced`] reports
+    /// when it is folded.
     pub fn want(&self, seq: Seq) {
         let mut inbox = self.shared.inbox();
         inbox.wanted = inbox.wanted.max(seq);
@@ -166,7 +164,8 @@ impl Writer {
         self.shared.pushed.notify_one();
     }
 
-    /// Waits until the views are there; false after `limit`, or where the epoch is another. Blocks.
+    /// Blocks until the views reach `checkpoint`. Returns false after `limit`, or if the epoch
+    /// differs.
     pub fn wait(&self, checkpoint: Checkpoint, limit: Duration) -> bool {
         self.want(checkpoint.seq);
         let there = |done: Checkpoint| done.epoch == checkpoint.epoch && done.seq >= checkpoint.seq;
@@ -184,7 +183,7 @@ impl Drop for Writer {
             interrupt();
         }
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported by its own hook.
+            // A panic in the thread was already reported by the panic hook.
             let _ = thread.join();
         }
     }
@@ -200,14 +199,13 @@ impl Shared {
     }
 }
 
-/// What there is to do next.
 enum Task {
     Fold { pushed: (Box<State>, Checkpoint), batches: Vec<Batch>, stop: bool },
     Idle,
     Stop,
 }
 
-/// What the thread owns.
+/// The state of the writer thread.
 struct Keeper<T> {
     target: T,
     history: History,
@@ -215,13 +213,13 @@ struct Keeper<T> {
     shared: Arc<Shared>,
     /// The last state that was pushed.
     known: Option<(Box<State>, Checkpoint)>,
-    /// The audit is complete.
+    /// The audit backfill is complete.
     audit_done: bool,
-    /// Not before: the next fold, unless wanted; after a failure, whoever wants it.
+    /// Earliest time of the next fold. A waiting reader overrides it, except after a failure.
     due: Instant,
     failed: bool,
     away: Duration,
-    /// What was said last, so that it is said once.
+    /// The last logged error code, to avoid repeating it.
     said: &'static str,
     idle_due: Instant,
 }
@@ -249,7 +247,7 @@ impl<T: Target> Keeper<T> {
     fn run(mut self) {
         loop {
             match self.next() {
-                // What is elsewhere goes on from its own checkpoint, by whoever writes it next.
+                // A remote database resumes from its own checkpoint under its next writer.
                 Task::Fold { stop: true, .. } if !self.target.is_own() => return,
                 Task::Fold { pushed, batches, stop } => {
                     self.known = Some(pushed);
@@ -314,15 +312,16 @@ impl<T: Target> Keeper<T> {
                 self.target.failed(&error);
                 if self.target.is_own() || self.said != error.code() {
                     self.said = error.code();
-                    say(&error, "the view stays behind; trying again");
+                    say(&error, "failed to update the view; retrying");
                 }
-                // The events are in the log; the state is all that must be kept.
+                // The events are in the log, so only the state must be kept.
                 self.shared.inbox().newest.get_or_insert((state, checkpoint));
             }
         }
     }
 
-    /// Until the next attempt: who stands by looks often, a database that is away is given time.
+    /// Returns the delay before the next attempt. A standby polls often; an unreachable database
+    /// gets exponential backoff.
     fn wait(&mut self, result: &Result<(), Error>) -> Duration {
         if matches!(result, Err(Error::Postgres(_))) {
             self.away = (self.away * 2).min(AWAY_MAX);
@@ -331,7 +330,7 @@ impl<T: Target> Keeper<T> {
         RETRY
     }
 
-    /// Brings the views to `to`, whose state is given, by what was pushed and what the log has.
+    /// Advances the views to `to`, whose state is given, using the pushed events and the log.
     fn bring(&mut self, state: &State, to: Checkpoint, batches: &[Batch]) -> Result<(), Error> {
         if self.target.is_damaged() {
             return self.rebuild(state, to);
@@ -350,7 +349,7 @@ impl<T: Target> Keeper<T> {
         while have.seq.0 < missing_to {
             if self.shared.inbox().stop {
                 return Err(Error::Log(
-                    "stopped on the way; the next start goes on from here".to_owned(),
+                    "interrupted by shutdown; the next start resumes from here".to_owned(),
                 ));
             }
             let from = Seq(have.seq.0 + 1);
@@ -361,7 +360,7 @@ impl<T: Target> Keeper<T> {
             };
             events.retain(|e| e.seq <= missing_to);
             if events.is_empty() {
-                return Err(Error::Log(format!("event {from} is not there yet")));
+                return Err(Error::Log(format!("event {from} is not available yet")));
             }
             have = self.target.fold(state, &events.iter().collect::<Vec<_>>())?;
         }
@@ -376,7 +375,7 @@ impl<T: Target> Keeper<T> {
         self.target.rebuild(state, to)
     }
 
-    /// Between folds: mends what a reader found damaged, and lets the audit grow backwards.
+    /// Between folds, repairs corruption that a reader detected, and backfills the audit table.
     fn idle(&mut self) {
         let more = if self.target.is_astray() {
             self.attempt(&[]);
@@ -385,14 +384,14 @@ impl<T: Target> Keeper<T> {
             !self.audit_done
                 && self.backfill().unwrap_or_else(|error| {
                     self.target.failed(&error);
-                    say(&error, "the audit is not complete; trying again");
+                    say(&error, "failed to backfill the audit table; retrying");
                     false
                 })
         };
         self.idle_due = Instant::now() + if more { Duration::ZERO } else { RETRY };
     }
 
-    /// One step of the backfill; true if there may be another one at once.
+    /// Runs one backfill step. Returns true if another step can follow immediately.
     fn backfill(&mut self) -> Result<bool, Error> {
         let end = self.target.meta()?.1.0;
         let mut from = end.saturating_sub(BACKFILL as u64).max(1);
@@ -400,19 +399,19 @@ impl<T: Target> Keeper<T> {
         while from < end {
             match (self.history)(Seq(from), BACKFILL) {
                 Ok(page) if page.is_empty() => {
-                    return Err(Error::Log(format!("event {from} is not there yet")));
+                    return Err(Error::Log(format!("event {from} is not available yet")));
                 }
                 Ok(page) => {
                     events.extend(page.into_iter().filter(|e| e.seq < end));
                     from = events.last().map_or(end, |e| e.seq + 1);
                 }
                 Err(Past::Gone(first)) if first.0 > from && events.is_empty() => from = first.0,
-                // Trimmed meanwhile.
+                // Trimmed in the meantime.
                 Err(Past::Gone(_)) => return Ok(false),
                 Err(Past::Unavailable(why)) => return Err(Error::Log(why)),
             }
         }
-        // Where the log begins late, it may reach further back another time.
+        // A log that does not start at event 1 may be backfilled further later.
         self.audit_done = end <= 1;
         if events.is_empty() {
             return Ok(false);
@@ -422,7 +421,7 @@ impl<T: Target> Keeper<T> {
     }
 }
 
-/// One that stands by is as it should be.
+/// Logs an error. Standby is a normal state, so it is logged at info level.
 fn say(error: &Error, what: &str) {
     match error {
         Error::Standby => tracing::info!(%error, code = error.code(), "standing by"),
@@ -445,7 +444,7 @@ mod tests {
             if from.0 < first {
                 return Err(Past::Gone(Seq(first)));
             }
-            // Pages are shorter than asked for, as a log's may be.
+            // Pages are shorter than requested, as a real log's may be.
             Ok(events.iter().skip(from.0 as usize - 1).take(limit.min(37)).cloned().collect())
         })
     }
@@ -463,7 +462,7 @@ mod tests {
         });
     }
 
-    /// What a view of the whole world must be.
+    /// Returns the expected view of the whole world.
     fn whole(world: &World, folder: &Path) -> Vec<String> {
         let path = folder.join("whole.db");
         let views = Views::open(&path).unwrap();
@@ -525,7 +524,7 @@ mod tests {
             writer.push(state.clone(), checkpoint, vec![event.clone()]);
         }
         assert!(writer.wait(world.checkpoint(), PATIENCE));
-        // The first fold, one for each interval, and one that the wait asks for.
+        // The first fold, one per interval, and one that the wait triggers.
         let folds = u128::from(folds.load(Ordering::Relaxed));
         let intervals = started.elapsed().as_millis().div_ceil(COALESCE.as_millis());
         assert!(folds <= intervals + 2, "{folds} folds in {intervals} intervals");
@@ -542,7 +541,7 @@ mod tests {
         views.rebuild(&state, checkpoint).unwrap();
         views.audit_backfill(&world.events[..middle]).unwrap();
         drop(views);
-        // A hole between what the view has and what is pushed, and an overlap after it.
+        // A gap between the view and the pushed events, and an overlap after it.
         let (_, writer) = open(&path, log(&world, 1));
         let (state, checkpoint) = world.at(middle + 60);
         writer.push(state, checkpoint, world.events[middle + 50..middle + 60].to_vec());
@@ -578,7 +577,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("views.db");
         let (views, writer) = open(&path, log(&world, 1));
-        // A batch of pushes larger than the bound, before the thread has taken any.
+        // More pushes than the limit, before the thread has consumed any.
         let (state, checkpoint) = world.at(1);
         writer.push(state, checkpoint, world.events[..1].to_vec());
         assert!(writer.wait(checkpoint, PATIENCE));
@@ -648,8 +647,7 @@ mod tests {
             // The writer must be idle while its two files are copied.
             complete(&views, 1);
             from = to;
-            // What the disk holds when the power goes: the file, and any first part of its
-            // write-ahead log.
+            // The disk contents after a power loss: the file and any prefix of its write-ahead log.
             std::fs::copy(&path, &crashed).unwrap();
             let wal = std::fs::read(folder.path().join("views.db-wal")).unwrap_or_default();
             let cut = dice.below(wal.len() as u64 + 1) as usize;
@@ -714,7 +712,7 @@ mod tests {
                 let _ = std::fs::remove_file(folder.path().join(tail));
             }
             let (views, writer) = open(&path, log(&world, 1));
-            // A list meets the damage where opening did not; the thread mends it in its idle time.
+            // A list detects corruption that opening missed. The thread repairs it when idle.
             writer.push(world.state.clone(), world.checkpoint(), Vec::new());
             assert!(writer.wait(world.checkpoint(), PATIENCE), "case {i}");
             until_blocking("the view is repaired", || {

@@ -1,9 +1,9 @@
-//! The words of CVLAN: every message of the log, of the doors and of the agents' sync.
+//! CVLAN's protobuf messages: those of the log, the APIs and the agent sync protocol.
 //!
-//! `cvlan/v1/*.proto` is the source; one file a noun. `build.rs` makes the Rust types ([`v1`]) and
-//! their proto3 JSON mapping (camelCase, RFC 3339 times in UTC, 64-bit numbers as strings; unknown
-//! fields are refused, but for answers). TypeScript types for the UI come from the same files (`make gen`). Start
-//! reading at `log.proto`.
+//! The source is `cvlan/v1/*.proto`, with one file per noun. `build.rs` generates the Rust types
+//! ([`v1`]) and their proto3 JSON mapping: camelCase, RFC 3339 times in UTC, and 64-bit numbers as
+//! strings. Unknown fields are rejected, except in responses. TypeScript types for the web UI come
+//! from the same files (`make gen`). Start reading at `log.proto`.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

@@ -1,5 +1,5 @@
-//! `google.protobuf.ListValue` where every value is a string: a JSON array that may be absent, which
-//! a repeated field cannot be.
+//! A `google.protobuf.ListValue` of strings. Unlike a repeated field, this JSON array can be
+//! absent.
 
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};

@@ -1,12 +1,12 @@
-//! `google.protobuf.Timestamp` with the JSON form that proto3 gives it: RFC 3339 in UTC, `Z` at the
-//! end, 0, 3, 6 or 9 digits of a second. Read with any offset.
+//! `google.protobuf.Timestamp` with its proto3 JSON form: RFC 3339 in UTC, ending in `Z`, with 0,
+//! 3, 6 or 9 fractional digits. Parsing accepts any offset.
 
 use jiff::fmt::temporal::DateTimePrinter;
 use serde::de::{Deserialize, Deserializer, Unexpected, Visitor};
 use serde::ser::{Error as _, Serialize, Serializer};
 use std::fmt;
 
-/// A moment: what is in the log, on the wire and in JSON.
+/// A point in time, as stored in the log, on the wire and in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub struct Timestamp {
     /// Seconds since 1970-01-01T00:00:00Z.
@@ -47,14 +47,14 @@ impl<'de> Deserialize<'de> for Timestamp {
             type Value = Timestamp;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a time as 2026-01-31T09:15:00Z")
+                f.write_str("a timestamp such as 2026-01-31T09:15:00Z")
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Timestamp, E> {
                 let moment: jiff::Timestamp =
                     text.parse().map_err(|_| E::invalid_value(Unexpected::Str(text), &self))?;
-                // Before 1970, jiff's fraction is negative; ours counts upwards from the second
-                // before.
+                // Before 1970, jiff's fraction is negative. Protobuf's counts upwards from the
+                // previous second.
                 let (seconds, nanos) = (moment.as_second(), moment.subsec_nanosecond());
                 let before = i64::from(nanos < 0);
                 Ok(Timestamp {

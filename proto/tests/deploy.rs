@@ -1,5 +1,5 @@
-//! Files of `deploy/` name only metrics and settings that the programs have: one that is renamed fails here.
-//! `deploy/monitoring/test.sh` tries the alerts themselves.
+//! Checks that the files in `deploy/` name only metrics and settings that exist, so that a rename
+//! fails here. `deploy/monitoring/test.sh` tests the alerts themselves.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ fn read(name: &str) -> String {
     std::fs::read_to_string(at(name)).unwrap()
 }
 
-/// Every word of a text that begins with `prefix` and stands behind `before`; `None` = at the start of a word.
+/// Every word that starts with `prefix` and follows `before`; `None` means at a word boundary.
 fn words<'a>(text: &'a str, prefix: &str, before: Option<char>) -> BTreeSet<&'a str> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words = text.match_indices(prefix).filter(|(at, _)| {
@@ -25,7 +25,7 @@ fn words<'a>(text: &'a str, prefix: &str, before: Option<char>) -> BTreeSet<&'a 
     words.map(|(at, _)| text[at..].split(|c| !is_word(c)).next().unwrap()).collect()
 }
 
-/// Every such word that a source in these folders has as a text.
+/// Every such word in a string literal in the sources of these directories.
 fn named_in_sources(prefix: &str, folders: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for folder in folders {
@@ -75,7 +75,7 @@ fn every_setting_that_a_container_has_exists() {
     let sources =
         ["nodes/api/src", "nodes/api/src/process", "nodes/client/src/bin", "nodes/vrouter/src"];
     let known = named_in_sources("CVLAN_", &sources);
-    // Of the compose file itself.
+    // These belong to the compose file itself.
     let own = ["CVLAN_IMAGE", "CVLAN_HOST", "CVLAN_M1_TOKEN", "CVLAN_M2_TOKEN", "CVLAN_M3_TOKEN"];
     for file in ["Containerfile", "compose.yaml", "sidecar.yaml", "helm/templates/statefulset.yaml"]
     {

@@ -1,5 +1,5 @@
-//! The bytes and the JSON of every event kind, as they were when it was first written. A line here
-//! changes only together with a line in CHANGELOG.md; a new kind gets a new line.
+//! Golden bytes and JSON of every event kind, as first written. A change to a line needs an entry
+//! in CHANGELOG.md; a new kind gets a new line.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use cvlan_proto::v1::{Event, LogStats};
@@ -60,9 +60,9 @@ fn unknown_json_fields_are_refused() {
     assert!(serde_json::from_value::<Event>(json).is_err());
 }
 
-/// Earlier versions refuse JSON with a field that they do not know: exports of the log, polls of machines. So a later
-/// field of these messages is absent until it is used. `first_fields.txt` has the messages that earlier versions read,
-/// each with the fields of the first version that had it.
+/// Earlier versions reject JSON with unknown fields, in log exports and in polls. A field added
+/// later must therefore be absent until it is used. `first_fields.txt` lists the messages that
+/// earlier versions read, each with the fields of its first version.
 #[test]
 fn a_later_field_is_absent_until_it_is_used() {
     let first: BTreeMap<&str, BTreeSet<&str>> = include_str!("../golden/first_fields.txt")

@@ -1,5 +1,4 @@
-//! The commands of "A first network" are what the demo runs: a line there that the demo does not have is a line that nobody
-//! has tried.
+//! Checks that the demo runs every command of "A first network", so that none of them is untested.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::path::Path;
@@ -8,13 +7,13 @@ fn read(name: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).unwrap()
 }
 
-/// The commands of a section, which stand behind a prompt.
+/// The commands of a section: the lines that follow a prompt.
 fn lines(page: &str, section: &str) -> Vec<String> {
     let body = page.split(section).nth(1).unwrap().split("\n## ").next().unwrap();
     body.lines().filter_map(|line| line.strip_prefix("$ ")).map(str::to_owned).collect()
 }
 
-/// The demo's commands, one a line, as a person types them.
+/// The demo's commands, one per line, as a user types them.
 fn demo() -> Vec<Vec<String>> {
     let text = [read("deploy/demo.sh"), read("deploy/members.sh")].concat();
     let text = text.replace("\\\n", " ").replace('"', "");
@@ -29,7 +28,7 @@ fn demo() -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Every word of `command`, in its order.
+/// Returns true if `line` has every word of `command`, in order.
 fn runs(line: &[String], command: &str) -> bool {
     let mut words = line.iter();
     command.split_whitespace().all(|wanted| words.any(|word| word == wanted))

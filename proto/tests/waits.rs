@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Code that depends on how fast the machine is.
 const REAL_TIME: [&str; 4] = ["sleep(", "sleep_until(", "elapsed() <", "waitForTimeout("];
-/// Begins a comment that says why a pause of any length cannot fail the test.
+/// Starts a comment that explains why a pause of any length cannot fail the test.
 const REASON: &str = "// Real time: ";
 /// A test with this word in its attribute runs on tokio's simulated clock. Other functions count as
 /// simulated if their file has the word.

@@ -1,6 +1,6 @@
-//! Checkpoints: the leader opens one, digests its state there, and attests it in the log; every
-//! replica compares its own. Done from time to time where something else changed since, and on
-//! demand.
+//! Checkpoints: the leader opens one, digests its state at that event, and attests the digest in
+//! the log; every replica compares its own. This runs on demand, and periodically if the state has
+//! changed.
 
 use crate::digests::Found;
 use crate::error::WriteError;
@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use std::sync::Weak;
 use std::time::Duration;
 
-/// A checkpoint in the log with what this member found there.
+/// A checkpoint in the log, with the root and digest that this member computed for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attested {
     /// The `CheckpointOpened` event.
@@ -30,14 +30,14 @@ pub struct Attested {
     pub digest: [u8; 32],
 }
 
-/// A digest of the state is waited for this long.
+/// Timeout for computing the digest of the state.
 const DIGEST_LIMIT: Duration = Duration::from_secs(60);
 
-/// The leader's answer is waited for this long.
+/// Timeout for the leader's response.
 const ASK_LIMIT: Duration = Duration::from_secs(70);
 
-/// Opens a checkpoint and attests it, or has the leader do so: what another member found is not for
-/// it to attest.
+/// Opens and attests a checkpoint, or forwards the request to the leader: a leader attests only the
+/// digest that it computed itself.
 pub(crate) async fn checkpoint<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<Attested, WriteError<M::Rejection>> {
@@ -87,7 +87,7 @@ async fn ask<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// As the leader.
+/// Opens and attests a checkpoint on the leader.
 pub(crate) async fn lead<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<Attested, WriteError<M::Rejection>> {
@@ -95,7 +95,7 @@ pub(crate) async fn lead<M: Machine, RT: AsyncRuntime>(
     attest(member, opened.checkpoint).await
 }
 
-/// Attests a checkpoint that was opened a moment ago, as the leader.
+/// Attests a checkpoint that was just opened. Runs on the leader.
 pub(crate) async fn attest<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     opened: Checkpoint,
@@ -112,20 +112,21 @@ pub(crate) async fn attest<M: Machine, RT: AsyncRuntime>(
     Ok(Attested { checkpoint: opened, root, digest })
 }
 
-/// Puts a fact of the log's own into it, as the leader.
+/// Appends a system fact to the log. Runs on the leader.
 pub(crate) async fn decide<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     fact: SystemFact,
     what: &str,
 ) -> Result<Answer<M>, WriteError<M::Rejection>> {
     match member.decide(Box::new(M::system(fact, id(member, what))), None).await {
-        // It led a moment ago: who leads now takes no facts from others.
+        // This member has just lost leadership, and the new leader accepts no system facts from
+        // others.
         Err(WriteError::NotAllowed { .. }) => Err(WriteError::NoLeader),
         decided => decided,
     }
 }
 
-/// Opens checkpoints periodically while this member leads.
+/// Opens checkpoints periodically while this member is the leader.
 pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(
     member: Weak<RunningMember<M, RT>>,
     every: Duration,
@@ -137,19 +138,19 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(
             return;
         }
         let Some(member) = member.upgrade() else { return };
-        // After the newest one there is at least the event that attests it.
+        // The newest checkpoint is always followed by the event that attests it.
         let quiet = member.shared.digests.newest().map_or(0, |newest| newest.0 + 1);
         let due = member.shared.head().seq.0 > quiet;
         if due
             && member.shared.pipeline.writable()
             && let Err(error) = lead(&member).await
         {
-            tracing::warn!(code = error.code(), "no checkpoint; trying again later");
+            tracing::warn!(code = error.code(), "checkpoint failed; retrying later");
         }
     }
 }
 
-/// Id of a command of ours: unlike any other, and the same in a simulation that is run again.
+/// The ID of an internal command: unique, but deterministic in a simulation.
 fn id<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, what: &str) -> [u8; 16] {
     let (head, shared) = (member.shared.head(), &member.shared);
     let hash = Sha256::new()

@@ -1,5 +1,5 @@
-//! History that a snapshot took the place of comes back from the other members, piece by piece,
-//! backwards.
+//! Backfills the history that a snapshot replaced from the other cluster members, in chunks, from
+//! newest to oldest.
 //!
 //! ```text
 //! oldest here: entry i, event s, root before it ──► who has what comes before i? ──► from entry j; `size` events before it, their roots
@@ -7,10 +7,9 @@
 //!      │                                              entries j … i-1, each continues the one before; they come to that root
 //!      └──────────── the oldest here, now j ◄── kept, durably ◄────────────────────────────┘ or nothing of it is taken
 //! ```
-//! The root commits to every event before it (RFC 9162 §2.1), so who gives the piece need not be
-//! believed: neither its events nor the roots of those still older. What no root covers, which
-//! member led when and who the members were, is taken from a member as Raft takes it. A piece costs
-//! a member that gives it some reading, and rests follow.
+//! The root commits to all earlier events (RFC 9162 §2.1), so the sender need not be trusted for
+//! its events or for the roots of older ones. Terms and membership are not covered by a root, and
+//! are trusted as in Raft. Each chunk costs the sender disk reads, so requests are paced.
 
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::HistoryError;
@@ -36,20 +35,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// An answer is waited for this long: a tree may have to be made first, of all of history.
+/// Timeout for a response. The sender may first have to build the Merkle tree of the whole history.
 const ASK_LIMIT: Duration = Duration::from_secs(60);
 
-/// How much longer nothing is asked than a piece took, and at most.
+/// The pause after a chunk, as a multiple of the time that it took, and its upper limit.
 const REST: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// Rounds in which no state is asked for, after one that was no good.
+/// Number of rounds without a base snapshot request after an invalid one.
 const BASE_REST: u32 = 60;
 
-/// A piece is at most so many times as long as was asked for.
+/// Maximum size of a chunk, as a multiple of the requested size.
 const PIECE_MAX: u64 = 4;
 
-/// Where the history here begins.
+/// The start of the local history.
 #[derive(Clone, Copy, Debug)]
 struct Edge {
     /// Its first entry.
@@ -60,10 +59,10 @@ struct Edge {
     root: Hash,
 }
 
-/// Why a piece was not taken.
+/// Why a chunk was rejected.
 type Why = String;
 
-/// Asks for what is missing, for as long as the member is there.
+/// Fetches missing history until the member stops.
 pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>) {
     let every = Duration::from_millis(shares.shared.limits.backfill_ms);
     let mut halt = shares.shared.halt();
@@ -72,7 +71,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
         let round = async {
             Cfg::<RT>::sleep(every).await;
             fill(&shares).await?;
-            // A state is long: what was no good is not fetched again at once.
+            // A snapshot is large, so an invalid one is not fetched again immediately.
             if rest > 0 {
                 rest -= 1;
                 return Ok(());
@@ -84,7 +83,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
             Select2::Second(Ok(())) => said.clear(),
             Select2::Second(Err(why)) => {
                 if said != why {
-                    tracing::warn!(why, "history before this member's was not taken; trying again");
+                    tracing::warn!(why, "cannot backfill older history; retrying");
                 }
                 said = why;
             }
@@ -92,7 +91,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
     }
 }
 
-/// Takes whatever the others have; an error where one of them gives what it should not.
+/// Fetches all older history that the other members have. Fails if one of them sends invalid data.
 async fn fill<M: Machine, RT: AsyncRuntime>(shares: &TaskContext<M, RT>) -> Result<(), Why> {
     let TaskContext { shared, peers, .. } = shares;
     if enough(shared) || shared.head().seq.0 == 0 || shared.removed() || shared.wal.full() {
@@ -127,7 +126,7 @@ async fn fill<M: Machine, RT: AsyncRuntime>(shares: &TaskContext<M, RT>) -> Resu
                 }
             }
             if enough(shared) {
-                tracing::info!(from = edge.seq.0, "history is as whole as it has to be");
+                tracing::info!(from = edge.seq.0, "history backfill complete");
                 return Ok(());
             }
             let took = Duration::from_micros(clock.monotonic_us().saturating_sub(began));
@@ -138,23 +137,23 @@ async fn fill<M: Machine, RT: AsyncRuntime>(shares: &TaskContext<M, RT>) -> Resu
     wrong.map_or(Ok(()), Err)
 }
 
-/// True if all history is here, or all that has to be kept.
+/// Returns true if all history is present, or all that must be retained.
 fn enough<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> bool {
     let kept = M::history_from(&shared.head().machine).min(Seq(shared.history_held.load(Relaxed)));
     shared.wal.oldest() == 0 || (kept > Seq(1) && shared.history_from() <= kept)
 }
 
-/// The answer of one member.
+/// The result of a request to one member.
 enum Given {
-    /// A piece, which was taken: history begins there now.
+    /// A chunk was accepted, and history now starts at this point.
     Piece(Edge),
-    /// It has nothing older.
+    /// The member has nothing older.
     Nothing,
-    /// It cannot be asked now, or things have changed here.
+    /// The member is unavailable, or the local log has changed.
     NotNow,
 }
 
-/// The place where history begins here; `None` while it changes.
+/// The start of the local history; `None` while it is changing.
 async fn edge<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Result<Option<Edge>, HistoryError> {
@@ -167,7 +166,7 @@ async fn edge<M: Machine, RT: AsyncRuntime>(
     })
 }
 
-/// Fetches one piece from one member.
+/// Fetches one chunk from one member.
 async fn piece<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
@@ -195,9 +194,9 @@ async fn piece<M: Machine, RT: AsyncRuntime>(
     let wal = shared.wal.clone();
     let job = move |files: &dyn Files| {
         let taken = wal.prepend(files, &entries)?;
-        // It is here now, whatever becomes of that: proofs go on from later roots.
+        // The entries are stored even if this write fails: proofs then start from later roots.
         if taken && let Err(error) = tree::base_write(files, &base) {
-            tracing::warn!(%error, "the roots that proofs begin with were not written");
+            tracing::warn!(%error, "cannot write the base roots for Merkle proofs");
         }
         Ok(taken)
     };
@@ -209,11 +208,11 @@ async fn piece<M: Machine, RT: AsyncRuntime>(
     Ok(Given::Piece(began))
 }
 
-/// A piece that is being received.
+/// A chunk that is being received.
 struct Piece {
     edge: Edge,
     began: Edge,
-    /// The tree that it begins with.
+    /// The Merkle tree before its first entry.
     base: CompactRange,
     range: CompactRange,
     entries: Vec<Entry>,
@@ -222,7 +221,7 @@ struct Piece {
 }
 
 impl Piece {
-    /// It is to begin with entry `from`, before which are `before` events.
+    /// Starts a chunk at entry `from`, which follows `before` events.
     fn begin(
         edge: Edge,
         (from, before, roots): (u64, u64, Vec<Hash>),
@@ -230,24 +229,24 @@ impl Piece {
     ) -> Result<Self, Why> {
         let range =
             CompactRange::new(before, roots).filter(|_| from < edge.index && before < edge.seq.0);
-        let range = range.ok_or("it says what cannot be")?;
+        let range = range.ok_or("it announced an invalid range")?;
         let began = Edge { index: from, seq: Seq(before + 1), root: range.root() };
         let room = bytes.saturating_mul(PIECE_MAX).max(codec::FRAME_MAX as u64);
         Ok(Self { edge, began, base: range.clone(), range, entries: Vec::new(), due: from, room })
     }
 
-    /// The next entries.
+    /// Adds the next page of entries.
     fn take(&mut self, body: Bytes) -> Result<(), Why> {
         self.room =
-            self.room.checked_sub(body.len() as u64).ok_or("it gives more than was asked for")?;
+            self.room.checked_sub(body.len() as u64).ok_or("it sent more data than requested")?;
         let page = codec::get_entries(body).map_err(|error| error.to_string())?;
         if page.is_empty() {
-            return Err(format!("it gives no entry {}", self.due));
+            return Err(format!("it did not send entry {}", self.due));
         }
         for entry in page {
             if entry.log_id.index != self.due || self.due >= self.edge.index {
                 return Err(format!(
-                    "it gives entry {} where entry {} is due",
+                    "it sent entry {} instead of entry {}",
                     entry.log_id.index, self.due
                 ));
             }
@@ -258,31 +257,32 @@ impl Piece {
         Ok(())
     }
 
-    /// Adds an entry's events, which have to come next.
+    /// Adds an entry's events, which must continue the tree.
     fn grow(&mut self, entry: &Entry) -> Result<(), Why> {
         let EntryPayload::Normal(frame) = &entry.payload else { return Ok(()) };
         let read =
             entry_decode(&frame.0).map_err(|error| format!("entry {}: {error}", entry.log_id))?;
         if read.first_seq != self.range.size() + 1 || read.prev_root != self.range.root() {
-            return Err(format!("entry {} does not continue the ones before", entry.log_id));
+            return Err(format!("entry {} does not continue the previous entries", entry.log_id));
         }
         read.events.iter().for_each(|event| self.range.push_hash(leaf_hash(event)));
         Ok(())
     }
 
-    /// Where it begins, the tree there, and the entries, where they are what came before the edge.
+    /// Verifies that the entries lead to the root at the start of the local history. Returns their
+    /// start, the tree at that point, and the entries.
     fn fits(self) -> Result<(Edge, CompactRange, Vec<Entry>), Why> {
         match (self.range.size() + 1, self.range.root()) == (self.edge.seq.0, self.edge.root) {
             true => Ok((self.began, self.base, self.entries)),
             false => Err(format!(
-                "what it gives does not come to the root before event {}",
+                "its entries do not hash to the root before event {}",
                 self.edge.seq
             )),
         }
     }
 }
 
-/// Answers a [`Request::Before`].
+/// Handles a [`Request::Before`].
 pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     end: u64,
@@ -291,13 +291,13 @@ pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
     let answer = async {
         let applied = index(&lock(&shared.place).last).map_or(0, |last| last + 1);
         if end > applied {
-            return Ok(Response::Unable("it is not applied here yet".into()));
+            return Ok(Response::Unable("the entry has not been applied on this member yet".into()));
         }
         let Some(mut from) = shared.wal.before(end, bytes) else { return Ok(Response::Nothing) };
         let first = first_event(shared, from).await?;
         let first = first.map_or_else(|| Seq(shared.head().seq.0 + 1), |(first, _)| first);
         if first < shared.history_from() {
-            return Ok(Response::Unable("history changes here".into()));
+            return Ok(Response::Unable("this member's history is being changed".into()));
         }
         // Entries before the first event belong to it.
         if first <= Seq(1) {
@@ -317,8 +317,8 @@ pub(crate) async fn before<M: Machine, RT: AsyncRuntime>(
     answer.await.unwrap_or_else(|error| Response::Unable(error.to_string()))
 }
 
-/// Answers a [`Request::Past`]: at least one entry, and at most [`crate::reading::PAGE_BYTES`] or
-/// one entry more.
+/// Handles a [`Request::Past`]. Returns at least one entry, and exceeds
+/// [`crate::reading::PAGE_BYTES`] by at most one entry.
 pub(crate) async fn past<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
@@ -438,6 +438,6 @@ mod tests {
             piece = Piece::begin(edge, begin(), 1).unwrap();
         }
         let large = vec![0; codec::FRAME_MAX + 1];
-        assert_eq!(piece.take(large.into()).unwrap_err(), "it gives more than was asked for");
+        assert_eq!(piece.take(large.into()).unwrap_err(), "it sent more data than requested");
     }
 }

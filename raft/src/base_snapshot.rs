@@ -1,14 +1,14 @@
-//! The state before the first event that is kept, if history does not begin with event 1: the
-//! oldest snapshot.
+//! The base snapshot: the state before the first retained event, if history does not start at event 1.
+//! It is the oldest snapshot.
 //!
 //! ```text
 //! gone │ base: the state after event n │ entries from event n+1 on, all of them                 snapshots/ │ log/, past/
 //! trim:  base ─► entries that are to go, folded ─► the next base, written ─► they go, and the old base with them
 //! ```
-//! A member that came later has the state that it was brought forward with; once it has older
-//! history (see `backfill`), it fetches the state before that too. A replay, a backup and a check
-//! of the log begin with it. Its root is the one that the next entry continues, and the next
-//! checkpoint that the log attests says whether its state is what the log came to.
+//! A member that joined later has the snapshot that it caught up from. Once it has older history
+//! (see `backfill`), it also fetches the state before that. Replay, backup and log verification
+//! start from it. The next entry must continue its root, and the next attested checkpoint verifies
+//! its state.
 
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::{HistoryError, OpenError};
@@ -36,23 +36,23 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A state, as a backup has it.
+/// A base snapshot, in the form that a backup stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base {
     /// The last event in it.
     pub seq: Seq,
-    /// The tree of the events up to there.
+    /// The Merkle tree of the events up to that one.
     pub tree: CompactRange,
-    /// SHA-256 of the canonical state, as checkpoints have it.
+    /// SHA-256 of the canonical state, as in checkpoints.
     pub digest: Hash,
-    /// Bytes of the state.
+    /// Uncompressed size of the state, in bytes.
     pub length: u64,
     /// The state, compressed (zstd).
     pub packed: Bytes,
 }
 
 impl Base {
-    /// The head that it is, where it is what it says.
+    /// Unpacks the state, and verifies it against the metadata.
     pub(crate) fn head<M: Machine>(&self) -> Result<Head<M::State>, OpenError> {
         let wrong = |why: String| {
             OpenError::Incomplete(format!("the state after event {}: {why}", self.seq))
@@ -63,7 +63,7 @@ impl Base {
         let head = snapshot::unpack::<M>(&self.packed, self.length, &self.digest).map_err(wrong)?;
         match head.seq == self.seq && head.tree == self.tree && head.seq.0 > 0 {
             true => Ok(head),
-            false => Err(wrong("it is of another history".into())),
+            false => Err(wrong("it belongs to a different history".into())),
         }
     }
 }
@@ -75,8 +75,8 @@ impl<S> From<Read<S>> for Base {
     }
 }
 
-/// The state that history begins with if its first entry is `oldest`; `None` if that is the first
-/// entry of all.
+/// The base snapshot for a history whose first entry is `oldest`; `None` if that is the very first
+/// entry.
 pub(crate) async fn find<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
@@ -90,12 +90,12 @@ pub(crate) async fn find<M: Machine, RT: AsyncRuntime>(
     .await;
     let found = found.map_err(|_| HistoryError::Stopped)?;
     let found = found.map_err(|error| HistoryError::Damaged(format!("snapshots/: {error}")))?;
-    // There is always a snapshot of what was purged, but a disk may have damaged it.
+    // Purged entries always have a snapshot, but it may be corrupt on disk.
     found.map(Some).ok_or_else(|| HistoryError::Gone { first: shared.history_from() })
 }
 
-/// Makes the state that history will begin with once its first entry is `oldest`; `None` if the
-/// current one will do. Folds everything that goes in one run, with a second state in memory. The
+/// Builds the base snapshot for a history that will start at entry `oldest`; `None` if the current
+/// one suffices. Replays all entries to be purged in one run, with a second state in memory. The
 /// first run over a long log takes minutes, and starts again after a restart.
 pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
@@ -121,7 +121,7 @@ pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
         let began = shared.clock.monotonic_us();
         let entries = page(shared, from, oldest).await?;
         let Some(last) = entries.last() else {
-            return Err(HistoryError::Damaged(format!("entry {from} is not here")));
+            return Err(HistoryError::Damaged(format!("entry {from} is missing")));
         };
         from = last.log_id.index + 1;
         let job = move |_: &dyn Files| {
@@ -132,7 +132,7 @@ pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
             .await
             .map_err(|_| HistoryError::Stopped)?;
         replay = folded.map_err(|fault| HistoryError::Damaged(fault.to_string()))?;
-        // Rests as long as it worked, so that writers hardly notice.
+        // Sleep as long as the work took, so that writers are barely affected.
         let took = shared.clock.monotonic_us().saturating_sub(began);
         Cfg::<RT>::sleep(Duration::from_micros(took)).await;
     }
@@ -141,9 +141,8 @@ pub(crate) async fn moved<M: Machine, RT: AsyncRuntime>(
     Ok(Some(Snapshot { meta, skipped: replay.place.skipped, head: replay.head }))
 }
 
-/// Fetches an older state than the one here, if this member has the history that follows it. The
-/// state itself is taken on the other member's word until the next `log verify`; only its root is
-/// checked here.
+/// Fetches an older base snapshot if this member has the history that follows it. Only its root is
+/// checked here; the state is trusted until the next `log verify`.
 pub(crate) async fn fetch<M: Machine, RT: AsyncRuntime>(
     shares: &TaskContext<M, RT>,
 ) -> Result<(), String> {
@@ -172,13 +171,13 @@ pub(crate) async fn fetch<M: Machine, RT: AsyncRuntime>(
         match from_one(shared, &link, oldest..end).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(why) => wrong = Some(format!("the state that member {id} has: {why}")),
+            Err(why) => wrong = Some(format!("the base snapshot of member {id}: {why}")),
         }
     }
     wrong.map_or(Ok(()), Err)
 }
 
-/// Versions that know this level know these requests.
+/// The feature level that introduced these requests.
 const LEVEL: u32 = 2;
 
 fn next(about: &SnapshotHead) -> u64 {
@@ -193,8 +192,8 @@ async fn about<M: Machine, RT: AsyncRuntime>(
         .await?
 }
 
-/// Takes what one member has, which is to be followed by one of `entries`; false where it has none,
-/// or not now.
+/// Fetches one member's base snapshot, which must be followed by one of `entries`. Returns false if
+/// it has none, or is unavailable.
 async fn from_one<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     link: &Arc<Link<RT>>,
@@ -206,7 +205,7 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
     let Ok((Response::Base { about, packed: due }, _)) = asked else { return Ok(false) };
     let (seq, after) = (about.seq, next(&about));
     if !entries.contains(&after) || due > PARCEL_MAX || about.length > SAVED_MAX {
-        return Err("it is none that was asked for".into());
+        return Err("it does not match the request".into());
     }
     let mut packed = Vec::new();
     while (packed.len() as u64) < due {
@@ -214,7 +213,7 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
             link.call(Request::State { seq, offset: packed.len() as u64 }, &[], CHUNK_LIMIT).await;
         let Ok((Response::State, piece)) = asked else { return Ok(false) };
         if piece.is_empty() || (packed.len() + piece.len()) as u64 > due {
-            return Err("its bytes are none that were announced".into());
+            return Err("its size differs from the announced size".into());
         }
         packed.extend_from_slice(&piece);
     }
@@ -225,16 +224,16 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
     let base = unpacked.map_err(|error| error.to_string())??;
     let level = base.head.feature_level;
     if level > shared.limits.known_level::<M>() {
-        return Err(format!("it is of feature level {level}"));
+        return Err(format!("it requires feature level {level}"));
     }
     let _alone = shared.history_lock.lock().await;
-    // The entries after it must be the same here and there.
+    // The entries after it must be the same on both members.
     if !continued(shared, after, &base.head).await? {
-        return Err("what follows here continues another one".into());
+        return Err("the local log does not continue it".into());
     }
     let wal = shared.wal.clone();
     let job = move |files: &dyn Files| {
-        // Nothing of what follows it has gone meanwhile.
+        // Write it only if the entries that follow it were not purged in the meantime.
         if wal.oldest() <= after {
             snapshot::write::<M>(files, &base).map(|()| true)
         } else {
@@ -244,12 +243,12 @@ async fn from_one<M: Machine, RT: AsyncRuntime>(
     let written = on_disk::<RT, _>(&shared.disk, Lane::Work, job).await.and_then(|written| written);
     let written = written.map_err(|error| error.to_string())?;
     if written {
-        tracing::info!(seq, "the state that history begins with is here");
+        tracing::info!(seq, "fetched the base snapshot of the retained history");
     }
     Ok(written)
 }
 
-/// The first event at or after an entry continues this head.
+/// Returns true if the first event at or after entry `from` continues this head.
 async fn continued<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut from: u64,
@@ -269,7 +268,7 @@ async fn continued<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Answers a [`Request::Base`].
+/// Handles a [`Request::Base`].
 pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     oldest: u64,
@@ -284,7 +283,7 @@ pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Answers a [`Request::State`].
+/// Handles a [`Request::State`].
 pub(crate) async fn piece<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     seq: u64,

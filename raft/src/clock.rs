@@ -1,18 +1,20 @@
-//! Time, as a seam: the wall clock, a monotonic clock, and the cluster's own time made of both.
+//! The clock abstraction: the wall clock, a monotonic clock, and the cluster time that is derived
+//! from both.
 //!
 //! ```text
 //! own(t + dt) = own(t) + dt, moved towards the wall clock by at most dt / 10
 //! ```
-//! So own time never goes backwards, and a wall clock that jumps during a term drags it along at
-//! most 10 % faster or slower than real time. It is anchored when a leader decides its first command
-//! of a term: to the wall clock, or to the other voters' where most of them agree on another time.
+//! Cluster time never goes backwards. If the wall clock jumps during a term, cluster time slews
+//! towards it at most 10% faster or slower than real time. It is anchored at a leader's first
+//! command of a term: to the wall clock, or to the other voters' clocks if a majority agrees on
+//! another time.
 
 use cvlan_core::machine::CLOCK_FAR_MS;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Where time comes from.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
     /// Wall clock, milliseconds since 1970 (UTC); may jump.
     fn wall_ms(&self) -> u64;
@@ -41,13 +43,13 @@ impl Clock for SystemClock {
     }
 }
 
-/// This machine's clocks. Where most voters agree on a time that is far from this machine's, the
-/// wall clock is theirs: one event with the time of a clock that is ahead would move the log's time
-/// for good.
+/// This machine's clocks, with the wall clock corrected if a majority of voters agrees on a very
+/// different time. One event stamped by a clock that is ahead would advance the log's time
+/// permanently.
 pub(crate) struct VotersClock {
     own: Arc<dyn Clock>,
     offset_ms: AtomicI64,
-    /// The clocks of most voters are known.
+    /// The clocks of a majority of voters are known.
     compared: AtomicBool,
 }
 
@@ -66,8 +68,8 @@ impl VotersClock {
         Self { own, offset_ms: AtomicI64::new(0), compared: AtomicBool::new(false) }
     }
 
-    /// What this machine's clock lacks by the word of most voters; 0 where it is right, or where
-    /// they do not agree.
+    /// The correction to this machine's clock according to a majority of voters; 0 if it is right,
+    /// or if they disagree.
     pub(crate) fn offset_ms(&self) -> i64 {
         self.offset_ms.load(Relaxed)
     }
@@ -76,8 +78,9 @@ impl VotersClock {
         self.compared.load(Relaxed)
     }
 
-    /// Takes what is known of the other voters' clocks, each less this machine's; `voters` vote,
-    /// `votes` says whether this member is one of them. Of a minority it learns nothing.
+    /// Updates the offset from `skews`, the other voters' clocks minus this machine's. `voters` is
+    /// the number of voters, and `votes` is true if this member is one. Samples from a minority are
+    /// ignored.
     pub(crate) fn compare(&self, skews: Vec<i64>, voters: usize, votes: bool) {
         if (skews.len() + usize::from(votes)) * 2 <= voters {
             return;
@@ -87,18 +90,18 @@ impl VotersClock {
         self.compared.store(true, Relaxed);
         match (before, offset_ms) {
             (0, 0) => {}
-            (_, 0) => tracing::info!("this machine's clock agrees with most voters again"),
+            (_, 0) => tracing::info!("this machine's clock agrees with the majority of voters again"),
             (0, offset_ms) => tracing::error!(
                 offset_s = offset_ms / 1000,
-                "this machine's clock is far from those of most voters: set it. Until then it does not lead, and uses their \
-                 time"
+                "this machine's clock differs greatly from the majority of voters; correct it. \
+                 Until then this member uses their time and will not be the leader"
             ),
             (..) => {}
         }
     }
 }
 
-/// The median of the clocks that are far from this one, if most voters have it.
+/// The median of the large skews, if a majority of voters agrees with it; otherwise 0.
 fn agreed_offset_ms(mut skews: Vec<i64>, voters: usize) -> i64 {
     skews.retain(|skew| skew.unsigned_abs() > CLOCK_FAR_MS);
     skews.sort_unstable();
@@ -107,13 +110,13 @@ fn agreed_offset_ms(mut skews: Vec<i64>, voters: usize) -> i64 {
     if agree * 2 > voters { median } else { 0 }
 }
 
-/// How long ago `us` was, own monotonic time; `None` for 0, which is never.
+/// Milliseconds since the monotonic timestamp `us`; `None` for 0, which means never.
 pub(crate) fn ago_ms(us: &AtomicU64, clock: &dyn Clock) -> Option<u64> {
     let us = Some(us.load(Relaxed)).filter(|us| *us > 0)?;
     Some(clock.monotonic_us().saturating_sub(us) / 1000)
 }
 
-/// A leader's own time during one term.
+/// The cluster time that a leader keeps during one term.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnTime {
     own_us: u64,
@@ -121,14 +124,13 @@ pub(crate) struct OwnTime {
 }
 
 impl OwnTime {
-    /// Anchored to the wall clock now. Log time never goes back: after a leader whose clock was
-    /// hours ahead, events keep that time until real time has caught up, or until a person repairs
-    /// it.
+    /// Anchors to the current wall clock. Log time never goes back: after a leader whose clock was
+    /// hours ahead, events keep that time until real time catches up or an administrator resets it.
     pub(crate) fn anchored(clock: &dyn Clock) -> Self {
         Self { own_us: clock.wall_ms().saturating_mul(1000), read_at_us: clock.monotonic_us() }
     }
 
-    /// Own time now, milliseconds since 1970 (UTC).
+    /// The current cluster time, in milliseconds since 1970 (UTC).
     pub(crate) fn now_ms(&mut self, clock: &dyn Clock) -> u64 {
         let read_at_us = clock.monotonic_us();
         let elapsed = read_at_us.saturating_sub(self.read_at_us);
@@ -194,7 +196,7 @@ mod tests {
         check(&[HOUR, HOUR, 0, 0], 5, 0, true);
         check(&[HOUR], 5, 0, false);
 
-        // What most have said stays while they are silent.
+        // The majority's offset is kept while they are silent.
         let clock = VotersClock::new(Arc::new(Hands::default()));
         clock.compare(vec![HOUR, HOUR], 3, true);
         clock.compare(vec![], 3, true);

@@ -1,5 +1,5 @@
-//! The callers that wait until this member has confirmed that it still leads: linearizable readers,
-//! and commands that were decided without an entry.
+//! Callers that wait for this member to confirm that it is still the leader: linearizable reads,
+//! and commands that produced no log entry.
 
 use crate::pipeline::UnloggedCommands;
 use crate::sync::lock;
@@ -12,10 +12,10 @@ use openraft::type_config::alias::OneshotReceiverOf;
 use std::sync::Mutex;
 use std::task::{Context, Poll};
 
-/// Readers that wait, at most.
+/// Maximum number of waiting readers.
 const READERS: usize = 16_384;
 
-/// Those who share the next confirmation.
+/// The callers that share the next confirmation.
 pub(crate) struct Round<M: Machine, RT: AsyncRuntime> {
     pub(crate) unlogged: Vec<UnloggedCommands<M, RT>>,
     pub(crate) readers: Vec<Oneshot<RT, u64>>,
@@ -39,7 +39,7 @@ impl<M: Machine, RT: AsyncRuntime> Default for ConfirmQueue<M, RT> {
 }
 
 impl<M: Machine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
-    /// Commands that were decided without an entry.
+    /// Queues commands that produced no log entry.
     pub(crate) fn unlogged(&self, unlogged: UnloggedCommands<M, RT>) {
         if let Some(round) = &mut *lock(&self.next) {
             round.unlogged.push(unlogged);
@@ -47,7 +47,8 @@ impl<M: Machine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
         self.waker.wake();
     }
 
-    /// The entry up to which a reader must have applied; no answer comes if no leader is known.
+    /// Returns the read index, which must be applied before the read. The channel closes without a
+    /// value if no leader is known.
     pub(crate) fn read(&self) -> OneshotReceiverOf<Cfg<RT>, u64> {
         let (tx, rx) = Cfg::<RT>::oneshot();
         if let Some(round) = &mut *lock(&self.next)
@@ -59,14 +60,14 @@ impl<M: Machine, RT: AsyncRuntime> ConfirmQueue<M, RT> {
         rx
     }
 
-    /// Ends the wait of everybody without an answer.
+    /// Closes the channels of all waiting callers.
     pub(crate) fn stop(&self) {
         let last = lock(&self.next).take();
         drop(last);
         self.waker.wake();
     }
 
-    /// The next round, once somebody waits; `None` once the member has stopped.
+    /// Returns the next round once a caller is waiting; `None` once the member has stopped.
     pub(crate) fn poll_round(&self, context: &mut Context<'_>) -> Poll<Option<Round<M, RT>>> {
         self.waker.register(context.waker());
         match &mut *lock(&self.next) {

@@ -1,88 +1,79 @@
-//! A machine that counts: the smallest one with all that the log asks of one. For this crate's own
-//! tests, the simulation's, and the benchmarks' floor.
+//! A counter: the smallest state machine that implements everything the log requires. Used by this
+//! crate's tests, the simulation, and as the baseline in benchmarks.
 
 use bytes::Bytes;
 use cvlan_core::id::{Epoch, Seq};
 use cvlan_core::machine::{Context, Machine, Once, Sender, SystemFact, Unreadable};
 use serde::{Deserialize, Serialize};
 
-/// The machine.
+/// The state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
 
-/// What it has counted.
+/// The state of the counter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Additions.
+    /// The number of additions.
     pub count: u64,
     /// Their sum.
     pub sum: u64,
-    /// Events before this one need not be kept; 0: all of them.
+    /// Events before this one need not be retained; 0 retains all.
     pub history_from: u64,
 }
 
-/// A command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
     /// Adds `by`, `times` times, in as many events.
     Add {
-        /// What to add.
         by: u64,
-        /// How many events.
+        /// The number of events.
         times: u32,
-        /// Carried along.
+        /// An opaque payload.
         note: Bytes,
-        /// Its number.
+        /// The deduplication number.
         once: Option<Once>,
     },
-    /// Is always refused; comes from nobody who does not vote.
+    /// Always rejected. Only voters may forward it.
     Refuse,
-    /// A fact of the log's own; comes from nobody else.
+    /// A system fact. No other member may forward it.
     System(SystemFact),
 }
 
 impl Command {
-    /// Adds once, without a note or a number.
+    /// A single addition without a note or a deduplication number.
     pub fn add(by: u64) -> Self {
         Self::Add { by, times: 1, note: Bytes::new(), once: None }
     }
 
-    /// Adds once, under a number.
+    /// A single addition with a deduplication number.
     pub fn add_once(by: u64, session: u64, n: u64) -> Self {
         Self::Add { by, times: 1, note: Bytes::new(), once: Some(Once { session, n }) }
     }
 }
 
-/// A fact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its number.
     pub seq: Seq,
-    /// Its time.
     pub time_ms: u64,
-    /// Which event of its command it is, from 0.
+    /// The index of this event within its command, from 0.
     pub nth: u32,
-    /// Its command's number; on the first event only.
+    /// The command's deduplication number; set on the first event only.
     pub once: Option<Once>,
-    /// What happened.
     pub body: Body,
 }
 
-/// What happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// An addition.
     Added {
-        /// What was added.
         by: u64,
-        /// Carried along.
+        /// An opaque payload.
         note: Bytes,
     },
-    /// A fact of the log's own.
+    /// A system fact of the log.
     System(SystemFact),
 }
 
-/// Why a command was refused.
+/// The rejection of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("refused")]
 pub struct Refused;

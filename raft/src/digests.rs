@@ -1,5 +1,5 @@
-//! Checkpoints: what this replica found at a `CheckpointOpened`, beside what the leader attested. A
-//! difference means that apply went wrong somewhere: the member serves no more.
+//! Compares the digest that this replica computed at a `CheckpointOpened` with the one that the
+//! leader attested. A mismatch means that apply has diverged, and the member stops serving.
 
 use crate::sync::lock;
 use crate::types::{Cfg, Oneshot};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Checkpoints remembered.
+/// Maximum number of retained checkpoints.
 const KEPT: usize = 64;
 
 /// Root and digest at an event.
@@ -31,7 +31,7 @@ struct DigestsState<RT: AsyncRuntime> {
 /// The checkpoints of a replica.
 pub(crate) struct Digests<RT: AsyncRuntime> {
     inner: Mutex<DigestsState<RT>>,
-    /// The event at which this replica differs; 0 for none.
+    /// The event at which this replica diverged; 0 for none.
     diverged: AtomicU64,
 }
 
@@ -44,7 +44,7 @@ impl<RT: AsyncRuntime> Default for Digests<RT> {
 }
 
 impl<RT: AsyncRuntime> Digests<RT> {
-    /// Notes what this replica found.
+    /// Records the digest that this replica computed.
     pub(crate) fn own(&self, seq: Seq, found: Found) {
         let mut inner = lock(&self.inner);
         keep(&mut inner.own, seq, found);
@@ -59,7 +59,7 @@ impl<RT: AsyncRuntime> Digests<RT> {
         }
     }
 
-    /// Notes what the leader attested.
+    /// Records the digest that the leader attested.
     pub(crate) fn attested(&self, seq: Seq, found: Found) {
         let mut inner = lock(&self.inner);
         keep(&mut inner.attested, seq, found);
@@ -71,7 +71,7 @@ impl<RT: AsyncRuntime> Digests<RT> {
         lock(&self.inner).attested.last_key_value().map(|(seq, _)| *seq)
     }
 
-    /// Waits for what this replica finds at `seq`.
+    /// Waits for this replica's digest at `seq`.
     pub(crate) fn wait(&self, seq: Seq) -> OneshotReceiverOf<Cfg<RT>, Found> {
         let (tx, rx) = Cfg::<RT>::oneshot();
         let mut inner = lock(&self.inner);
@@ -82,7 +82,7 @@ impl<RT: AsyncRuntime> Digests<RT> {
         rx
     }
 
-    /// The event at which this replica was found to differ.
+    /// The event at which this replica diverged, if any.
     pub(crate) fn diverged(&self) -> Option<Seq> {
         Some(Seq(self.diverged.load(Relaxed))).filter(|seq| seq.0 > 0)
     }
@@ -91,7 +91,7 @@ impl<RT: AsyncRuntime> Digests<RT> {
         if let (Some(own), Some(attested)) = (inner.own.get(&seq), inner.attested.get(&seq))
             && own != attested
         {
-            tracing::error!(%seq, "this replica's state differs from what the leader attested");
+            tracing::error!(%seq, "this replica's state differs from the state that the leader attested");
             self.diverged.store(seq.0, Relaxed);
         }
     }

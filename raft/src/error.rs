@@ -8,101 +8,90 @@ use cvlan_core::released_text::DISK_FULL;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Display};
 
-/// Why a data folder cannot be opened.
+/// An error opening a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
-    #[error("the data folder {folder} is locked by another process")]
+    #[error("the data directory {folder} is locked by another process")]
     Locked {
-        /// Its path.
         folder: String,
     },
-    /// A newer version wrote it.
+    /// Written by a newer version.
     #[error(
-        "{what} has format {found}; this version knows formats up to {known}: start the newer version again"
+        "{what} has format {found}, but this version supports only formats up to {known}; start \
+         the newer version again"
     )]
     Newer {
         /// File or record.
         what: String,
-        /// Its format.
         found: u32,
-        /// The newest format known here.
+        /// The newest supported format.
         known: u32,
     },
-    /// It belongs to another member.
-    #[error("the data folder belongs to member {found}, not to member {expected}")]
+    /// The directory belongs to another cluster member.
+    #[error("the data directory belongs to cluster member {found}, not to member {expected}")]
     WrongMember {
-        /// Who wrote it.
+        /// The member that wrote it.
         found: u64,
-        /// Who opens it.
+        /// The member that is opening it.
         expected: u64,
     },
-    /// Another store keeps its log.
-    #[error("the log in this data folder is kept by {found}, not by {asked}")]
+    #[error("the log in this data directory is stored in {found}, not in {asked}")]
     OtherStore {
-        /// What keeps it.
         found: LogStore,
-        /// What opens it.
         asked: LogStore,
     },
-    /// A snapshot is of another incarnation of the log than the log itself.
+    /// A snapshot belongs to a different epoch than the log.
     #[error(
-        "snapshot {snapshot} is of epoch {found}, the log of epoch {expected}: they do not belong together"
+        "snapshot {snapshot} has epoch {found}, but the log has epoch {expected}; they do not \
+         belong together"
     )]
     WrongEpoch {
-        /// The last event in it.
+        /// The snapshot's last event.
         snapshot: Seq,
-        /// Its epoch.
         found: Epoch,
-        /// The log's epoch.
         expected: Epoch,
     },
-    /// A file that was written and synced cannot be read back as it was.
+    /// A file that was written and synced is corrupt.
     #[error("{record} is damaged: {detail}")]
     Damaged {
         /// File, offset and record.
         record: String,
-        /// What is wrong.
         detail: String,
     },
-    /// There are snapshots, and a log that never held anything: what it was is gone, and with it
-    /// how this member voted.
-    #[error("this member's log is gone; one that forgot how it voted must not vote again")]
+    /// Snapshots exist but the log is empty, so this member's entries and votes are lost.
+    #[error("this controller's log is missing; a cluster member that has lost its vote history must \
+         not vote again")]
     Lost,
     /// The log lacks entries that this member had acknowledged.
     #[error(
-        "this member's log is an older copy: it lacks entries that the member had acknowledged, so it must not vote again"
+        "this controller's log is an older copy that lacks entries it had acknowledged, so it must not vote again"
     )]
     Regressed,
     /// The log has committed entries that the cluster has lost.
     #[error("{0}, which this controller's log still has")]
     Forked(LostEvents),
     /// Files are missing or do not belong together.
-    #[error("the data folder is not whole: {0}")]
+    #[error("the data directory is incomplete: {0}")]
     Incomplete(String),
-    /// An event of a kind that this version does not know, or a state that it cannot read.
+    /// An event kind or a state format that this version does not support.
     #[error("{record}: {source}")]
     Unreadable {
-        /// Where it is.
+        /// The record's location.
         record: String,
-        /// What it is.
         source: Unreadable,
     },
-    /// The disk.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// The system's error.
         source: std::io::Error,
     },
-    /// Raft did not start.
-    #[error("raft did not start: {0}")]
+    #[error("raft failed to start: {0}")]
     Raft(String),
 }
 
 impl OpenError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Locked { .. } => "data_folder_locked",
@@ -127,61 +116,58 @@ impl OpenError {
     }
 }
 
-/// Why a command was not carried out, or is not known to have been.
+/// Why a command failed, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WriteError<R: Debug + Display> {
-    /// The machine refused it; nothing was appended.
+    /// The state machine rejected it; nothing was appended.
     #[error("{0}")]
     Rejected(R),
     /// The queue is full; nothing was appended.
-    #[error("too many commands are waiting")]
+    #[error("too many commands are queued")]
     Busy,
     /// There is no leader, or it cannot be reached; nothing was appended.
-    #[error("there is no leader")]
+    #[error("the cluster has no leader")]
     NoLeader,
-    /// It was sent to a leader that was lost before it answered, or its number is older than what
-    /// is remembered; it is not run again.
-    #[error("whether the command was carried out is not known")]
+    /// The leader was lost before it responded, or the command's number is outside the
+    /// deduplication window. It is not retried.
+    #[error("the outcome of the command is unknown")]
     OutcomeUnknown,
-    /// Its events are longer than an entry may be; nothing was appended.
-    #[error("the command makes {bytes} bytes of events, of at most {limit}")]
+    /// Its events exceed the maximum entry size; nothing was appended.
+    #[error("the command produces {bytes} bytes of events; the limit is {limit}")]
     TooLarge {
-        /// Bytes of its events.
+        /// Total size of its events.
         bytes: usize,
-        /// The bound.
         limit: usize,
     },
-    /// The log has no room to grow; nothing was appended.
+    /// The log has no space to grow; nothing was appended.
     #[error("the {DISK_FULL}")]
     DiskFull,
-    /// This replica's state differs from the leader's: it serves no more.
-    #[error("the state of this member differs from the leader's")]
+    /// This replica's state has diverged from the leader's, so it has stopped serving.
+    #[error("this controller's state has diverged from the leader's")]
     Diverged,
-    /// The first entry of a log brings its epoch; nothing was appended.
+    /// The log lacks its first entry, which sets the epoch; nothing was appended.
     #[error("the log is not bootstrapped")]
     NotBootstrapped,
-    /// The log has its first entry; nothing was appended.
-    #[error("the log is bootstrapped already")]
+    /// The log already has its first entry; nothing was appended.
+    #[error("the log is already bootstrapped")]
     AlreadyBootstrapped,
     /// This member was removed from the cluster; nothing was appended.
-    #[error("this member was removed from the cluster")]
+    #[error("this controller was removed from the cluster")]
     Removed,
-    /// The member stopped meanwhile; the command may have been carried out.
-    #[error("the member has stopped")]
+    /// The member stopped meanwhile; the command may have been executed.
+    #[error("the controller has stopped")]
     Stopped,
-    /// The member that decides does not take such a command from the one that sent it; nothing was
-    /// appended.
-    #[error("{command} is not taken from member {member}")]
+    /// The leader does not accept this command from its sender; nothing was appended.
+    #[error("{command} is not accepted from cluster member {member}")]
     NotAllowed {
-        /// Who sent it.
         member: u64,
-        /// What kind of command.
+        /// The kind of command.
         command: String,
     },
 }
 
 impl<R: Debug + Display> WriteError<R> {
-    /// Stable name; a rejection has its own in the machine.
+    /// Stable error code. A rejection has its own code in the state machine.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Rejected(_) => "rejected",
@@ -200,54 +186,50 @@ impl<R: Debug + Display> WriteError<R> {
     }
 }
 
-/// Why the cluster was not changed, or could not be asked.
+/// An error in a membership change or query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MemberError {
-    /// There is no leader, or it cannot be reached.
-    #[error("there is no leader")]
+    #[error("the cluster has no leader")]
     NoLeader,
-    /// It is no member.
-    #[error("there is no member {0}")]
+    /// The id is not a cluster member.
+    #[error("cluster member {0} not found")]
     Unknown(u64),
-    /// It has not caught up: it must not vote yet.
-    #[error("member {id} is not ready for this: it does not answer, or is {behind} entries behind")]
+    /// The member has not caught up, so it must not vote yet.
+    #[error("cluster member {id} is not ready: it is not responding, or is {behind} entries behind")]
     Behind {
-        /// Which.
         id: u64,
-        /// Entries of the leader's log that it lacks.
+        /// Number of the leader's entries that it lacks.
         behind: u64,
     },
-    /// It does not vote, so it cannot lead.
-    #[error("member {0} is no voter")]
+    /// The member is not a voter, so it cannot become leader.
+    #[error("cluster member {0} is not a voter")]
     NotVoter(u64),
-    /// The voters that would remain, and can be reached, are no majority.
-    #[error("without member {0} too few voters that can be reached are left to decide")]
+    /// The remaining reachable voters would not form a quorum.
+    #[error("without cluster member {0}, the remaining reachable voters would not form a quorum")]
     Quorum(u64),
-    /// Changes of membership go one by one.
-    #[error("another change of the membership is in progress")]
+    /// Membership changes run one at a time.
+    #[error("another membership change is in progress")]
     InProgress,
-    /// It is empty, or longer than 255 bytes.
-    #[error("a member's address has 1 to 255 bytes")]
+    /// The address is empty or longer than 255 bytes.
+    #[error("a cluster member's address must be 1 to 255 bytes long")]
     Address,
-    /// The leader was lost before it answered: the change may have been made.
-    #[error("whether the change was made is not known")]
+    /// The leader was lost before it responded; the change may have been applied.
+    #[error("the outcome of the change is unknown")]
     OutcomeUnknown,
-    /// The change did not happen in time; it still may.
-    #[error("it did not come about in time")]
+    /// The change did not complete in time, but still may.
+    #[error("the change timed out")]
     TimedOut,
-    /// This member was removed from the cluster.
-    #[error("this member was removed from the cluster")]
+    #[error("this controller was removed from the cluster")]
     Removed,
-    /// The member has stopped.
-    #[error("the member has stopped")]
+    #[error("the controller has stopped")]
     Stopped,
-    /// The member that asked does not vote.
-    #[error("member {0} does not vote: it has no say in who does")]
+    /// The requesting member is not a voter.
+    #[error("cluster member {0} is not a voter, so it cannot change the membership")]
     NotAllowed(u64),
 }
 
 impl MemberError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::NoLeader => "no_leader",
@@ -266,19 +248,18 @@ impl MemberError {
     }
 }
 
-/// Why there is no snapshot on disk.
+/// An error writing a snapshot to disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// It could not be written; only memory has it.
+    /// The snapshot exists only in memory.
     #[error("the snapshot could not be written: {0}")]
     NotWritten(String),
-    /// The member has stopped.
-    #[error("the member has stopped")]
+    #[error("the controller has stopped")]
     Stopped,
 }
 
 impl SnapshotError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::NotWritten(_) => "snapshot_not_written",
@@ -287,26 +268,25 @@ impl SnapshotError {
     }
 }
 
-/// Why history cannot be read. Known limit: if this happens while a repeated write is answered, the
+/// An error reading history. Known limit: if it occurs while responding to a retried write, the
 /// caller gets `outcome_unknown`.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// Events before `first` are gone from this member.
+    /// Events before `first` were trimmed from this member.
     #[error("history starts at event {first}")]
     Gone {
-        /// The oldest event here.
+        /// The oldest available event.
         first: Seq,
     },
     /// A record is damaged, or the disk failed.
     #[error("{0}")]
     Damaged(String),
-    /// The member stopped.
-    #[error("the member has stopped")]
+    #[error("the controller has stopped")]
     Stopped,
 }
 
 impl HistoryError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Gone { .. } => "history_gone",
@@ -316,29 +296,27 @@ impl HistoryError {
     }
 }
 
-/// Why a replay of the log failed.
+/// An error replaying the log.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    /// The folder cannot be opened.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// History cannot be read.
     #[error(transparent)]
     History(#[from] HistoryError),
-    /// An entry is not what it should be.
+    /// An entry is invalid.
     #[error("entry {index} (event {seq}): {detail}")]
     Entry {
-        /// Its place in the Raft log.
+        /// Its index in the Raft log.
         index: u64,
-        /// The event that was due.
+        /// The expected event.
         seq: Seq,
-        /// What is wrong.
         detail: String,
     },
 }
 
 impl VerifyError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Open(error) => error.code(),

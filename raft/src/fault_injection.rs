@@ -1,44 +1,46 @@
-//! Bugs that are planted on purpose, so that the simulation proves that it finds them. The cargo
-//! feature `fault-injection` has them; `make release` leaves it out.
+//! Injected bugs, with which the simulation proves that it detects them. They require the cargo
+//! feature `fault-injection`, which `make release` omits.
 
-/// Bugs planted on purpose, for the simulation to find. All off.
+/// Injected bugs for the simulation to find. All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultInjection {
     /// The log is written but never synced.
     pub skip_fsync: bool,
-    /// The log says "durable" before it has written.
+    /// The log acknowledges a write before performing it.
     pub early_ack: bool,
-    /// A follower reports entries before it has them: one acknowledgement counts as a majority.
+    /// A follower acknowledges entries before it has them, so one acknowledgement counts as a
+    /// majority.
     pub wrong_quorum: bool,
-    /// An entry is applied though it continues another history, if its number fits.
+    /// An entry is applied if its number fits, even though it continues another history.
     pub wrong_root: bool,
-    /// Heads that were decided on and lost are decided on once more, where the number of what
-    /// follows fits. Breaks nothing as long as such an entry is skipped for its root.
+    /// Commands are decided again on speculative heads that were lost, if the next number fits.
+    /// Harmless as long as such an entry is skipped for its root.
     pub no_fence: bool,
-    /// A new term begins with the head of the one that was lost, and what it decides is applied
-    /// unseen.
+    /// A new term starts from the lost term's speculative head, and its entries are applied
+    /// unchecked.
     pub lost_head: bool,
-    /// Entries are applied in another order than that of the log.
+    /// Entries are applied out of log order.
     pub out_of_order: bool,
-    /// A linearizable read does not ask a majority.
+    /// A linearizable read does not confirm leadership with a quorum.
     pub stale_read: bool,
-    /// The uncommitted tail below an installed snapshot stays as history.
+    /// The uncommitted tail below an installed snapshot is kept as history.
     pub kept_tail: bool,
-    /// A leader that crashed leads again without an election.
+    /// A crashed leader resumes leadership without an election.
     pub leader_restore: bool,
-    /// Outcomes of numbered commands are forgotten at a new term.
+    /// Outcomes of numbered commands are forgotten in a new term.
     pub forgotten_once: bool,
-    /// History goes that the log does not let go of.
+    /// History is trimmed although the log requires keeping it.
     pub kept_goes: bool,
-    /// History goes that is held.
+    /// History is trimmed although it is pinned.
     pub held_goes: bool,
-    /// The leader raises the level of features to what it knows itself.
+    /// The leader raises the feature level to its own, without waiting for the other members.
     pub level_early: bool,
     /// Fork detection does no I/O of its own: it neither syncs the commit index nor queries the leader.
     pub passive_fork_checks: bool,
 }
 
-/// True if a bug is planted. Always false without the feature, so that the question costs nothing.
+/// Returns true if the bug is injected. Always false without the feature, so the check is compiled
+/// out.
 pub(crate) const fn planted(bug: bool) -> bool {
     cfg!(feature = "fault-injection") && bug
 }

@@ -1,12 +1,13 @@
-//! A new cluster out of what one member has, where the majority of the old one is lost for good.
+//! Forces a new cluster from one member's data after the old cluster has permanently lost its
+//! quorum.
 //!
 //! ```text
 //! … last entry of the old epoch, committed or not │ membership: this member alone │ EpochBegun{previous}, in a new epoch
 //! ```
-//! The log goes on: same numbers, same tree, same history. Two entries and a vote in a later term
-//! are appended while no member has the folder open. What others acknowledged and this member does
-//! not have is lost. Members of the old cluster are of another epoch: the handshake refuses them,
-//! and their entries fit nowhere here.
+//! The log continues with the same numbers, tree and history. Two entries and a vote in a later
+//! term are appended while no member has the directory open. Entries that others acknowledged but
+//! this member lacks are lost. Members of the old cluster have a different epoch, so the handshake
+//! rejects them and their entries never apply here.
 
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::OpenError;
@@ -27,24 +28,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// The contents of the folder, with everything in its log, before anything was changed.
+/// The directory's state before any change, including uncommitted entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forced {
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Its last event.
+    /// The last event.
     pub seq: Seq,
-    /// Time of that, milliseconds since 1970 (UTC).
+    /// Time of that event, in milliseconds since 1970 (UTC).
     pub time_ms: u64,
     /// The members of the old cluster.
     pub members: Members,
-    /// True if the new cluster was made.
+    /// True if the new cluster was created.
     pub done: bool,
 }
 
-/// Looks at a folder that no member has open, and makes `options.member` the only member of a new
-/// cluster in epoch `to` if the log is one of epoch `from`. Durable once it returns; until then the
-/// old log is as it was, but that a snapshot ahead of it may be noted there, as at any start.
+/// Makes `options.member` the only member of a new cluster in epoch `to`, if the log's epoch is
+/// `from`. No member may have the directory open. The change is durable on return. Until then the
+/// old log is unchanged, except that a newer snapshot may be recorded in it, as at any start.
 pub async fn force_new_cluster<M: Machine, RT: AsyncRuntime>(
     options: &Options<M>,
     from: Option<Epoch>,
@@ -56,7 +56,7 @@ pub async fn force_new_cluster<M: Machine, RT: AsyncRuntime>(
     epoch_begin::<M, RT>(options, recovered, due.then_some(to)).await
 }
 
-/// A folder with everything in its log, committed or not.
+/// Recovers a data directory with its whole log, committed or not.
 pub(crate) async fn recovered<M: Machine, RT: AsyncRuntime>(
     options: &Options<M>,
 ) -> Result<Recovered<M>, OpenError> {
@@ -73,13 +73,13 @@ pub(crate) async fn recovered<M: Machine, RT: AsyncRuntime>(
     let recovered =
         on_disk::<RT, _>(disk, Lane::Log, move |files| recover::<M>(files, folder)).await;
     let recovered = recovered.map_err(OpenError::io("recovering"))??;
-    // No member is open that would try again: what finds no room fails.
+    // No running member would retry, so a write on a full disk must fail.
     recovered.wal.give_up();
     Ok(recovered)
 }
 
-/// Begins epoch `to` behind what the folder has, with this member alone; without one only says what
-/// is there.
+/// Starts epoch `to` after the existing log, with only this member. Without `to`, only reports the
+/// current state.
 pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     options: &Options<M>,
     recovered: Recovered<M>,
@@ -93,8 +93,8 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
         members: Members::clone(&head.members),
         done: false,
     };
-    // A snapshot came, and the log was not told before the end: it goes on behind that, as it would
-    // have at the next start.
+    // A snapshot was installed but the log was not purged before shutdown. Purge it now, as the
+    // next start would.
     let snapshot = recovered.replay.place.last;
     if to.is_some()
         && index(&snapshot) > index(&wal.marks().last)
@@ -118,7 +118,7 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     let (level, known_level) = (head.feature_level, options.limits.known_level::<M>());
     let context = Context { epoch: to, next_seq, time_ms, clock_ms, level, known_level };
     let refused = |error: M::Rejection| {
-        OpenError::Raft(format!("the machine does not begin an epoch: {error}"))
+        OpenError::Raft(format!("the state machine rejected the new epoch: {error}"))
     };
     let events = M::decide(&head.machine, &context, &M::system(fact, id)).map_err(refused)?;
     let mut entry = EntryWriter::new(to, context.next_seq, head.root, events.len(), 0);
@@ -134,7 +134,7 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
         Entry { log_id: at(last.index + 1), payload: alone(options)? },
         Entry { log_id: at(last.index + 2), payload: EntryPayload::Normal(frame) },
     ];
-    let writing = || OpenError::io("beginning an epoch");
+    let writing = || OpenError::io("starting a new epoch");
     let unmark = |files: &dyn Files| {
         let names = files.list("log")?;
         fork_marker::remove(files, &names)?;
@@ -142,7 +142,7 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     };
     let unmarked = on_disk::<RT, _>(&options.disk, Lane::Work, unmark).await;
     unmarked.and_then(|unmarked| unmarked).map_err(writing())?;
-    // In one block: both entries, or none.
+    // One block makes both entries atomic.
     durable::<RT>(|done| wal.append(entries, done)).await.map_err(writing())?;
     wal.committed(Some(at(last.index + 2)));
     durable::<RT>(|done| wal.vote(&Vote { leader_id, committed: true }, done))
@@ -152,7 +152,7 @@ pub(crate) async fn epoch_begin<M: Machine, RT: AsyncRuntime>(
     Ok(Forced { done: true, ..found })
 }
 
-/// The membership of this member alone.
+/// A membership with only this member.
 pub(crate) fn alone(options: &Options<impl Machine>) -> Result<Payload, OpenError> {
     let address = BasicNode::new(options.address.clone());
     let alone = BTreeSet::from([options.member]);
@@ -161,7 +161,7 @@ pub(crate) fn alone(options: &Options<impl Machine>) -> Result<Payload, OpenErro
     membership.map(EntryPayload::Membership).map_err(|error| OpenError::Raft(error.to_string()))
 }
 
-/// Waits for the log to be closed, and for whatever it still does on the disk.
+/// Waits for the log to close and for its pending disk jobs.
 pub(crate) async fn settle<RT: AsyncRuntime>(
     options: &Options<impl Machine>,
     wal: &Arc<crate::store::wal::Wal>,
@@ -180,5 +180,5 @@ pub(crate) async fn durable<RT: AsyncRuntime>(
 ) -> io::Result<()> {
     let (tx, rx) = Cfg::<RT>::oneshot();
     write(Box::new(move |result| drop(tx.send(result))))?;
-    rx.await.map_err(|_| io::Error::other("the disk is gone"))?
+    rx.await.map_err(|_| io::Error::other("the disk is closed"))?
 }

@@ -52,7 +52,7 @@ fn conflict(committed: LogId, id: LogId) -> bool {
     }
 }
 
-/// Records a sender, and returns true unless a later leader is known. A deposed leader may lack
+/// Records a sender, and returns true unless a newer leader is known. A deposed leader may lack
 /// committed entries without any fault.
 fn is_current<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>, leader: LeaderId) -> bool {
     let voted = shared.wal.marks().vote.map(|vote| vote.leader_id);
@@ -167,7 +167,7 @@ async fn report<M: Machine, RT: AsyncRuntime>(
     tracing::error!(leader = link.to, "{}", lost.explain());
     let write = move |files: &dyn Files| fork_marker::write(files, lost);
     if let Err(error) = on_disk::<RT, _>(&shared.disk, Lane::Work, write).await.flatten() {
-        tracing::warn!(%error, "the lost events could not be recorded in the data directory");
+        tracing::warn!(%error, "cannot record the lost events in the data directory");
     }
     *lock(&shared.lost_events) = Some(lost);
 }

@@ -1,5 +1,5 @@
-//! Commands for the member that leads: numbered, sent, and sent again under the same number after a
-//! loss, until one leader's answer is here or their time is up.
+//! Forwards commands to the leader. Each is numbered and resent under the same number after a loss,
+//! until a leader responds or it times out.
 //!
 //! ```text
 //! pipeline ─► forward ─► number ─► leader? ─ another ─► Write ─► its pipeline ─► answer: events, or why not
@@ -7,9 +7,9 @@
 //!   └───────────────────┼─────────┘                   │
 //!                       └──── a short pause ◄─────────┘
 //! ```
-//! Numbers are of a session of this process; the state keeps the outcomes of the last [`WINDOW`]
-//! numbers of a session, so no more than that are ever between the oldest command without an answer
-//! and the newest.
+//! Numbers belong to this process's session. The state keeps the outcomes of a session's last
+//! [`WINDOW`] numbers, so the oldest and newest unanswered commands are never further apart than
+//! that.
 
 use crate::error::WriteError;
 use crate::member_state::MemberState;
@@ -39,22 +39,22 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Commands on their way to the leader at once.
+/// Maximum number of commands in flight to the leader.
 const FORWARDS: usize = 512;
 
-/// An attempt is given up after this time; the next one has the same number.
+/// Timeout of one attempt. The next attempt reuses the number.
 const ATTEMPT: Duration = Duration::from_secs(1);
 
-/// Numbers of this process's session.
+/// The command numbers of this process's session.
 struct Numbers {
     session: u64,
     next: u64,
-    /// Of commands that have no answer yet.
+    /// The numbers of unanswered commands.
     open: BTreeSet<u64>,
 }
 
 impl Numbers {
-    /// A session that no other process has, and the same in a simulation that is run again.
+    /// Creates a session id that is unique per process, yet deterministic in a simulation.
     fn new<M: Machine, RT: AsyncRuntime>(shared: &MemberState<M, RT>) -> Self {
         let head = shared.head();
         let hash = Sha256::new()
@@ -69,7 +69,7 @@ impl Numbers {
         Self { session: session(shared.member, random), next: 0, open: BTreeSet::new() }
     }
 
-    /// How many commands may be numbered now.
+    /// How many more commands may be numbered now.
     fn free_numbers(&self) -> usize {
         let oldest = self.open.first().copied().unwrap_or(self.next);
         let spread = self.next.saturating_sub(oldest) as usize;
@@ -83,21 +83,21 @@ impl Numbers {
     }
 }
 
-/// Low bits of a session that say whose it is: the last ones of the member's id.
+/// Mask of the low bits of a session id, which hold the low bits of its owner's member id.
 const OWNER: u64 = (1 << 24) - 1;
 
-/// A session of this member: never 0.
+/// Builds a session id for this member; never 0.
 fn session(member: u64, random: u64) -> u64 {
     ((random & !OWNER) | (member & OWNER)).max(1)
 }
 
-/// True if this number is of one of the member's own sessions. A member that used another's number
-/// would make that member believe that its command was carried out before.
+/// Returns true if this number belongs to one of the member's own sessions. Using another member's
+/// number would make that member treat its own command as already executed.
 pub(crate) fn owns(member: u64, once: Once) -> bool {
     once.session & OWNER == member & OWNER
 }
 
-/// The parts that the forwarder works with.
+/// The forwarder's state.
 struct Forward<M: Machine, RT: AsyncRuntime> {
     shared: Arc<MemberState<M, RT>>,
     raft: Raft<M, RT>,
@@ -105,7 +105,7 @@ struct Forward<M: Machine, RT: AsyncRuntime> {
     numbers: Mutex<Numbers>,
 }
 
-/// Stops the member if the forwarder ends for another reason than that.
+/// Stops the member if the forwarder exits unexpectedly.
 impl<M: Machine, RT: AsyncRuntime> Drop for Forward<M, RT> {
     fn drop(&mut self) {
         self.shared.ended("the forwarder");
@@ -131,7 +131,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
         match Cfg::<RT>::select2(done, taken).await {
             Select2::First(_) => {}
             Select2::Second(None) => return,
-            // Numbered at once: how many more there is room for depends on it.
+            // Number them immediately, because the remaining capacity depends on it.
             Select2::Second(Some(items)) => open.extend(items.into_iter().map(|mut pending| {
                 let own = forward.number(&mut pending);
                 forward.run(pending, own)
@@ -145,16 +145,16 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
 
 /// The result of an attempt.
 enum Tried<M: Machine> {
-    /// This is the answer.
+    /// The leader's response.
     Told(Result<Answer<M>, WriteError<M::Rejection>>),
-    /// It was not done there, for certain.
+    /// The command was certainly not executed there.
     NotThere,
-    /// It may have been done.
+    /// The command may have been executed.
     Unknown,
 }
 
 impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
-    /// A number of this process's session for a command that has none.
+    /// Assigns a number of this process's session to a command that has none.
     fn number(&self, pending: &mut PendingCommand<M, RT>) -> Option<u64> {
         M::once(&pending.command).is_none().then(|| {
             let once = lock(&self.numbers).take();
@@ -175,7 +175,7 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
         }
     }
 
-    /// Sends it until there is an answer; `None` where this member leads by now.
+    /// Retries until there is a response. Returns `None` if this member has become the leader.
     async fn send(
         &self,
         pending: &mut PendingCommand<M, RT>,
@@ -251,7 +251,7 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
         let request = Request::Write { epoch, first: first.map(|epoch| epoch.0) };
         match self.peers.link(leader).call(request, body, limit).await {
             Ok((answer, body)) => told(answer, body).unwrap_or_else(|error| {
-                tracing::warn!(member = leader, %error, "an answer that cannot be read");
+                tracing::warn!(member = leader, %error, "cannot decode the response");
                 Tried::Unknown
             }),
             Err(CallError::Unreachable(_)) => Tried::NotThere,
@@ -260,7 +260,7 @@ impl<M: Machine, RT: AsyncRuntime> Forward<M, RT> {
     }
 }
 
-/// The reply to the caller, if an answer of the leader is final. `None`: the command is sent again.
+/// Returns the caller's reply if the leader's response is final, or `None` to resend the command.
 fn final_reply<M: Machine, RT: AsyncRuntime>(
     pending: &mut PendingCommand<M, RT>,
     told: Result<Answer<M>, WriteError<M::Rejection>>,
@@ -270,9 +270,9 @@ fn final_reply<M: Machine, RT: AsyncRuntime>(
         Ok(answer) if answer.first_seq.0 > 0 => {
             Some(Ok(Answer { repeated: answer.repeated && !own, ..answer }))
         }
-        // After an attempt with an unknown outcome only events prove what became of the command. A
-        // refusal is final only if no earlier attempt of the same command is still under way,
-        // because refusals are not remembered.
+        // After an attempt with an unknown outcome, only events prove what happened to the command.
+        // Rejections are not recorded, so one is final only if no earlier attempt may still be in
+        // flight.
         Ok(_)
         | Err(
             WriteError::Rejected(_)
@@ -306,7 +306,7 @@ fn told<M: Machine>(answer: codec::Response, body: Bytes) -> Result<Tried<M>, Fr
         }
         codec::Response::Refused => Ok(Tried::Told(Err(codec::get(&body)?))),
         codec::Response::NotLeader { .. } => Ok(Tried::NotThere),
-        _ => Err(FrameError::Unexpected("no answer to a command")),
+        _ => Err(FrameError::Unexpected("not a response to a command")),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The head of the log: everything that a fold over the events yields, the machine's state among
-//! it.
+//! The head of the log: everything that folding the events yields, including the state machine's
+//! state.
 //!
 //! ```text
 //! entry ─► fits(epoch, first_seq, prev_root)? ─ no ─► skipped, on every replica alike
@@ -20,10 +20,10 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Version of [`Head::save`].
+/// Format version of [`Head::save`].
 pub const HEAD_FORMAT: u8 = 1;
 
-/// The members: openraft's voters (two sets while they change) and the address of every member.
+/// The membership: openraft's voters (two sets during joint consensus) and every member's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Sets of voters; a decision needs a majority of each.
@@ -64,11 +64,11 @@ pub struct Head<S> {
     pub root: [u8; 32],
     /// Outcomes of numbered commands.
     pub sessions: Sessions,
-    /// Members of the cluster.
+    /// The cluster members.
     pub members: Arc<Members>,
-    /// No event that came with a higher level of features is in the log.
+    /// The log contains no event of a higher feature level.
     pub feature_level: u32,
-    /// The machine's state.
+    /// The state machine's state.
     pub machine: S,
 }
 
@@ -94,19 +94,19 @@ impl<S: Default> Default for Head<S> {
 pub(crate) enum Noted<S> {
     /// A `CheckpointOpened`: the head right after it, once the tree has grown.
     Opened(Head<S>),
-    /// A `Checkpointed`: what the leader found.
+    /// A `Checkpointed`: the root and digest that the leader computed.
     Checkpointed { seq: Seq, root: [u8; 32], digest: [u8; 32] },
 }
 
 impl<S> Head<S> {
-    /// Up to where this head has seen everything.
+    /// This head's position in the log.
     pub fn checkpoint(&self) -> Checkpoint {
         Checkpoint { epoch: self.epoch, seq: self.seq }
     }
 
-    /// True unless an entry lost a race: it continues this very history, which is one of `epoch`.
-    /// The first entry of all brings the epoch; the first of a later epoch says which one it
-    /// continues.
+    /// Returns true if an entry continues exactly this history in `epoch`, that is, unless it lost
+    /// a race. The very first entry sets the epoch; the first entry of a later epoch names the one
+    /// that it continues.
     pub(crate) fn fits(&self, epoch: Epoch, first_seq: Seq, prev_root: &[u8]) -> bool {
         let nothing_yet = self.seq.0 == 0 && self.epoch == Epoch::default();
         (self.epoch == epoch || nothing_yet)
@@ -116,7 +116,7 @@ impl<S> Head<S> {
 }
 
 impl<S: Clone> Head<S> {
-    /// Folds the events of one entry that [`Head::fits`], each with the hash of its leaf.
+    /// Folds the events of one entry that [`Head::fits`], each with its leaf hash.
     pub(crate) fn fold_entry<'e, M>(
         &mut self,
         epoch: Epoch,
@@ -137,8 +137,8 @@ impl<S: Clone> Head<S> {
         noted
     }
 
-    /// Adds the leaves of the events that were folded last to the tree. What was noted at one of
-    /// them gets the tree as it was there.
+    /// Appends the leaves of the events just folded to the tree. A head captured at one of them
+    /// gets the tree as of that event.
     pub(crate) fn grow(&mut self, leaves: Vec<Hash>, noted: &mut [Noted<S>]) {
         let opened = noted.iter_mut().filter_map(|note| match note {
             Noted::Opened(head) => Some(head),
@@ -155,8 +155,8 @@ impl<S: Clone> Head<S> {
         self.root = self.tree.root();
     }
 
-    /// Folds one event, without its leaf; `before` is the one before it in the same entry and its
-    /// command's number. Returns this one's command's number.
+    /// Folds one event, without its leaf, and returns its command's number. `before` is the
+    /// previous event in the entry, with its command's number.
     pub(crate) fn fold<M>(
         &mut self,
         event: &M::Event,
@@ -196,15 +196,15 @@ impl<S: Clone> Head<S> {
         once
     }
 
-    /// The canonical bytes, of which [`Head::pieces`] has the form.
+    /// The canonical bytes, in the format of [`Head::pieces`].
     pub fn save<M: Machine<State = S>>(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.pieces::<M>(&mut |piece| out.extend_from_slice(piece));
         out
     }
 
-    /// Gives the canonical bytes to `put`, piece by piece: equal heads give equal bytes on every
-    /// replica. All numbers little-endian.
+    /// Streams the canonical bytes to `put` in chunks. Equal heads yield equal bytes on every
+    /// replica. All numbers are little-endian.
     ///
     /// ```text
     /// u8 format │ 16 epoch │ u64 seq │ u64 time │ u32 feature level │ tree: u64 size, roots │ members │ sessions │ machine
@@ -242,7 +242,7 @@ impl<S: Clone> Head<S> {
         let mut from = Reader(bytes);
         let format = from.take::<1>()?[0];
         if format != HEAD_FORMAT {
-            return Err(unreadable(format!("format {format} is not known to this version")));
+            return Err(unreadable(format!("format {format} is not supported by this version")));
         }
         let epoch = Epoch(from.take()?);
         let seq = Seq(from.u64()?);
@@ -280,7 +280,7 @@ impl<S: Clone> Head<S> {
         self.digest_beside::<M>(&mut || ())
     }
 
-    /// The same, for a thread that others go before: see [`crate::Files::give_way`].
+    /// Like `digest`, but yields the CPU periodically; see [`crate::Files::give_way`].
     pub(crate) fn digest_beside<M: Machine<State = S>>(
         &self,
         give_way: &mut dyn FnMut(),

@@ -1,4 +1,4 @@
-//! Readers of history. The events that they still have to read are not removed.
+//! Pins history for its readers, so that events they have yet to read are not trimmed.
 //!
 //! ```text
 //! a reader: counted ─► is it here? ─ no: history_gone ─ yes: it stays        a trim: nobody before it? ─► it is gone ─► files go
@@ -10,12 +10,12 @@ use cvlan_core::id::Seq;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// All readers.
+/// The positions of all readers.
 #[derive(Debug, Default)]
 pub(crate) struct Readers(Mutex<BTreeMap<u64, Seq>>);
 
 impl Readers {
-    /// Adds a reader that begins with event `from`.
+    /// Adds a reader that starts at event `from`.
     pub(crate) fn begin(self: &Arc<Self>, from: Seq) -> Reading {
         let mut all = lock(&self.0);
         let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -39,12 +39,12 @@ impl Readers {
     }
 }
 
-/// The event before: between it and the next lies who the members are.
+/// The preceding event, because membership entries may lie between it and the next.
 fn before(event: Seq) -> Seq {
     Seq(event.0.saturating_sub(1))
 }
 
-/// A reader of history. The events that it still has to read are kept until this is dropped.
+/// A reader's pin. Events that it has yet to read are kept until it is dropped.
 #[derive(Debug)]
 pub struct Reading {
     readers: Arc<Readers>,
@@ -52,7 +52,7 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Everything before event `next` was read.
+    /// Advances the pin: all events before `next` have been read.
     pub fn at(&self, next: Seq) {
         lock(&self.readers.0).insert(self.number, before(next));
     }

@@ -1,7 +1,7 @@
-//! The log: openraft on a write-ahead log of our own, a sequencer in front, snapshots behind. Knows
-//! no noun: generic over [`cvlan_core::machine::Machine`], over openraft's async runtime, and over
-//! three seams ([`Clock`], [`Disk`], [`Transport`]), so that the same code runs on real machines
-//! and in a simulation.
+//! The replicated log: openraft on a custom write-ahead log, with a sequencer and snapshots. It
+//! knows no resource types. It is generic over [`cvlan_core::machine::Machine`], openraft's async
+//! runtime and three interfaces ([`Clock`], [`Disk`], [`Transport`]), so the same code runs in
+//! production and in the simulation.
 //!
 //! ```text
 //!  Member::write(command)
@@ -17,15 +17,17 @@
 //!      └──► snapshots, and checkpoints with a digest of the state
 //! ```
 //! Invariants:
-//! - A command is answered only after a majority has synced its entry.
-//! - An entry is applied only if its epoch, first event number and previous root continue the state.
+//! - A command is acknowledged only after a majority has synced its entry.
+//! - An entry is applied only if its epoch, first event number and previous root continue the
+//!   state.
 //! - The log is the event store. A purge moves a marker; it removes nothing.
-//! - A member never gives up a committed entry. If the leader lacks one, the member stops replicating.
-//! - A torn tail is cut. Any other damage is an error that names the record.
-//! - Recovery needs any good snapshot, not the newest one.
+//! - A member never discards a committed entry. If the leader lacks one, the member stops
+//!   replicating.
+//! - A torn tail is truncated. Any other damage is an error that names the record.
+//! - Recovery needs any valid snapshot, not the newest one.
 //!
 //! Where to start reading: [`member`] (the handle), `pipeline`, `sequencer`, `replica`, [`store`]
-//! (the log's bytes). Imports go one way: the test `tidy` has the order of the files.
+//! (the log's bytes). Imports go one way: the test `tidy` defines the order of the files.
 
 #![cfg_attr(
     test,

@@ -1,14 +1,14 @@
-//! The stores that can keep the log of a data folder, by name.
+//! The storage backends for a data directory's log.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The store that keeps the log.
+/// The log's storage backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogStore {
-    /// Files of the log's own: segments that were written before they are needed.
+    /// The built-in write-ahead log, with preallocated segment files.
     #[default]
     Wal,
     /// A sled database.
@@ -31,7 +31,7 @@ impl FromStr for LogStore {
         match text {
             "wal" => Ok(Self::Wal),
             "sled" => Ok(Self::Sled),
-            _ => Err("it is wal or sled"),
+            _ => Err("must be wal or sled"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Periodic jobs beside Raft, and a watch on the leader.
+//! Periodic housekeeping jobs, and a watcher of Raft's leader and membership.
 
 use crate::fault_injection::planted;
 use crate::membership::finish;
@@ -10,13 +10,13 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, ServerState};
 use std::time::Duration;
 
-/// Between two rounds of housekeeping.
+/// The housekeeping interval.
 const TICK: Duration = Duration::from_millis(200);
 
-/// A joint configuration that lasts so many ticks has lost the leader that made it.
+/// A joint configuration that lasts this many ticks has lost the leader that started it.
 const JOINT_TICKS: u32 = 10;
 
-/// Tells the pipeline who leads, and the links where members are.
+/// Passes leader changes to the pipeline and member addresses to the links.
 pub(crate) async fn watch<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>) {
     let TaskContext { shared, raft, peers } = shares;
     let mut halt = shared.halt();
@@ -74,12 +74,12 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT
             shared.wal.sync_committed();
         }
         shared.pipeline.tick(&shared.head(), alone);
-        // Raft that waits for a full disk takes no orders after a while; there must be ticks for
-        // there to be room.
+        // Raft stops accepting commands while it waits on a full disk. The timeout keeps the ticks
+        // running, which are needed to recover space.
         if shared.snapshot_due()
             && let Ok(Err(_)) = Cfg::<RT>::timeout(TICK, raft.trigger().snapshot()).await
         {
-            tracing::warn!("raft has stopped: no snapshot");
+            tracing::warn!("raft has stopped; no snapshot was taken");
         }
     }
 }

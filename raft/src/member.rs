@@ -1,4 +1,5 @@
-//! The handle of a member: opens a folder, takes commands, reads history, stops in order.
+//! The public handle of a cluster member: opens a data directory, accepts commands, reads history
+//! and shuts down cleanly.
 
 use crate::attest::Attested;
 use crate::base_snapshot::{self, Base};
@@ -42,19 +43,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Raft purges so many entries at once, at least.
+/// Minimum number of entries that Raft purges at once.
 const PURGE_BATCH: u64 = 10_000;
 
-/// A stop waits so long for Raft, and for what still uses the log.
+/// How long a shutdown waits for Raft, and for remaining users of the log.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
-/// A leader that stops waits so long for the next one.
+/// How long a stopping leader waits for its successor.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 
-/// A linearizable read waits so long until what it must see is applied here.
+/// How long a linearizable read waits for its read index to be applied locally.
 const APPLY_LIMIT: Duration = Duration::from_secs(5);
 
-/// How much longer a backup rests than it reads, and at most between two pages.
+/// A backup pauses for this multiple of its read time between pages, up to the maximum.
 const BACKUP_REST: u64 = 4;
 const BACKUP_REST_MAX: Duration = Duration::from_millis(100);
 
@@ -68,7 +69,7 @@ impl<M: Machine, RT: AsyncRuntime> Clone for Member<M, RT> {
 }
 
 impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
-    /// Recovers the state, starts Raft, the sequencer and the housekeeping.
+    /// Recovers the state, then starts Raft, the sequencer and the background tasks.
     pub async fn open<T: Transport<RT>>(
         options: Options<M>,
         transport: T,
@@ -145,27 +146,27 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         Ok(Self(inner))
     }
 
-    /// Makes the connections to other members anew before they are next used: this one proves more
-    /// than it did.
+    /// Reconnects to the other members on next use, because this member's certificate now grants
+    /// more.
     pub fn connections_renew(&self) {
         self.0.peers.renew();
     }
 
-    /// Serves one connection from another member, until it is lost or this one stops. `from`: the
-    /// member that its certificate names; a hello in another's name is refused. `votes`: the
-    /// certificate proves that it may vote and lead; entries, votes and snapshots are taken from
-    /// such a member only.
+    /// Serves one connection from another member until it is lost or this member stops. `from` is
+    /// the member in the peer's certificate; a hello with another id is rejected. `votes` is true
+    /// if the certificate allows voting and leading; entries, votes and snapshots are accepted only
+    /// from such a peer.
     pub async fn accept(&self, from: Option<u64>, votes: bool, pipe: Pipe<RT>) {
         serve(&self.0, from, votes, pipe).await;
     }
 
-    /// This member votes, by the membership that is applied here.
+    /// Returns true if this member is a voter in the locally applied membership.
     pub fn votes(&self) -> bool {
         self.head().members.voters.iter().any(|set| set.contains(&self.0.shared.member))
     }
 
-    /// Carries out a command, once it is durable on a majority; asked of any member, decided by the
-    /// leader. What is applied here may be behind [`Answer::checkpoint`].
+    /// Executes a command and returns once it is durable on a quorum. Any member accepts it; the
+    /// leader decides it. The local state may still be behind [`Answer::checkpoint`].
     pub fn write(
         &self,
         command: M::Command,
@@ -173,7 +174,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         self.0.decide(Box::new(command), None)
     }
 
-    /// The first command of a log; its entry brings the epoch.
+    /// Executes the first command of a log. Its entry sets the epoch.
     pub async fn bootstrap(
         &self,
         epoch: Epoch,
@@ -182,17 +183,17 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         self.0.decide(Box::new(command), Some(epoch)).await
     }
 
-    /// The head as applied here.
+    /// The locally applied head.
     pub fn head(&self) -> Arc<Head<M::State>> {
         self.0.shared.head()
     }
 
-    /// True once the log has its first entry.
+    /// Returns true once the log has its first entry.
     pub fn is_bootstrapped(&self) -> bool {
         self.head().seq.0 > 0
     }
 
-    /// Waits until this member's term is open for commands; false after `limit`.
+    /// Waits until this member is the leader and accepts commands. Returns false after `limit`.
     pub async fn writable(&self, limit: Duration) -> bool {
         let wait = async {
             while !self.0.shared.pipeline.writable() {
@@ -202,19 +203,21 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         Cfg::<RT>::timeout(limit, wait).await.is_ok()
     }
 
-    /// True where this member leads and its term is open for commands: what it has applied is the
-    /// newest there is.
+    /// Returns true if this member is the leader and accepts commands, so its applied state is the
+    /// newest.
     pub fn leads(&self) -> bool {
         self.0.shared.pipeline.writable()
     }
 
-    /// True while the older version may come back: the log is not yet at the level of features that this version knows.
+    /// Returns true while a rollback to the older version is possible, because the log is below
+    /// this version's feature level.
     pub fn level_is_held(&self) -> bool {
         let (shared, known) = (&self.0.shared, self.0.shared.limits.known_level::<M>());
         self.0.is_alone() && shared.head().feature_level < known
     }
 
-    /// Ends that: a new kind of event is needed. True once the log has the level.
+    /// Raises the feature level now, because a new kind of event is needed. Returns true once the
+    /// log has the level.
     pub async fn level_raise(&self, limit: Duration) -> bool {
         self.0.level_wanted.store(true, Relaxed);
         let wait = async {
@@ -225,19 +228,19 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         Cfg::<RT>::timeout(limit, wait).await.is_ok()
     }
 
-    /// Opens a checkpoint, digests the state there, and attests it in the log. Any member can be
-    /// asked; the leader does it.
+    /// Opens a checkpoint, digests the state at it, and attests it in the log. Any member forwards
+    /// this to the leader.
     pub async fn checkpoint(&self) -> Result<Attested, WriteError<M::Rejection>> {
         attest::checkpoint(&self.0).await
     }
 
-    /// Attests a checkpoint that a command has opened here, where this member leads.
+    /// Attests a checkpoint that a command has opened. This member must be the leader.
     pub async fn attest(&self, opened: Checkpoint) -> Result<Attested, WriteError<M::Rejection>> {
         attest::attest(&self.0, opened).await
     }
 
-    /// At most `limit` events from `from` on, with their bytes; fewer where a page's bytes are
-    /// full.
+    /// Reads at most `limit` encoded events starting at `from`; fewer if the page's byte limit is
+    /// reached.
     pub async fn history(
         &self,
         from: Seq,
@@ -246,8 +249,8 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         crate::reading::events(&self.0.shared, from, limit).await
     }
 
-    /// At most `limit` entries, the first one the one that holds event `from`; fewer where a page's
-    /// bytes are full.
+    /// Reads at most `limit` entries, starting with the one that contains event `from`; fewer if
+    /// the page's byte limit is reached.
     pub async fn entries_from(
         &self,
         from: Seq,
@@ -256,9 +259,9 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         crate::reading::frames(&self.0.shared, from, limit).await
     }
 
-    /// A page of a backup: everything in the log from event `from` on, at most `limit` entries, the
-    /// last one with events. A page with many bytes has fewer entries. It rests several times as
-    /// long as it reads, so that writers do not notice.
+    /// Reads one page of a backup: at most `limit` entries starting at event `from`, ending with
+    /// one that has events. The byte limit may shorten it. Pauses for several times the read time,
+    /// so that writers are unaffected.
     pub async fn backup_from(&self, from: Seq, limit: usize) -> Result<Vec<Item>, HistoryError> {
         let clock = &self.0.shared.clock;
         let begin = clock.monotonic_us();
@@ -268,37 +271,36 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         Ok(items)
     }
 
-    /// The state that a backup begins with, where history does not begin with the first event.
+    /// The base state of a backup, if history does not start at the first event.
     pub async fn backup_base(&self) -> Result<Option<Base>, HistoryError> {
         let shared = &self.0.shared;
         Ok(base_snapshot::find(shared, shared.wal.oldest()).await?.map(Base::from))
     }
 
-    /// Holds history from event `from` on, whatever need not be kept any longer; [`u64::MAX`]:
-    /// holds nothing.
+    /// Pins history from event `from` on, regardless of retention. [`u64::MAX`] pins nothing.
     pub fn history_hold(&self, from: Seq) {
         self.0.shared.history_held.store(from.0, Relaxed);
     }
 
-    /// Begins to read history from event `from` on. The events that are here when this returns stay
-    /// until the result is dropped, or is told that they were read.
+    /// Pins history from event `from` on for a reader. Events present on return are kept until the
+    /// pin is dropped or advanced.
     pub fn history_reading(&self, from: Seq) -> Reading {
         self.0.shared.readers.begin(from)
     }
 
-    /// True where no other member that answers has history from before where it begins here.
+    /// Returns true if no responding member has history older than the local history.
     pub fn history_sought(&self) -> bool {
         self.0.shared.no_older_history.load(Relaxed)
     }
 
-    /// The last event at or before a time (ms since 1970, UTC); 0 where there is none.
+    /// The last event at or before a time (ms since 1970, UTC); 0 if there is none.
     pub async fn seq_at_time(&self, time_ms: u64) -> Result<Seq, HistoryError> {
         crate::reading::seq_at_time(&self.0.shared, time_ms).await
     }
 
-    /// Proves of the tree of the first `size` events, which are applied here: its root, that
-    /// `event` is in it, that it continues that of the first `old`. The first time, and after a
-    /// restart, history is read for it.
+    /// Builds proofs for the tree of the first `size` applied events: its root, the inclusion of
+    /// `event`, and consistency with the first `old` events. The first call after a start reads
+    /// history.
     pub async fn prove(
         &self,
         size: Seq,
@@ -308,9 +310,8 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         proofs::prove(&self.0.shared, size, event, old).await
     }
 
-    /// The hashes of a tile of the tree, as C2SP tlog-tiles has them: `width` of them, from the
-    /// left; `None` where the tree has no such tile yet. The first time, and after a restart,
-    /// history is read for it.
+    /// Returns the first `width` hashes of a tile, as defined by C2SP tlog-tiles; `None` if the
+    /// tile does not exist yet. The first call after a start reads history.
     pub async fn tile(
         &self,
         level: u32,
@@ -320,21 +321,21 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         proofs::tile(&self.0.shared, level, index, width).await
     }
 
-    /// The roots of subtrees, with their levels, that stand for the events up to `to`, none across
-    /// a size of `since`.
+    /// Returns the subtree roots, with their levels, that cover the events up to `to`. No subtree
+    /// crosses a size in `since`.
     pub async fn hide(&self, to: Seq, since: Vec<Seq>) -> Result<Vec<(u32, Hash)>, HistoryError> {
         proofs::hide(&self.0.shared, to, since).await
     }
 
-    /// Replays the log from its first event, or from the state that history begins with, up to
-    /// event `to`, or to what is applied now.
+    /// Replays the log from its first event or base state, up to event `to` or the last applied
+    /// event.
     pub async fn log_verify(&self, to: Option<Seq>) -> Result<VerifyReport, VerifyError> {
         verify::live(&self.0.shared, to).await
     }
 
-    /// Makes a snapshot of at least what is applied now, unless there is one; an error where only
-    /// memory has it. Of nothing there is none: beside an empty log it would say that the log is
-    /// gone, the next time that the folder is opened.
+    /// Ensures that a snapshot covers at least the applied state. Fails if it could not be written
+    /// to disk. An empty state gets no snapshot, because the next start would take a snapshot
+    /// beside an empty log for a lost log.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let shared = &self.0.shared;
         let wanted = lock(&shared.place).last;
@@ -349,7 +350,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             if let Some(written) = made() {
                 break written;
             }
-            // Dropped by Raft where one is being made already.
+            // Raft ignores the trigger if a snapshot is already in progress.
             self.0.raft.trigger().snapshot().await.map_err(|_| SnapshotError::Stopped)?;
             Cfg::<RT>::sleep(Duration::from_millis(10)).await;
         };
@@ -361,8 +362,8 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         if written { Ok(()) } else { Err(SnapshotError::NotWritten(why())) }
     }
 
-    /// Waits until everything that was acknowledged before, anywhere in the cluster, is applied
-    /// here.
+    /// Waits until everything acknowledged anywhere in the cluster before this call is applied
+    /// locally.
     pub async fn linearize(&self) -> Result<(), MemberError> {
         let RunningMember { shared, raft, .. } = &*self.0;
         if planted(shared.faults.stale_read) {
@@ -396,39 +397,40 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         })
     }
 
-    /// The state in which a request looks up names: it has everything that was acknowledged before
-    /// the call. A leader that was cut off would otherwise find the former owner of a name.
+    /// Returns a linearizable head for name lookups. A partitioned leader would otherwise resolve a
+    /// name to its former owner.
     pub async fn confirmed_head(&self) -> Result<Arc<Head<M::State>>, MemberError> {
         self.linearize().await?;
         Ok(self.head())
     }
 
-    /// Takes a member in that has no vote yet, or changes a member's address.
+    /// Adds a learner, or changes a member's address.
     pub async fn learner_add(&self, id: u64, address: String) -> Result<(), MemberError> {
         membership::ask(&self.0, Change::Learner { id, address }).await.map(drop)
     }
 
-    /// Checks whether a member could be given a vote now.
+    /// Checks whether a learner could be promoted now.
     pub async fn promotable(&self, id: u64) -> Result<(), MemberError> {
         membership::ask(&self.0, Change::Promotable { id }).await.map(drop)
     }
 
-    /// Gives a member a vote, once it has caught up.
+    /// Promotes a learner to voter, if it has caught up.
     pub async fn promote(&self, id: u64) -> Result<(), MemberError> {
         membership::ask(&self.0, Change::Promote { id }).await.map(drop)
     }
 
-    /// Removes a member for good, the leader too: it hands over first.
+    /// Permanently removes a member. A leader transfers leadership first.
     pub async fn member_remove(&self, id: u64) -> Result<(), MemberError> {
         membership::ask(&self.0, Change::Remove { id }).await.map(drop)
     }
 
-    /// Hands the leadership to a voter, or to the most caught-up one; returns who leads then.
+    /// Transfers leadership to the given voter, or to the most caught-up one. Returns the new
+    /// leader.
     pub async fn transfer(&self, to: Option<u64>) -> Result<u64, MemberError> {
         membership::ask(&self.0, Change::Transfer { to }).await
     }
 
-    /// A summary, as of now.
+    /// A snapshot of this member's status.
     pub fn status(&self) -> Status {
         let shared = &self.0.shared;
         let metrics = self.0.raft.metrics();
@@ -439,7 +441,7 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             (index(&kept.meta.last_log_id), kept.head.seq.0, kept.made_us)
         };
         let kept = lock(&shared.kept).as_ref().map(about);
-        // Before the summary, which holds the same lock.
+        // Read before building the status, which takes the same lock.
         let behind = shared.behind();
         let now_us = shared.clock.monotonic_us();
         let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
@@ -525,15 +527,15 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
         membership.nodes().filter(|(id, _)| **id != shared.member).map(status).collect()
     }
 
-    /// Stops: a leader hands over to another voter if it can, commands that wait are answered as
-    /// stopped, the log is synced and closed. Afterwards the folder is free, whoever still has a
-    /// handle, unless the disk does not answer.
+    /// Shuts down. A leader transfers leadership if it can, pending commands fail as stopped, and
+    /// the log is synced and closed. The data directory is then released even if handles remain,
+    /// unless the disk is not responding.
     pub async fn shutdown(&self) {
         let RunningMember { shared, raft, peers, .. } = &*self.0;
         if membership::can_hand_over(&self.0)
             && let Err(error) = membership::hand_over(&self.0, None, HAND_OVER_LIMIT).await
         {
-            tracing::warn!(%error, "nobody took over");
+            tracing::warn!(%error, "leadership transfer failed");
         }
         shared.stop();
         peers.close();
@@ -557,12 +559,12 @@ impl<M: Machine, RT: AsyncRuntime> Member<M, RT> {
             let _ = tx.send(());
         }));
         if Cfg::<RT>::timeout(STOP_LIMIT, rx).await.is_err() {
-            tracing::warn!("the disk does not answer: the data folder stays locked until it does");
+            tracing::warn!("the disk is not responding; the data directory stays locked until it does");
         }
     }
 }
 
-/// Starts Raft on what was recovered.
+/// Starts Raft on the recovered state.
 async fn start<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     timing: Timing,
@@ -574,8 +576,8 @@ async fn start<M: Machine, RT: AsyncRuntime>(
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        // A leader that crashed may have lost entries that it had sent: it must not lead again
-        // without an election.
+        // A crashed leader may have lost entries that it had sent, so it must win an election
+        // before leading again.
         enable_leader_restore: Some(planted(shared.faults.leader_restore)),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: shared.limits.purge_behind,
@@ -593,8 +595,8 @@ async fn start<M: Machine, RT: AsyncRuntime>(
     raft.map_err(|error| OpenError::Raft(error.to_string()))
 }
 
-/// Makes this member, at `address`, the only voter of a new log; the only voter of an old one need
-/// not wait for a silent leader.
+/// Initialises a new log with this member, at `address`, as its only voter. The only voter of an
+/// existing log starts an election at once.
 async fn lead<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     raft: &Raft<M, RT>,

@@ -1,4 +1,4 @@
-//! The state that the tasks of a member share: its log, its newest head, and what is wrong with it.
+//! The state shared by a member's tasks: its log, its newest head and its failure flags.
 
 use crate::clock::{Clock, VotersClock, ago_ms};
 use crate::confirm::ConfirmQueue;
@@ -26,7 +26,6 @@ use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// The state that the tasks of a member share.
 pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     pub(crate) member: u64,
     pub(crate) limits: Limits,
@@ -40,13 +39,13 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     pub(crate) digests: Digests<RT>,
     /// History from this event on is kept, even if the log no longer requires it.
     pub(crate) history_held: AtomicU64,
-    /// Readers of history, who keep it from being removed.
+    /// Readers of history, which pin it against trimming.
     pub(crate) readers: Arc<Readers>,
-    /// Held by a task that changes where history begins.
+    /// Held by a task that changes the start of history.
     pub(crate) history_lock: RT::Mutex<()>,
-    /// No member that answered has older history.
+    /// No responding member has older history.
     pub(crate) no_older_history: AtomicBool,
-    /// For proofs.
+    /// The Merkle tree, for proofs.
     pub(crate) tree: RT::Mutex<Tree>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) observers: Vec<Observer<M>>,
@@ -54,17 +53,18 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     pub(crate) kept: Mutex<Option<LatestSnapshot<M::State>>>,
     /// Bytes and events since the last snapshot.
     pub(crate) grown: [AtomicU64; 2],
-    /// The first event that can be read here.
+    /// The first locally readable event.
     pub(crate) history_from: AtomicU64,
     pub(crate) head: RwLock<Arc<Head<M::State>>>,
     fatal: Mutex<Option<String>>,
-    /// Ends the tasks beside Raft.
+    /// Stops the background tasks.
     halt: Mutex<WatchSenderOf<Cfg<RT>, bool>>,
-    /// Removed: by a membership that is applied; as the leader says.
+    /// Whether this member was removed, according to the applied membership and according to the
+    /// leader.
     pub(crate) removed: [AtomicBool; 2],
-    /// When a leader last sent something, own monotonic time; 0 for never.
+    /// Local monotonic time of the last message from a leader; 0 = never.
     led_us: AtomicU64,
-    /// Entries that are committed, as leaders say.
+    /// Number of committed entries, as reported by leaders.
     leader_committed: AtomicU64,
     /// This member lost entries that it had acknowledged.
     regressed: AtomicBool,
@@ -76,7 +76,7 @@ pub(crate) struct MemberState<M: Machine, RT: AsyncRuntime> {
     pub(crate) lost_events: Mutex<Option<LostEvents>>,
 }
 
-/// The parts that a member starts with.
+/// The initial state of a member.
 pub(crate) struct StartState<M: Machine> {
     pub(crate) member: u64,
     pub(crate) limits: Limits,
@@ -93,7 +93,7 @@ pub(crate) struct StartState<M: Machine> {
     pub(crate) faults: FaultInjection,
 }
 
-/// Stops the member if this task ends while the member runs.
+/// Stops the member if this task exits while the member is running.
 pub(crate) struct EssentialTask<M: Machine, RT: AsyncRuntime>(
     pub(crate) Arc<MemberState<M, RT>>,
     pub(crate) &'static str,
@@ -153,7 +153,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         self.head.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Stops the member for a reason that stays.
+    /// Stops the member with a fatal error.
     pub(crate) fn fail(&self, why: String) {
         let first = {
             let mut fatal = lock(&self.fatal);
@@ -162,51 +162,52 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
             first
         };
         if first {
-            tracing::error!(why, "the member stops");
+            tracing::error!(why, "stopping the Raft member after a fatal error");
         }
         self.stop();
     }
 
-    /// Answers all waiting callers, and ends the tasks beside Raft.
+    /// Fails all waiting callers and stops the background tasks.
     pub(crate) fn stop(&self) {
         self.pipeline.stop();
         self.confirm.stop();
         lock(&self.halt).send_if_modified(|halted| !std::mem::replace(halted, true));
     }
 
-    /// True, or becomes true, once the member stops.
+    /// A receiver whose value becomes true when the member stops.
     pub(crate) fn halt(&self) -> WatchReceiverOf<Cfg<RT>, bool> {
         lock(&self.halt).subscribe()
     }
 
-    /// True if this member was removed from the cluster.
+    /// Returns true if this member was removed from the cluster.
     pub(crate) fn removed(&self) -> bool {
         self.removed.iter().any(|removed| removed.load(Relaxed))
     }
 
-    /// Notes that a leader sent something.
+    /// Records a message from a leader.
     pub(crate) fn led(&self) {
         self.led_us.store(self.clock.monotonic_us().max(1), Relaxed);
     }
 
-    /// Time since a leader last sent something, ms.
+    /// Milliseconds since the last message from a leader.
     pub(crate) fn led_ms(&self) -> Option<u64> {
         ago_ms(&self.led_us, &*self.clock)
     }
 
-    /// A leader says that entry `last` is committed.
+    /// Records that a leader reports entry `last` as committed.
     pub(crate) fn leader_committed(&self, last: Option<u64>) {
         self.leader_committed.fetch_max(last.map_or(0, |last| last + 1), Relaxed);
     }
 
-    /// Entries that are known to be committed and are not applied here.
+    /// Number of entries known to be committed but not applied locally.
     pub(crate) fn behind(&self) -> u64 {
         let committed = index(&self.wal.marks().committed).map_or(0, |last| last + 1);
         let applied = index(&lock(&self.place).last).map_or(0, |last| last + 1);
         committed.max(self.leader_committed.load(Relaxed)).saturating_sub(applied)
     }
 
-    /// True if this member lost entries that it had acknowledged: it must not vote again.
+    /// Returns true if this member lost entries that it had acknowledged, so it must not vote
+    /// again.
     pub(crate) fn regressed(&self) -> bool {
         self.regressed.load(Relaxed)
     }
@@ -216,7 +217,8 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         self.forked.load(Relaxed)
     }
 
-    /// A leader says that this member had acknowledged entry `id`. True if that entry is lost.
+    /// Checks a leader's claim that this member acknowledged entry `id`. Returns true if that entry
+    /// is lost.
     pub(crate) fn has_lost(self: &Arc<Self>, leader: LeaderId, id: LogId) -> bool {
         let marks = self.wal.marks();
         // A later leader may have replaced the entry.
@@ -227,12 +229,12 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         if !self.regressed.swap(true, Relaxed) {
             tracing::error!(
                 entry = %id,
-                "this member lost entries that it had acknowledged: its folder is an older copy. It does not vote until it \
-                 is rebuilt"
+                "this controller lost entries that it had acknowledged, because its data \
+                 directory is an older copy; it will not vote until it is rebuilt"
             );
             let mark = |files: &dyn Files| {
                 if let Err(error) = regressed::mark(files) {
-                    tracing::warn!(%error, "that the log is an older copy was not noted in its folder");
+                    tracing::warn!(%error, "cannot record in the data directory that the log is an older copy");
                 }
             };
             self.disk.run(Lane::Work, Box::new(mark));
@@ -240,28 +242,29 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         true
     }
 
-    /// A leader says whether this member was removed. Sending entries says that it was not.
+    /// Records whether the leader reports this member as removed. Receiving entries implies that it
+    /// is not.
     pub(crate) fn told(&self, removed: bool) {
         let [_, told] = &self.removed;
         if told.swap(removed, Relaxed) != removed && removed {
-            tracing::warn!("the leader does not know this member: it was removed");
+            tracing::warn!("this controller was removed from the cluster; the leader does not know it");
         }
     }
 
-    /// The first event that can be read here.
+    /// The first locally readable event.
     pub(crate) fn history_from(&self) -> Seq {
         Seq(self.history_from.load(Relaxed))
     }
 
-    /// History begins at `to`, where it began at `from` and not elsewhere by now.
+    /// Moves the start of history from `from` to `to`, unless it has changed meanwhile.
     pub(crate) fn history_begins(&self, from: Seq, to: Seq) {
         let _ = self.history_from.compare_exchange(from.0, to.0, Relaxed, Relaxed);
     }
 
-    /// A task has ended. The member stops, unless it was stopping anyway.
+    /// Stops the member because a task has exited, unless it is already stopping.
     pub(crate) fn ended(&self, part: &str) {
         if !self.pipeline.is_stopped() {
-            self.fail(self.wal.closed().unwrap_or_else(|| format!("{part} has ended")));
+            self.fail(self.wal.closed().unwrap_or_else(|| format!("{part} has exited")));
         }
     }
 

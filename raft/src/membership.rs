@@ -1,5 +1,5 @@
-//! Changes the members and the leader. Any member can be asked; the leader carries the changes out,
-//! one at a time. Each change is idempotent, so that it can be asked for again after a loss.
+//! Membership changes and leadership transfers. Any member accepts them, and the leader executes
+//! them one at a time. Each change is idempotent, so it can be retried after a loss.
 //!
 //! ```text
 //! learner ─► member without a vote ─► promote, once it has caught up ─► voter ─► remove ─► gone; its id never comes back
@@ -22,27 +22,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel, Ordering::Relaxed, Ordering::Release};
 use std::time::Duration;
 
-/// A member that is to vote, or to lead, may be this many entries behind.
+/// Maximum lag, in entries, of a member that is to become a voter or the leader.
 const CAUGHT_UP: u64 = 1_000;
 
-/// A change must be in the log of a majority within this time.
+/// Timeout for committing a change.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The members that decide afterwards must take an entry within this time.
+/// Time within which the future quorum must accept a probe entry.
 const ENTRY_LIMIT: Duration = Duration::from_secs(2);
 
-/// A change is asked for again within this time.
+/// How long a change is retried.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
 
-/// A new leader is waited for this long.
+/// Timeout for a new leader to emerge.
 pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(3);
 
-/// Bytes of an address, at most.
+/// Maximum address length in bytes.
 const ADDRESS_MAX: usize = 255;
 
-/// Why a change was not carried out.
+/// Why a change was not executed.
 pub(crate) enum Not {
-    /// It leads no more, or cannot tell; this one may.
+    /// This member is not the leader, or cannot confirm it. The value is the probable leader.
     Leader(Option<u64>),
     Done(MemberError),
 }
@@ -53,8 +53,7 @@ impl From<MemberError> for Not {
     }
 }
 
-/// A member that asks something, if it is one: `None` where it is none any more, as far as is known
-/// here.
+/// Describes a requesting peer; `None` if the local membership does not include it.
 pub(crate) fn sender<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
@@ -64,7 +63,7 @@ pub(crate) fn sender<M: Machine, RT: AsyncRuntime>(
     known.then(|| Sender { member: peer, votes: members.voter_ids().any(|id| id == peer) })
 }
 
-/// True where it votes; by this member's knowledge, which is the newest where it leads.
+/// Returns true if the peer is a voter in the local membership, which is the newest on the leader.
 pub(crate) fn votes<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
@@ -72,7 +71,7 @@ pub(crate) fn votes<M: Machine, RT: AsyncRuntime>(
     sender(member, peer).is_some_and(|sender| sender.votes)
 }
 
-/// Asked by another member: one that votes.
+/// Handles a change requested by another member, which must be a voter.
 pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
@@ -83,7 +82,7 @@ pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
         leader => return Response::NotLeader { leader },
     }
     if !votes(member, peer) {
-        not_allowed(member, peer, "a change of the membership");
+        not_allowed(member, peer, "a membership change");
         return Response::Failed(MemberError::NotAllowed(peer));
     }
     match lead(member, change).await {
@@ -93,24 +92,24 @@ pub(crate) async fn asked<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Logs and counts a request that the member may not make.
+/// Logs and counts an unauthorised request from a member.
 pub(crate) fn not_allowed<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     what: &str,
 ) {
-    tracing::warn!(member = peer, what, "a member asked for what it may not");
+    tracing::warn!(member = peer, what, "rejected an unauthorised request from a cluster member");
     member.shared.stats.not_allowed.fetch_add(1, Relaxed);
 }
 
-/// Asks the leader for a change; returns the leader afterwards.
+/// Requests a change from the leader. Returns the leader after the change.
 pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     change: Change,
 ) -> Result<u64, MemberError> {
     let clock = &member.shared.clock;
     let until_us = clock.monotonic_us() + ASK_LIMIT.as_micros() as u64;
-    // Without a leader there is nothing to wait for but an election.
+    // Without a leader, wait only as long as an election takes.
     let leader_us = clock.monotonic_us() + member.shared.limits.leader_wait_ms * 1000;
     let question = matches!(change, Change::Promotable { .. });
     let mut sent = false;
@@ -141,8 +140,8 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
                         .max(RETRY_PAUSE)
                 };
                 if let Ok(conn) = member.peers.link(leader).connected(left()).await {
-                    // A version from before does not know the question; asked to promote, it says
-                    // no itself.
+                    // An older version does not support this query, but rejects a premature
+                    // promotion itself.
                     if question && !conn.parts() {
                         return Ok(leader);
                     }
@@ -150,7 +149,7 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
                         Ok((Response::Changed { leader }, _)) => return Ok(leader),
                         Ok((Response::Failed(error), _)) => return Err(error),
                         Ok(_) | Err(CallError::Unreachable(_)) => {}
-                        // A question changes nothing, whether or not it arrived.
+                        // A query changes nothing, whether or not it arrived.
                         Err(CallError::Lost | CallError::TimedOut) => sent |= !question,
                     }
                 }
@@ -160,7 +159,7 @@ pub(crate) async fn ask<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Lets the next change in once this one is over, however it ends.
+/// A guard that admits the next change when this one ends, whatever its outcome.
 struct Turn<'a>(&'a AtomicBool);
 
 impl Drop for Turn<'_> {
@@ -169,7 +168,7 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Carries a change out, as the leader.
+/// Executes a change as the leader.
 async fn lead<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     change: Change,
@@ -180,7 +179,7 @@ async fn lead<M: Machine, RT: AsyncRuntime>(
         leader => return Err(Not::Leader(leader)),
     }
     if let Change::Remove { id } = change {
-        // Before the majority is asked that may be gone.
+        // Check before contacting a quorum, which may be unreachable.
         quorum_kept(member, id)?;
     }
     confirmed(member).await?;
@@ -237,7 +236,7 @@ async fn lead<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Removes a voter, if the others can decide without it.
+/// Removes a voter, if the others keep a quorum without it.
 async fn remove_voter<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
@@ -259,7 +258,7 @@ async fn remove_voter<M: Machine, RT: AsyncRuntime>(
     Ok(me)
 }
 
-/// Checks that a member can be reached and has nearly all of the leader's log.
+/// Checks that a member is reachable and has nearly all of the leader's log.
 fn promotable<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
@@ -274,7 +273,7 @@ fn promotable<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Checks that the voters that remain without this member, and can be reached, are a majority.
+/// Checks that the reachable voters still form a quorum without this member.
 fn quorum_kept<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     id: u64,
@@ -289,9 +288,9 @@ fn quorum_kept<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Writes an entry that changes nothing; true where it comes to `enough` members in time. To answer
-/// a ping takes no disk: one that answers and takes no entries (its disk is full) would stop all
-/// writes once it is needed to decide, and nothing could be changed about it any more.
+/// Writes a no-op entry and returns true if it reaches `enough` members in time. A ping needs no
+/// disk, so a member with a full disk still responds. Once needed for a quorum, it would block all
+/// writes, including further membership changes.
 async fn entry_comes<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     enough: impl Fn(&dyn Fn(u64) -> bool) -> bool + Send + Sync,
@@ -317,12 +316,12 @@ async fn entry_comes<M: Machine, RT: AsyncRuntime>(
         }
     };
     let come = Cfg::<RT>::timeout(ENTRY_LIMIT, come).await.unwrap_or(Ok(false))?;
-    // A member that no longer leads does not hear what the others have.
+    // A former leader no longer receives replication progress.
     if come || member.leader() == Some(me) { Ok(come) } else { Err(Not::Leader(member.leader())) }
 }
 
-/// A majority says that this member leads, so that the members it knows are all that count: one
-/// that was deposed while it was cut off would call a change done that its members never heard of.
+/// Confirms leadership with a quorum, so that the local membership is current. A deposed,
+/// partitioned leader would otherwise report a change as done that the cluster never saw.
 async fn confirmed<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Result<(), Not> {
     let read = member.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     match Cfg::<RT>::timeout(CHANGE_LIMIT, read).await {
@@ -332,7 +331,7 @@ async fn confirmed<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) 
     }
 }
 
-/// The member that a change is about; 0 if there is none.
+/// The member that a change concerns; 0 if there is none.
 fn change_of(change: &Change) -> u64 {
     match change {
         Change::Learner { id, .. }
@@ -343,12 +342,12 @@ fn change_of(change: &Change) -> u64 {
     }
 }
 
-/// Members as they count now, committed or not.
+/// The effective membership, committed or not.
 fn members<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Membership {
     Membership::clone(&member.raft.server_metrics().borrow_watched().membership_config)
 }
 
-/// Entries of this leader's log that a member is not known to have.
+/// Number of the leader's entries that a member is not known to have.
 fn behind<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: u64) -> u64 {
     let metrics = member.raft.data_metrics();
     let metrics = metrics.borrow_watched();
@@ -360,14 +359,14 @@ fn behind<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, id: u64) 
     last.saturating_sub(matched.map_or(0, |id| id.index + 1))
 }
 
-/// A change of voters has two steps. A leader that is lost between them leaves the joint
+/// A change of voters takes two steps. A leader that is lost between them leaves the joint
 /// configuration behind, which needs a majority of both sets. The next leader takes the second step
 /// (Raft dissertation, section 4.3).
 pub(crate) async fn finish<M: Machine, RT: AsyncRuntime>(raft: &Raft<M, RT>) -> Result<(), Not> {
     commit(raft, ChangeMembers::AddVoterIds(BTreeSet::new()), true).await.map(drop)
 }
 
-/// Nothing is left to change, once the membership that says so is applied.
+/// Completes a change that is already in effect, once its membership is applied.
 async fn already<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     is: &Membership,
@@ -381,7 +380,7 @@ async fn already<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Returns the entry's index.
+/// Commits a membership change and returns the entry's index.
 async fn commit<M: Machine, RT: AsyncRuntime>(
     raft: &Raft<M, RT>,
     change: ChangeMembers<u64, BasicNode>,
@@ -402,7 +401,7 @@ async fn commit<M: Machine, RT: AsyncRuntime>(
                 MemberError::Unknown(missing.node_id).into()
             }
             error => {
-                tracing::info!(%error, "a change of membership is refused for now");
+                tracing::info!(%error, "a membership change was temporarily rejected");
                 MemberError::InProgress.into()
             }
         },
@@ -410,20 +409,19 @@ async fn commit<M: Machine, RT: AsyncRuntime>(
     })
 }
 
-/// It leads, and another voter is there.
+/// Returns true if this member is the leader and another voter is reachable.
 pub(crate) fn can_hand_over<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> bool {
     let me = member.shared.member;
     member.leader() == Some(me)
         && member.raft.voter_ids().any(|id| id != me && member.peers.alive(id))
 }
 
-/// Hands the leadership to a voter, or to the most caught-up one that can be reached; returns who
-/// leads then.
+/// Transfers leadership to the given voter, or to the most caught-up reachable one. Returns the new
+/// leader.
 ///
-/// From the moment at which Raft is told, this leader takes no writes and sends no heartbeats, and
-/// its followers may vote for others: where the one that was meant dies, another one that has the
-/// whole log is elected within about one election timeout. So it is asked first whether it is
-/// there.
+/// Once the transfer starts, this leader accepts no writes and sends no heartbeats, and its
+/// followers may vote for others. If the target dies, another up-to-date voter is elected within
+/// about one election timeout. The target is therefore pinged first.
 pub(crate) async fn hand_over<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     to: Option<u64>,

@@ -1,4 +1,4 @@
-//! The options that a member is opened with.
+//! The options for opening a cluster member.
 
 use crate::clock::{Clock, SystemClock};
 use crate::disk::Disk;
@@ -9,55 +9,56 @@ use cvlan_core::machine::Machine;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-/// Bounds, each with its default.
+/// Limits, each with its default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Length of a segment of the log, bytes: 64 MiB.
+    /// Log segment size in bytes: 64 MiB.
     pub segment_bytes: u64,
-    /// Newest entries that are kept in memory, bytes: 16 MiB (more while they are not durable).
+    /// Bytes of the newest entries kept in memory: 16 MiB (more while they are not durable).
     pub tail_bytes: usize,
-    /// Commands that wait to be decided; further ones are refused as busy: 16,384.
+    /// Maximum number of queued commands; further ones are rejected as busy: 16,384.
     pub queue: usize,
-    /// Commands decided together into one entry: 512.
+    /// Maximum number of commands batched into one entry: 512.
     pub entry_commands: usize,
-    /// An entry takes no further command beyond this many bytes of events: 1 MiB.
+    /// An entry accepts no further command beyond this many bytes of events: 1 MiB.
     pub entry_bytes: usize,
-    /// Bytes of events of one command: 4 MiB.
+    /// Maximum size of one command's events in bytes: 4 MiB.
     pub command_bytes: usize,
-    /// Entries on their way at once: 4.
+    /// Maximum number of entries in flight: 4.
     pub in_flight: usize,
-    /// Long messages between members go in parts of this many bytes: 64 KiB.
+    /// Long messages between members are split into parts of this many bytes: 64 KiB.
     pub part_bytes: usize,
     /// How long a command waits for a leader, ms: 2,000.
     pub leader_wait_ms: u64,
-    /// A snapshot is made after this many bytes of log: 64 MiB …
+    /// A snapshot is taken after this many bytes of log: 64 MiB …
     pub snapshot_bytes: u64,
-    /// … or this many events, whichever is first: 200,000; where making one takes long, later.
+    /// … or this many events, whichever comes first: 200,000. Snapshots that take long are spaced
+    /// further apart.
     pub snapshot_events: u64,
-    /// The leader attests a checkpoint this often, ms, where something else changed: 60,000; 0 =
+    /// Interval in ms at which the leader attests a checkpoint, if anything changed: 60,000; 0 =
     /// only on demand.
     pub checkpoint_ms: u64,
-    /// Snapshots kept, at least 2: 3.
+    /// Number of snapshots kept, at least 2: 3.
     pub snapshots_kept: usize,
-    /// Entries that the purge marker stays behind the snapshot, so that a short absence never costs
-    /// one: 1,000,000.
+    /// Number of entries that the purge marker stays behind the snapshot, so that a short outage
+    /// needs no snapshot transfer: 1,000,000.
     pub purge_behind: u64,
-    /// A member whose history begins late asks the others for what came before this often, ms:
-    /// 10,000; 0 = never.
+    /// Interval in ms at which a member with incomplete history requests older events from the
+    /// others: 10,000; 0 = never.
     pub backfill_ms: u64,
-    /// Bytes of one piece of it, about: 32 MiB.
+    /// Approximate size of one backfill chunk in bytes: 32 MiB.
     pub backfill_bytes: u64,
-    /// Events older than this need not be kept, ms; 0: all are kept.
+    /// Retention in ms; older events may be trimmed. 0 = keep all.
     pub history_ms: u64,
-    /// How often the leader sees to it, and every member to what it may let go of, ms: 60,000.
+    /// Interval in ms at which the leader applies the retention and every member trims: 60,000.
     pub history_check_ms: u64,
-    /// History is held from this event on, until [`crate::Member::history_hold`] says otherwise;
-    /// [`u64::MAX`]: none is.
+    /// History is pinned from this event on, until [`crate::Member::history_hold`] changes it.
+    /// [`u64::MAX`] pins nothing.
     pub history_held: u64,
-    /// A log with one member rises to a new level of features after this time, ms: until then the older version can come
-    /// back. 0: at once.
+    /// Delay in ms before a single-member log moves to a new feature level. Until then a rollback
+    /// to the older version is possible. 0 = immediately.
     pub level_trial_ms: u64,
-    /// Plays a version that knows features up to this level; `None`: this one.
+    /// Emulates a version with this feature level; `None` = this version.
     pub level: Option<u32>,
 }
 
@@ -90,13 +91,13 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The highest level of features that is known here.
+    /// The highest supported feature level.
     pub(crate) fn known_level<M: Machine>(&self) -> u32 {
         self.level.unwrap_or(M::LEVEL)
     }
 
-    /// Within what the formats can hold: an entry's frame is at most 8 MiB, and something has to
-    /// move at all.
+    /// Clamps the limits to what the formats allow (an entry's frame is at most 8 MiB) and to
+    /// values that allow progress.
     pub(crate) fn sane(mut self) -> Self {
         self.segment_bytes = self.segment_bytes.max(4 << 10);
         self.queue = self.queue.max(1);
@@ -110,11 +111,11 @@ impl Limits {
     }
 }
 
-/// Raft's clocks, milliseconds. A leader is missed after `election_max_ms` + a random time between
-/// the two.
+/// Raft's timeouts in milliseconds. A leader is considered lost after `election_max_ms` plus a
+/// random election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Between heartbeats: 250. Raft's clock ticks five times as often, on every member.
+    /// Heartbeat interval: 250. Raft's timer ticks five times as often, on every member.
     pub heartbeat_ms: u64,
     /// Shortest election timeout: 400.
     pub election_min_ms: u64,
@@ -128,24 +129,24 @@ impl Default for Timing {
     }
 }
 
-/// An entry that was applied, as observers see it.
+/// An applied entry, as passed to observers.
 pub struct Applied<M: Machine> {
-    /// The head after it.
+    /// The head after the entry.
     pub head: Arc<Head<M::State>>,
-    /// Its events, in order; none where a snapshot took the place of entries: then everything may
-    /// have changed.
+    /// Its events, in order. Empty if a snapshot was installed, in which case anything may have
+    /// changed.
     pub events: Events<M::Event>,
-    /// Their bytes, in order.
+    /// The encoded events, in order.
     pub raw: Arc<[Bytes]>,
-    /// Its place in the Raft log.
+    /// Its index in the Raft log.
     pub index: u64,
 }
 
-/// Called after each applied entry, in order, before the writers get their answers: must be quick
+/// Called after each applied entry, in order, before the writers get their responses. Must be quick
 /// and must not block.
 pub type Observer<M> = Arc<dyn Fn(&Applied<M>) + Send + Sync>;
 
-/// Events of one command or entry; cheap to clone, reads as a slice.
+/// The events of one command or entry. Cheap to clone; derefs to a slice.
 pub struct Events<E> {
     all: Arc<Vec<E>>,
     range: Range<usize>,
@@ -181,31 +182,26 @@ impl<E: std::fmt::Debug> std::fmt::Debug for Events<E> {
     }
 }
 
-/// What a member is opened with.
 pub struct Options<M: Machine> {
-    /// Id of this member; never used for another one.
+    /// This member's id, which must never be reused.
     pub member: u64,
-    /// Where other members reach it.
+    /// The address at which other members reach it.
     pub address: String,
-    /// Its storage.
     pub disk: Arc<dyn Disk>,
-    /// Its clocks.
     pub clock: Arc<dyn Clock>,
-    /// Makes it the only voter of a new cluster if the folder is empty.
+    /// Makes it the only voter of a new cluster if the data directory is empty.
     pub initialize: bool,
-    /// Called for every entry that is applied after the recovery.
+    /// Called for every entry applied after recovery.
     pub observers: Vec<Observer<M>>,
-    /// Bounds.
     pub limits: Limits,
-    /// Raft's clocks.
     pub timing: Timing,
-    /// Planted bugs.
+    /// Injected bugs.
     pub faults: FaultInjection,
 }
 
 impl<M: Machine> Options<M> {
-    /// The only member of a new or existing log on `disk`, with the machine's clocks and the
-    /// default bounds.
+    /// Options for the only member of a new or existing log on `disk`, with the system clock and
+    /// default limits.
     pub fn single(disk: Arc<dyn Disk>) -> Self {
         Self {
             member: 1,

@@ -1,5 +1,5 @@
-//! A ping to every other member each second: it keeps connections, compares clocks, and tells a
-//! member that was removed while it was away.
+//! Pings every other cluster member once a second. This keeps connections open, compares clocks,
+//! and lets a member learn that it was removed while offline.
 
 use crate::member_state::MemberState;
 use crate::peer::codec::{self, Request, Response};
@@ -17,7 +17,7 @@ use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use std::collections::BTreeSet;
 
-/// Clocks that differ by more are an alarm.
+/// A larger clock skew raises a warning.
 const SKEW_ALARM_MS: u64 = 5_000;
 
 /// Runs until the member stops.
@@ -38,8 +38,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
         let round = async {
             while let Some(answer) = pings.next().await {
                 clocks_compare(&shared, &peers, &voters);
-                // Only a leader's word counts, and not that of one whose time is over: its
-                // membership is the newest.
+                // Trust only a leader whose term is current: it has the newest membership.
                 let Some(pong) = answer.filter(|pong| pong.leads && pong.leader.term >= term)
                 else {
                     continue;
@@ -60,7 +59,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
     }
 }
 
-/// Compares this machine's clock with those of the voters that answer.
+/// Compares this machine's clock with those of the voters that respond.
 fn clocks_compare<M: Machine, RT: AsyncRuntime>(
     shared: &MemberState<M, RT>,
     peers: &Peers<RT>,
@@ -71,41 +70,42 @@ fn clocks_compare<M: Machine, RT: AsyncRuntime>(
     shared.voters_clock.compare(skews, voters.len(), voters.contains(&shared.member));
 }
 
-/// True where a member answers now.
+/// Returns true if the member responds to a ping.
 pub(crate) async fn answers<RT: AsyncRuntime>(peers: &Peers<RT>, id: u64) -> bool {
     ping(peers, id).await.is_some()
 }
 
-/// The answer of another member.
+/// Another member's response to a ping.
 struct Pong {
-    /// It knows this member.
+    /// The responder knows this member.
     known: bool,
     leads: bool,
-    /// As whom it leads, if it does.
+    /// The responder's leader ID, if it is the leader.
     leader: LeaderId,
     /// The last entry that this member acknowledged to it.
     acknowledged: Option<LogId>,
 }
 
-/// Asks a member whether it is there. Known limit: a member that claims to lead is believed, also if
-/// this member does not vote with it.
+/// Pings a member. Known limitation: a member that claims to be the leader is trusted, even if this
+/// member has not voted for it.
 async fn ping<RT: AsyncRuntime>(peers: &Peers<RT>, id: u64) -> Option<Pong> {
     let link = peers.link(id);
     let before = peers.clock.wall_ms();
     let answer = link.call(Request::Ping { wall_ms: before }, &[], PING_EVERY).await;
     let Ok((Response::Pong { wall_ms, known, leads, term }, body)) = answer else { return None };
     let after = peers.clock.wall_ms();
-    // As if the answer had been given half way.
+    // Assume that the response was created halfway through the round trip.
     let skew = wall_ms as i64 - (before / 2 + after / 2) as i64;
     let differs = |skew: i64| skew.unsigned_abs() > SKEW_ALARM_MS;
-    // Said once, not each second.
+    // Log once, not every second.
     if differs(skew) && !link.heard.skew_ms().is_some_and(differs) {
-        tracing::warn!(member = id, skew_ms = skew, "its clock differs");
+        tracing::warn!(member = id, skew_ms = skew, "clock skew with another cluster member");
     }
     link.heard.skewed(skew);
-    // A leader's body is a log id. Any other member's is empty, or has the events that the cluster lost.
+    // A leader's body is a log id. Any other member's is empty, or lists the events that the
+    // cluster lost.
     *lock(&link.lost_events) = codec::get(&body).ok().filter(|_| !leads);
-    // An older version says nothing of it.
+    // Older versions do not send this.
     let acknowledged = codec::get::<Id>(&body).ok().map(LogId::from);
     Some(Pong { known, leads, leader: LeaderId { term, node_id: id }, acknowledged })
 }

@@ -1,5 +1,5 @@
-//! Proofs about the events, from the Merkle tree over them. The tree catches up with the log when a
-//! proof is asked for.
+//! Inclusion and consistency proofs from the Merkle tree over the events. The tree catches up with
+//! the log on demand.
 
 use crate::disk::{Files, Lane, on_disk};
 use crate::error::HistoryError;
@@ -26,7 +26,7 @@ pub struct Inclusion {
     pub path: Vec<Hash>,
 }
 
-/// Proof that the tree of `size` events continues an older one.
+/// Proof that the tree of `size` events extends an older one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consistency {
     /// Root of the older tree.
@@ -40,14 +40,14 @@ pub struct Consistency {
 pub struct Proof {
     /// Its root.
     pub root: Hash,
-    /// Of the event that was asked for.
+    /// For the requested event.
     pub inclusion: Option<Inclusion>,
-    /// Of the older size that was asked for.
+    /// For the requested older size.
     pub consistency: Option<Consistency>,
 }
 
-/// Runs `job` on the tree of everything that is applied here. `None` says that a file is not what
-/// it was: they are made anew, once.
+/// Runs `job` on the tree of all applied events. If `job` returns `None`, a tree file is corrupt,
+/// and the files are rebuilt once.
 async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
     shared: &Arc<MemberState<M, RT>>,
     job: impl Fn(&View<'_>) -> Result<Option<T>, HistoryError> + Send + Sync + 'static,
@@ -57,7 +57,7 @@ async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
     let mut kept = shared.tree.lock().await;
     for _ in 0..2 {
         let mut tree = std::mem::take(&mut *kept);
-        // History has grown backwards since.
+        // Older history may have been backfilled since.
         let from = shared.history_from();
         let grown = tree.begins >= from.0 && (from <= Seq(1) || base(shared).await?.is_some());
         if !tree.opened || grown {
@@ -66,7 +66,7 @@ async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
         let head = shared.head();
         let (caught_up, fits) = catch_up(shared, tree, head.seq).await?;
         let fits = fits && (caught_up.size() > head.seq.0 || caught_up.range.root() == head.root);
-        // Files outlive history: those that cannot be made anew stay.
+        // Tree files outlive history, so those that cannot be rebuilt are kept.
         let again = begins(shared, Seq(1)).is_ok();
         let job = job.clone();
         let (tree, found) = disk(shared, move |files| {
@@ -86,27 +86,27 @@ async fn with<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
             Ok(Some(made)) => return Ok(made),
             Ok(None) if again => {
                 tracing::warn!(
-                    "the tree's files do not come to the log's root: they are made anew"
+                    "the Merkle tree files do not match the log's root; rebuilding them"
                 );
             }
             Ok(None) => break,
             Err(error) => return Err(error),
         }
     }
-    Err(HistoryError::Damaged("the tree does not come to the log's root".to_owned()))
+    Err(HistoryError::Damaged("the Merkle tree does not match the log's root".to_owned()))
 }
 
-/// A job that reads.
+/// Runs a job on the disk's read lane.
 async fn disk<M: Machine, RT: AsyncRuntime, T: Send + 'static>(
     shared: &Arc<MemberState<M, RT>>,
     job: impl FnOnce(&dyn Files) -> io::Result<T> + Send + 'static,
 ) -> Result<T, HistoryError> {
     let done =
         on_disk::<RT, _>(&shared.disk, Lane::Read, job).await.map_err(|_| HistoryError::Stopped)?;
-    done.map_err(|error| HistoryError::Damaged(format!("the tree: {error}")))
+    done.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))
 }
 
-/// Adds what was applied up to `to`; false where an entry says that it is another tree's.
+/// Adds the applied events up to `to`. Returns false if an entry does not continue the tree.
 async fn catch_up<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut tree: Tree,
@@ -142,7 +142,7 @@ async fn catch_up<M: Machine, RT: AsyncRuntime>(
             // Leaves stay in memory if the disk is full.
             match tree.seal(files) {
                 Err(error) if tree.leaves.len() > 8 * BLOCK => return Err(error),
-                Err(error) => tracing::warn!(%error, "a part of the tree was not written"),
+                Err(error) => tracing::warn!(%error, "cannot write a part of the Merkle tree"),
                 Ok(()) => {}
             }
             Ok((tree, true))
@@ -152,8 +152,7 @@ async fn catch_up<M: Machine, RT: AsyncRuntime>(
     Ok((tree, fits))
 }
 
-/// The tree of everything that is applied here does not need the history of its first `size` events
-/// from now on.
+/// Persists enough of the tree that it no longer needs the first `size` events of history.
 pub(crate) async fn secure<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     size: Seq,
@@ -173,13 +172,13 @@ pub(crate) async fn secure<M: Machine, RT: AsyncRuntime>(
             0 => view.tree.partial_write(view.files),
             _ => base_write(view.files, &base),
         };
-        written.map_err(|error| HistoryError::Damaged(format!("the tree: {error}")))?;
+        written.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))?;
         Ok(Some(()))
     })
     .await
 }
 
-/// The tree that history begins with, if it is known here.
+/// The tree at the start of history, if this member has it.
 async fn base<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Result<Option<CompactRange>, HistoryError> {
@@ -241,7 +240,7 @@ pub(crate) async fn tile<M: Machine, RT: AsyncRuntime>(
     let leaves = end
         .filter(|_| (1..=TILE as u32).contains(&width))
         .and_then(|end| end.checked_mul(1u64.checked_shl(below)?));
-    // Events that are not applied here are in no tree.
+    // Events that this member has not applied are not in the tree.
     let Some(leaves) = leaves.filter(|leaves| *leaves <= shared.head().seq.0) else {
         return Ok(None);
     };

@@ -1,11 +1,12 @@
-//! The proposer: encodes the entries that the sequencer has decided, and proposes them to Raft. Raft
-//! refuses an entry if this member does not lead any more in the term of its decision.
+//! The proposer: encodes the entries that the sequencer has decided, and proposes them to Raft.
+//! Raft rejects an entry if this member is no longer the leader in the term of its decision.
 //!
 //! ```text
 //! draft ─► bytes and leaves ─► the tree of the entry before, grown ─► entry_prepared ─► Raft
 //! ```
-//! Decisions need neither bytes nor tree, so the next turn does not wait for them. The heads of turns
-//! keep the tree that their term began with; only the proposer has the newest one.
+//! Decisions need neither the encoding nor the Merkle tree, so the next turn does not wait for
+//! them. The heads of turns keep the tree from the start of their term; only the proposer has the
+//! newest one.
 
 use crate::member_state::{EssentialTask, MemberState};
 use crate::replica::Raft;

@@ -1,5 +1,5 @@
-//! Confirms that this member still leads: a majority is asked once for everybody who waits (a read
-//! index, Raft dissertation, section 6.4). A member that does not lead asks the leader.
+//! Confirms that this member is still the leader, with one quorum round for all waiting callers
+//! (read index, Raft dissertation, section 6.4). A follower asks the leader.
 
 use crate::member_state::EssentialTask;
 use crate::peer::codec::{Request, Response};
@@ -13,13 +13,13 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, ReadPolicy};
 use std::time::Duration;
 
-/// The leader is waited for this long.
+/// Timeout for the leader's response.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// Runs until the member stops.
 pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>) {
     let TaskContext { shared, raft, peers } = shares;
-    let watch = EssentialTask(shared, "the confirmation of leadership");
+    let watch = EssentialTask(shared, "the leadership confirmation task");
     let shared = &watch.0;
     let metrics = raft.server_metrics();
     while let Some(round) = std::future::poll_fn(|context| shared.confirm.poll_round(context)).await
@@ -27,7 +27,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
         let leader = metrics.borrow_watched().current_leader;
         let own = leader == Some(shared.member);
         let index = match leader {
-            // The core knows whether its own vote is a majority, and answers at once where it is.
+            // The Raft core responds immediately if its own vote is a quorum.
             Some(_) if own => {
                 // It may wait for its disk.
                 let read =
@@ -39,8 +39,8 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shares: TaskContext<M, RT>
             Some(_) | None => None,
         };
         if index.is_none() && !round.unlogged.is_empty() {
-            // Raft says no at once, while it hands over for one: to decide the same again at once
-            // would be a loop.
+            // Raft fails immediately in some states, such as a leadership transfer. Retrying
+            // without a pause would be a busy loop.
             Cfg::<RT>::sleep(RETRY_PAUSE).await;
         }
         for unlogged in round.unlogged {

@@ -1,5 +1,6 @@
-//! Reads history: events from a number on, the frames that hold them, the number at a time. Only
-//! applied entries are shown. Entries that were skipped are not part of history.
+//! Reads history: events from a sequence number on, the frames that hold them, and the sequence
+//! number at a given time. Only applied entries are returned. Skipped entries are not part of
+//! history.
 
 use crate::disk::{Lane, on_disk};
 use crate::error::HistoryError;
@@ -15,13 +16,13 @@ use cvlan_core::machine::Machine;
 use openraft::{AsyncRuntime, EntryPayload, StoredMembership};
 use std::sync::Arc;
 
-/// Bytes of a page, beyond which it takes no further entry.
+/// Size in bytes beyond which no further entry is added to a page.
 pub const PAGE_BYTES: usize = 1 << 20;
 
-/// Bytes of a page of a backup: small, so that who writes beside it does not wait for it.
+/// Page size of a backup in bytes. It is small so that concurrent writers do not wait for it.
 const BACKUP_BYTES: usize = 256 << 10;
 
-/// Entries looked at in one step.
+/// Maximum number of entries read in one step.
 const STEP: u64 = 1024;
 
 /// One entry of history, as stored.
@@ -33,7 +34,7 @@ pub struct EntryFrame {
     pub frame: Bytes,
 }
 
-/// A part of a backup, from which [`crate::restore()`] makes a log again.
+/// A part of a backup, from which [`crate::restore()`] rebuilds a log.
 #[derive(Clone, Debug)]
 pub enum Item {
     /// An entry with events.
@@ -42,7 +43,7 @@ pub enum Item {
     Members(Members),
 }
 
-/// Entries from `from` on, up to `end`, at least one; [`PAGE_BYTES`] or [`STEP`] at most.
+/// Reads entries from `from` up to `end`: at least one, and at most [`PAGE_BYTES`] or [`STEP`].
 pub(crate) async fn page<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
@@ -51,14 +52,14 @@ pub(crate) async fn page<M: Machine, RT: AsyncRuntime>(
     piece(shared, from, end, PAGE_BYTES).await
 }
 
-/// The same, of `bytes` at most.
+/// Reads a page of at most `bytes`.
 async fn piece<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
     end: u64,
     bytes: usize,
 ) -> Result<Vec<Entry>, HistoryError> {
-    // Trimmed meanwhile.
+    // The entries may have been trimmed in the meantime.
     let gone = || {
         (from < shared.wal.oldest()).then(|| HistoryError::Gone { first: shared.history_from() })
     };
@@ -76,7 +77,7 @@ async fn piece<M: Machine, RT: AsyncRuntime>(
     read.map_err(|_| HistoryError::Stopped)?.map_err(damaged)
 }
 
-/// Calls `each` with the frames of applied entries from index `from` on, until it returns false.
+/// Calls `visit` with the frames of applied entries from index `from` on, until it returns false.
 async fn walk<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     mut from: u64,
@@ -121,8 +122,8 @@ pub(crate) async fn first_event<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// A page of applied entries, those that are no part of history made blank; and up to where entries
-/// are applied.
+/// A page of applied entries, with skipped ones blanked, and the index after the last applied
+/// entry.
 pub(crate) async fn history<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: u64,
@@ -233,7 +234,7 @@ pub(crate) async fn items<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// History reaches back to event `from`.
+/// Fails unless history reaches back to event `from`.
 pub(crate) fn begins<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
@@ -242,7 +243,7 @@ pub(crate) fn begins<M: Machine, RT: AsyncRuntime>(
     if first > from.max(Seq(1)) { Err(HistoryError::Gone { first }) } else { Ok(()) }
 }
 
-/// Entries from the one that holds event `from` on, until `each` returns false.
+/// Visits the entries from the one that holds event `from`, until `visit` returns false.
 async fn each_entry<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     from: Seq,
@@ -291,7 +292,7 @@ pub(crate) async fn seq_at_time<M: Machine, RT: AsyncRuntime>(
     })
     .await?;
     if found == Seq(0) {
-        // The last event at or before that time is not here.
+        // The last event at or before that time is not in the local history.
         begins(shared, Seq(1))?;
     }
     Ok(found)

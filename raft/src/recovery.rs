@@ -1,10 +1,10 @@
-//! Recovery: the state is rebuilt here, from any good snapshot and the history after it, before
-//! openraft starts.
+//! Recovery: rebuilds the state from a valid snapshot and the history after it, before openraft
+//! starts.
 //!
 //! ```text
 //! log/ scanned, torn tail cut ─► newest usable snapshot ─► entries after it up to what is known to be committed ─► openraft
 //! ```
-//! Later entries are applied once Raft says that they are committed.
+//! Later entries are applied once Raft reports that they are committed.
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Files};
@@ -45,11 +45,11 @@ pub(crate) struct From {
     pub(crate) stats: Arc<Stats>,
     pub(crate) limits: Limits,
     pub(crate) faults: FaultInjection,
-    /// Everything in the log, committed or not.
+    /// Replay the whole log, including uncommitted entries.
     pub(crate) whole: bool,
 }
 
-/// Opens a folder; on the disk's lane.
+/// Opens a data directory. Runs on the disk's lane.
 pub(crate) fn recover<M: Machine>(
     files: &dyn Files,
     from: From,
@@ -61,7 +61,7 @@ pub(crate) fn recover<M: Machine>(
         faults: from.faults,
         probe: Arc::new(probe::<M>),
     };
-    // A new epoch may begin behind an older copy: nothing was promised in it.
+    // A new epoch may start from an older copy, because it has made no promises yet.
     if !from.whole {
         let names = files.list("log").map_err(OpenError::io("reading log/"))?;
         if let Some(lost) = fork_marker::find(&names) {
@@ -96,7 +96,7 @@ pub(crate) fn recover<M: Machine>(
     let start = next(&replay.place.last);
     if !usable(start) {
         return Err(OpenError::Incomplete(format!(
-            "the log begins with entry {oldest} and there is no snapshot of it"
+            "the log starts at entry {oldest}, but no snapshot covers the entries before it"
         )));
     }
     let marks = wal.marks();
@@ -106,8 +106,8 @@ pub(crate) fn recover<M: Machine>(
     // Purged entries were applied, and so were committed.
     let end = if from.whole { u64::MAX } else { next(&marks.committed.max(marks.purged)) };
     let (replay, grown) = fold(replay, &wal, start..end, known)?;
-    // openraft wants a snapshot of at least what is purged; where those on disk are older or
-    // damaged, the state that was just rebuilt is one.
+    // openraft needs a snapshot that covers all purged entries. If those on disk are older or
+    // corrupt, the rebuilt state serves as one.
     let covers = |kept: &LatestSnapshot<M::State>| kept.meta.last_log_id >= marks.purged;
     let kept = kept.filter(covers).or_else(|| {
         let (place, head) = (&replay.place, Arc::new(replay.head.clone()));
@@ -120,7 +120,7 @@ pub(crate) fn recover<M: Machine>(
     Ok(Recovered { wal, replay, kept, grown, history_from })
 }
 
-/// Checks that a snapshot belongs to this log, and that this version knows its level of features.
+/// Checks that a snapshot belongs to this log, and that this version knows its feature level.
 fn check_snapshot<M: Machine>(
     wal: &Wal,
     snapshot: &Snapshot<M::State>,
@@ -145,7 +145,7 @@ fn check_snapshot<M: Machine>(
 fn history_from<M: Machine>(wal: &Wal, replay: &Replay<M>) -> Result<Seq, OpenError> {
     let mut found = Seq(replay.head.seq.0 + 1);
     let end = next(&replay.place.last);
-    // A snapshot that the log does not reach up to: what is below is no history.
+    // The log ends before the snapshot, so its entries do not count as history.
     if index(&wal.marks().last) < index(&replay.place.last) {
         return Ok(found);
     }
@@ -179,13 +179,13 @@ fn epoch<M: Machine>(wal: &Wal, last: u64) -> Result<Option<Epoch>, OpenError> {
     Ok(found)
 }
 
-/// Entries that are read ahead of the fold.
+/// Maximum number of entries that are read ahead of the fold.
 const AHEAD: usize = 64;
 
 type Grown = [u64; 2];
 
-/// Folds entries in a thread of its own, the slower one, while this one reads and checks those
-/// after them, and frees those that were folded.
+/// Folds entries in a separate thread, which is the bottleneck. This thread reads and checks the
+/// following entries, and frees those that were folded.
 fn fold<M: Machine>(
     mut replay: Replay<M>,
     wal: &Wal,
@@ -203,7 +203,7 @@ fn fold<M: Machine>(
                     *all_bytes += bytes as u64;
                     *all_events += events as u64;
                 }
-                // Where there is no room it is freed here.
+                // If the channel is full, the step is freed here.
                 let _ = spent.try_send(step);
             }
             (replay, grown)

@@ -1,5 +1,5 @@
-//! Applies entries to a head of its own, for recovery and for checks of the log. [`Head::fits`]
-//! decides everywhere which entries are skipped.
+//! Replays entries onto a standalone head, for recovery and log verification. As everywhere else,
+//! [`Head::fits`] decides which entries are skipped.
 
 use crate::head::{Head, Members, Noted};
 use crate::types::{Entry, Frame, LogId, Membership};
@@ -11,41 +11,41 @@ use cvlan_core::released_text::FEATURE_LEVEL;
 use openraft::{BasicNode, EntryPayload, StoredMembership};
 use std::sync::Arc;
 
-/// Where a head is in the Raft log.
+/// The position of a head in the Raft log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Place {
     pub(crate) last: Option<LogId>,
     pub(crate) membership: Membership,
-    /// Entries skipped.
+    /// Indexes of the skipped entries.
     pub(crate) skipped: Vec<u64>,
 }
 
-/// Why an entry cannot be applied: the member must stop.
+/// Why an entry cannot be applied. The member must stop.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// Its frame is not what was written.
+    /// The frame is corrupt.
     #[error("{0}")]
     Frame(EntryError),
-    /// Its epoch is not 16 bytes.
-    #[error("its epoch is not 16 bytes")]
+    #[error("the epoch is not 16 bytes long")]
     Epoch,
-    /// An event of a kind that this version does not know.
+    /// The event type is unknown to this version.
     #[error("event {seq}: {source}")]
     Event { seq: u64, source: Unreadable },
-    /// The log goes on at a level of features that this version does not know.
+    /// The log continues at a feature level that this version does not support.
     #[error(
         "it raises the {FEATURE_LEVEL} to {level}, and this version knows level {known}: it has to be upgraded first"
     )]
     Level { level: u32, known: u32 },
-    /// An event is numbered otherwise than its entry says.
-    #[error("event {seq} has number {found}")]
+    /// An event's sequence number does not match its entry.
+    #[error("event {seq} has sequence number {found}")]
     Number { seq: u64, found: Seq },
 }
 
-/// An entry's frame, read.
+/// A decoded entry frame.
 pub(crate) struct Read<E> {
     pub(crate) epoch: Epoch,
-    /// The epoch of the history that it continues: its own, unless it begins one.
+    /// The epoch of the history that the entry continues. This is its own epoch, unless it starts a
+    /// new one.
     pub(crate) continues: Epoch,
     pub(crate) first_seq: Seq,
     pub(crate) prev_root: Vec<u8>,
@@ -57,13 +57,13 @@ pub(crate) struct Read<E> {
 }
 
 impl<E> Read<E> {
-    /// An error where the log goes on at a level that is above the known one.
+    /// Fails if the entry raises the feature level above `known`.
     pub(crate) fn level_known(&self, known: u32) -> Result<(), Fault> {
         if self.level > known { Err(Fault::Level { level: self.level, known }) } else { Ok(()) }
     }
 }
 
-/// Reads an entry's frame.
+/// Decodes an entry's frame.
 pub(crate) fn read<M: Machine>(frame: &Frame) -> Result<Read<M::Event>, Fault> {
     let entry = entry_decode(&frame.0).map_err(Fault::Frame)?;
     let epoch = entry.epoch.as_slice().try_into().map_err(|_| Fault::Epoch)?;
@@ -87,21 +87,20 @@ pub(crate) fn read<M: Machine>(frame: &Frame) -> Result<Read<M::Event>, Fault> {
     Ok(Read { epoch, continues, first_seq, prev_root: entry.prev_root, events, raw, leaves, level })
 }
 
-/// Number and time of a frame's first event.
+/// Returns the sequence number and time of a frame's first event.
 pub(crate) fn probe<M: Machine>(frame: &Frame) -> Option<(Seq, u64)> {
     let entry = entry_decode(&frame.0).ok()?;
     let event = M::decode(entry.events.first()?).ok()?;
     Some((Seq(entry.first_seq), M::time_ms(&event)))
 }
 
-/// An entry, read.
 pub(crate) enum Step<E> {
     Blank,
     Membership(openraft::Membership<u64, BasicNode>),
     Read(Read<E>),
 }
 
-/// Reads an entry: what can be done before it is its turn.
+/// Decodes an entry. This does not depend on earlier entries, so it can run ahead of applying them.
 pub(crate) fn unpack<M: Machine>(entry: &Entry) -> Result<(LogId, Step<M::Event>), Fault> {
     let step = match &entry.payload {
         EntryPayload::Blank => Step::Blank,
@@ -113,11 +112,11 @@ pub(crate) fn unpack<M: Machine>(entry: &Entry) -> Result<(LogId, Step<M::Event>
 
 /// The effect of an entry on a head.
 pub(crate) enum Replayed<M: Machine> {
-    /// It carries no events.
+    /// The entry has no events.
     Nothing,
-    /// It continues another history.
+    /// The entry continues a different history.
     Skipped,
-    /// Its events were folded.
+    /// The entry's events were applied.
     Folded { events: usize, noted: Vec<Noted<M::State>> },
 }
 
@@ -125,7 +124,7 @@ pub(crate) enum Replayed<M: Machine> {
 pub(crate) struct Replay<M: Machine> {
     pub(crate) head: Head<M::State>,
     pub(crate) place: Place,
-    /// Events after this one are left out.
+    /// Events after this one are ignored.
     pub(crate) to: Option<Seq>,
 }
 
@@ -141,7 +140,7 @@ impl<M: Machine> Replay<M> {
         unpack::<M>(entry).map(|step| self.step(&step))
     }
 
-    /// Applies the next entry, which was read before.
+    /// Applies the next entry, already decoded.
     pub(crate) fn step(&mut self, (id, step): &(LogId, Step<M::Event>)) -> Replayed<M> {
         let id = *id;
         let done = match step {
@@ -154,7 +153,7 @@ impl<M: Machine> Replay<M> {
             Step::Read(read) => self.fold(read),
         };
         if let Replayed::Skipped = done {
-            tracing::warn!(entry = %id, "skipped: it continues another history");
+            tracing::warn!(entry = %id, "skipped an entry that continues a different history");
             self.place.skipped.push(id.index);
         }
         self.place.last = Some(id);

@@ -1,5 +1,5 @@
-//! The replica: applies committed entries, tells observers, answers writers, keeps snapshots. What
-//! openraft calls the state machine.
+//! The replica, which is openraft's state machine. It applies committed entries, notifies
+//! observers, responds to writers and manages snapshots.
 //!
 //! ```text
 //! entry ─► in flight from here? ─ yes ─► its head, made when it was decided, is swapped in
@@ -33,14 +33,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// Raft with this replica in it.
+/// Raft with this replica as its state machine.
 pub(crate) type Raft<M, RT> = openraft::Raft<Cfg<RT>, Replica<M, RT>>;
 
-/// The pause between snapshots is this many times as long as the last one took. Otherwise a large
-/// state under many writes would be saved all the time.
+/// The interval between snapshots is at least this multiple of the last snapshot's duration.
+/// Otherwise a large state under heavy writes would be saved continuously.
 const SNAPSHOT_REST: u64 = 20;
 
-/// Pause before a full disk is tried again.
+/// Delay before a write to a full disk is retried.
 const FULL_REST: Duration = Duration::from_millis(500);
 
 impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
@@ -74,7 +74,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         Ok(())
     }
 
-    /// A leader's first entry is a blank one: once it is applied, everything before it is.
+    /// A leader's first entry is blank. Once it is applied, all earlier entries are applied too.
     fn term_begins(&self, id: &LogId) {
         let leads = |vote: crate::types::Vote| vote.committed && vote.leader_id == id.leader_id;
         if id.leader_id.node_id == self.member && self.wal.marks().vote.is_some_and(leads) {
@@ -128,13 +128,13 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
                 self.stats
                     .commit_us
                     .add(self.clock.monotonic_us().saturating_sub(in_flight.proposed_us));
-                // Members change by entries of their own, which may have been applied since it was
-                // decided.
+                // Membership changes are separate entries, which may have been applied since this
+                // one was decided.
                 head.members = now.members.clone();
                 let all = Events::new(events.clone(), 0..events.len());
                 self.applied(id, frame.0.len(), head, all, raw, noted);
                 self.pipeline.answer(in_flight.decided, &events, first_seq, epoch);
-                // The old state is freed after the callers have their answers.
+                // Free the old state only after the callers have their responses.
                 drop(now);
             }
             Some((in_flight, _)) => {
@@ -158,7 +158,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
     }
 
     fn skip(&self, id: LogId) {
-        tracing::warn!(entry = %id, "skipped: it continues another history");
+        tracing::warn!(entry = %id, "skipped an entry that continues a different history");
         self.stats.skipped.fetch_add(1, Relaxed);
         let mut place = lock(&self.place);
         place.last = Some(id);
@@ -179,7 +179,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         grown_bytes.fetch_add(bytes as u64, Relaxed);
         grown_events.fetch_add(events.len() as u64, Relaxed);
         let head = {
-            // Together: a snapshot takes both.
+            // Update both under the lock, because a snapshot reads both.
             let mut place = lock(&self.place);
             place.last = Some(id);
             self.publish(head)
@@ -215,8 +215,8 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         }
     }
 
-    /// True once enough was applied since the last snapshot, and that is [`SNAPSHOT_REST`] times as
-    /// long ago as it took.
+    /// Returns true if enough was applied since the last snapshot, and [`SNAPSHOT_REST`] times its
+    /// duration has elapsed.
     pub(crate) fn snapshot_due(&self) -> bool {
         let [bytes, events] = &self.grown;
         let enough = bytes.load(Relaxed) >= self.limits.snapshot_bytes
@@ -226,13 +226,13 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         enough && lock(&self.kept).as_ref().and_then(|kept| kept.made_us).is_none_or(rested)
     }
 
-    /// Head and place as of now.
+    /// Returns a consistent view of the head and its log position.
     fn cut(&self) -> (Arc<Head<M::State>>, Place) {
         let place = lock(&self.place);
         (self.head(), place.clone())
     }
 
-    /// Keeps a snapshot unless a newer one is there.
+    /// Records a snapshot as the latest, unless a newer one exists.
     fn keep(&self, kept: LatestSnapshot<M::State>) {
         let mut now = lock(&self.kept);
         if now.as_ref().is_none_or(|now| now.meta.last_log_id <= kept.meta.last_log_id) {
@@ -240,7 +240,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         }
     }
 
-    /// Writes a snapshot of `head` on the disk's own time.
+    /// Writes a snapshot of `head` as a background disk job.
     async fn write(
         self: &Arc<Self>,
         head: &Arc<Head<M::State>>,
@@ -251,14 +251,15 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
         let (kept, wal) = (self.limits.snapshots_kept, self.wal.clone());
         let job = move |files: &dyn Files| {
             snapshot::write::<M>(files, &snapshot)?;
-            // As of now: a trim that went before this job has written what history begins with.
+            // Read the oldest entry now: a trim that ran before this job has written a new base
+            // snapshot.
             snapshot::thin(files, kept, wal.oldest())
         };
         on_disk::<RT, _>(&self.disk, Lane::Work, job).await?
     }
 
-    /// Writes a snapshot that this member goes on from: without it there is no going on, so that a
-    /// full disk is waited for.
+    /// Writes a snapshot received from the leader. The member cannot continue without it, so this
+    /// retries while the disk is full.
     async fn write_received(
         self: &Arc<Self>,
         head: &Arc<Head<M::State>>,
@@ -278,7 +279,7 @@ impl<M: Machine, RT: AsyncRuntime> MemberState<M, RT> {
                 }
             };
             if !std::mem::replace(&mut said, true) {
-                tracing::warn!(%error, "the leader's snapshot waits for room on the disk");
+                tracing::warn!(%error, "waiting for free disk space to write the leader's snapshot");
                 self.stats.snapshot_failed(Some(error.to_string()));
             }
             let halted = *halt.borrow_watched();
@@ -305,14 +306,14 @@ impl<M: Machine, RT: AsyncRuntime> Drop for Replica<M, RT> {
     }
 }
 
-/// Makes a snapshot of what is applied when it is asked to.
+/// Builds a snapshot of the applied state on request.
 pub(crate) struct Builder<M: Machine, RT: AsyncRuntime>(Arc<MemberState<M, RT>>);
 
 impl<M: Machine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Builder<M, RT> {
     type SnapshotData = Arc<Head<M::State>>;
 
-    /// A snapshot that cannot be written (a full disk) is kept in memory all the same: recovery
-    /// never depends on the newest one, and the log goes on.
+    /// A snapshot that cannot be written (full disk) is still kept in memory. Recovery never
+    /// depends on the newest snapshot, so the log continues.
     async fn build_snapshot(&mut self) -> Result<Snap<Self::SnapshotData>, io::Error> {
         let shared = &self.0;
         let started = shared.clock.monotonic_us();
@@ -323,7 +324,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftSnapshotBuilder<Cfg<RT>> for Builder<M, R
         let meta = SnapshotMeta { last_log_id: place.last, last_membership: place.membership };
         let written = shared.write(&head, &meta, place.skipped).await;
         if let Err(error) = &written {
-            tracing::warn!(%error, "a snapshot could not be written");
+            tracing::warn!(%error, "failed to write a snapshot");
         }
         let on_disk = written.is_ok();
         shared.stats.snapshot_failed(written.err().map(|error| error.to_string()));
@@ -376,9 +377,9 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         Builder(self.shared.clone())
     }
 
-    /// The entries that this member has applied stay as history if its log reaches the snapshot. If
-    /// it does not, history begins after the snapshot. Entries above the applied ones go: they may
-    /// be of another history.
+    /// Applied entries remain as history if the local log reaches the snapshot. Otherwise history
+    /// starts after the snapshot. Unapplied entries are removed, because they may belong to a
+    /// different history.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -387,7 +388,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         let shared = &self.shared;
         let (before, own) = shared.cut();
         if before.epoch != Epoch::default() && before.epoch != head.epoch {
-            let why = format!("a snapshot of epoch {} where epoch {} is", head.epoch, before.epoch);
+            let why = format!("received a snapshot of epoch {}, but the local epoch is {}", head.epoch, before.epoch);
             shared.fail(why.clone());
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
@@ -404,14 +405,14 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         if index(&shared.wal.marks().last) < index(&meta.last_log_id)
             && !planted(shared.faults.kept_tail)
         {
-            // Proofs go on from here; where it cannot be written, from a later one.
+            // Proofs start from here, or from a later snapshot if this write fails.
             let tree = head.tree.clone();
             let kept = on_disk::<RT, _>(&shared.disk, Lane::Work, move |files| {
                 tree::base_write(files, &tree)
             })
             .await;
             if let Err(error) = kept.and_then(|kept| kept) {
-                tracing::warn!(%error, "the roots that proofs begin with were not written");
+                tracing::warn!(%error, "failed to write the base roots for proofs");
             }
             shared.history_from.store(head.seq.0 + 1, Relaxed);
             shared.no_older_history.store(false, Relaxed);
@@ -426,7 +427,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftStateMachine<Cfg<RT>> for Replica<M, RT> 
         for grown in &shared.grown {
             grown.store(0, Relaxed);
         }
-        // No events: everything may have changed.
+        // An empty event list tells observers that everything may have changed.
         let at = index(&meta.last_log_id).unwrap_or_default();
         let applied = Applied {
             head: head.clone(),

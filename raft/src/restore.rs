@@ -1,12 +1,13 @@
-//! A log out of a backup's entries, in an empty folder, and a new epoch behind them.
+//! Restores a log from a backup's entries into an empty directory, and starts a new epoch after
+//! them.
 //!
 //! ```text
 //! a state, if need be │ entries and memberships as they were │ membership: this member alone │ EpochBegun{previous}, in a new epoch
 //! ```
-//! A state comes as a snapshot comes, to entry 0. The entries after it must come to the digests
-//! that the log attests, so a backup that begins with a state is replayed twice: once to restore
-//! it, once to compare it. The log keeps its numbers, its tree and its history. Members of the old
-//! cluster cannot come back by themselves. Clients with a checkpoint of the old epoch start over.
+//! A base state is installed as a snapshot at entry 0. The entries after it must yield the digests
+//! that the log attests. Such a backup is therefore replayed twice: once to restore it, once to
+//! verify it. The log keeps its sequence numbers, Merkle tree and history. Members of the old
+//! cluster cannot rejoin on their own. Clients with a checkpoint of the old epoch start over.
 
 use crate::base_snapshot::Base;
 use crate::disk::{Files, Lane, on_disk};
@@ -25,12 +26,12 @@ use openraft::{AsyncRuntime, BasicNode, EntryPayload, StoredMembership};
 use std::collections::BTreeMap;
 use std::io;
 
-/// A part of a backup.
+/// A record of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restored {
     /// An entry with events, verbatim.
     Frame(Bytes),
-    /// The members from this point on.
+    /// The membership from this point on.
     Members(Members),
 }
 
@@ -41,12 +42,12 @@ fn membership(Members { voters, addresses }: Members) -> Result<Payload, OpenErr
     membership.map(EntryPayload::Membership).map_err(|error| OpenError::Raft(error.to_string()))
 }
 
-/// Bytes that are written, and synced, at once.
+/// Bytes written and synced per batch.
 const WRITE: usize = 1 << 20;
 
-/// Makes `options.member` the only member of a log of these, in order, behind `base`, in a new
-/// epoch `to`. `fits` says of the state after them whether it may be. Durable once it returns; what
-/// an earlier error leaves behind is of no use.
+/// Writes the records from `next` to a new log, in order, after `base`. Then starts epoch `to` with
+/// `options.member` as the only member. `fits` validates the resulting state. The log is durable on
+/// success; after an error the directory is unusable.
 pub async fn restore<M: Machine, RT: AsyncRuntime>(
     options: &Options<M>,
     base: Option<Base>,
@@ -59,7 +60,7 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
     if wal.marks().last.is_some() {
         settle::<RT>(options, &wal).await?;
         return Err(OpenError::Incomplete(
-            "a backup comes into an empty folder, and this one has a log".into(),
+            "a backup must be restored into an empty directory, but this one contains a log".into(),
         ));
     }
     let leader_id = LeaderId { term: 1, node_id: options.member };
@@ -117,7 +118,7 @@ pub async fn restore<M: Machine, RT: AsyncRuntime>(
     epoch_begin::<M, RT>(options, written, Some(to)).await
 }
 
-/// Puts a state where entry `at` would have led to it.
+/// Installs a base state as the snapshot at entry `at`.
 async fn begin_late<M: Machine, RT: AsyncRuntime>(
     options: &Options<M>,
     head: Head<M::State>,
@@ -139,16 +140,16 @@ async fn begin_late<M: Machine, RT: AsyncRuntime>(
     written.and_then(|written| written).map_err(OpenError::io("writing the state"))
 }
 
-/// The state that the folder begins with is what its log came to, as far as the log says it.
+/// Verifies the directory's base state against the checkpoints in its log.
 async fn attested<M: Machine, RT: AsyncRuntime>(options: &Options<M>) -> Result<(), OpenError> {
     let refused = |why: String| {
         OpenError::Incomplete(format!(
-            "the state that the backup begins with is not its log's: {why}"
+            "the backup's base state does not match its log: {why}"
         ))
     };
     match verify_dir::<M, RT>(options.disk.clone()).await {
         Ok(report) if report.checkpoints.is_empty() => {
-            Err(refused("no checkpoint after it says that it is".into()))
+            Err(refused("no later checkpoint attests it".into()))
         }
         Ok(_) => Ok(()),
         Err(VerifyError::Open(error)) => Err(error),

@@ -1,4 +1,4 @@
-//! Retention: the leader says from which event on history is kept, and every member removes older
+//! History retention: the leader decides the first event to retain, and every member removes older
 //! files.
 //!
 //! ```text
@@ -6,8 +6,8 @@
 //! every member: what it says, and no more than ─► the purge marker, the newest snapshots, what is held ─► tree made safe
 //!               ─► the state that is left begins with, written ─► files go
 //! ```
-//! Its own time decides, which no clock that jumps can move far. The tree of the events is kept:
-//! proofs about the events that remain go on, also about those that are gone.
+//! Retention is based on log time, which a clock jump cannot move far. The Merkle tree is kept, so
+//! proofs remain available for both retained and trimmed events.
 
 use crate::clock::Clock as _;
 use crate::disk::{Files, Lane, on_disk};
@@ -46,15 +46,15 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMembe
         }
         let Some(member) = member.upgrade() else { return };
         if let Err(error) = decide(&member).await {
-            tracing::warn!(%error, "how long history is kept was not decided; trying again");
+            tracing::warn!(%error, "failed to decide the history retention point; retrying");
         }
         if let Err(error) = trim(&member.shared).await {
-            tracing::warn!(%error, "history was not trimmed; trying again");
+            tracing::warn!(%error, "failed to trim history; retrying");
         }
     }
 }
 
-/// As the leader: says from which event on history is kept, where a file would go.
+/// On the leader, advances the first retained event if that would free a file.
 async fn decide<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
 ) -> Result<(), HistoryError> {
@@ -64,13 +64,13 @@ async fn decide<M: Machine, RT: AsyncRuntime>(
     if shared.limits.history_ms == 0 || oldest_ms == 0 || !shared.pipeline.writable() {
         return Ok(());
     }
-    // Events that may go already are still here: they are held, or the disk is full.
+    // Events that are already trimmable still exist: they are held, or the disk is full.
     let due = M::history_from(&head.machine);
     if due > Seq(1) && shared.wal.trimmable(bound(shared, due).await?) > 0 {
         return Ok(());
     }
     let last = match reading::seq_at_time(shared, oldest_ms).await {
-        // All of what is here is younger.
+        // All local history is within the retention period.
         Err(HistoryError::Gone { .. }) => return Ok(()),
         found => found?,
     };
@@ -80,17 +80,17 @@ async fn decide<M: Machine, RT: AsyncRuntime>(
     }
     match attest::decide(member, SystemFact::HistoryTrimmed { first }, "trimmed").await {
         Ok(_) => {
-            tracing::info!(first = first.0, "history before this event is not kept any longer")
+            tracing::info!(first = first.0, "history before this event is no longer retained")
         }
         Err(error) => {
-            tracing::warn!(code = error.code(), %error, "history was not trimmed; trying again")
+            tracing::warn!(code = error.code(), %error, "failed to trim history; retrying")
         }
     }
     Ok(())
 }
 
-/// The entry before which files may go, so that history still begins at or before event `first`,
-/// and recovery with any snapshot that is kept.
+/// Returns the entry before which files may be removed. History must still include event `first`,
+/// and recovery must work from every retained snapshot.
 async fn bound<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     first: Seq,
@@ -99,7 +99,7 @@ async fn bound<M: Machine, RT: AsyncRuntime>(
         .await
         .map_err(|_| HistoryError::Stopped)?;
     let listed = listed.map_err(|error| HistoryError::Damaged(format!("snapshots/: {error}")))?;
-    // An older one is what history begins with.
+    // Any older snapshot is the base snapshot of the history.
     let Some(snapshot) = listed.iter().rev().take(shared.limits.snapshots_kept).next_back() else {
         return Ok(0);
     };
@@ -112,8 +112,8 @@ fn removing(error: io::Error) -> HistoryError {
     HistoryError::Damaged(format!("removing old files: {error}"))
 }
 
-/// Removes history that need not be kept. A full disk delays this, because the tree's last leaves
-/// and the new base state are written before any file is removed.
+/// Removes history that is no longer retained. A full disk delays this, because the tree's last
+/// leaves and the new base state are written before any file is removed.
 async fn trim<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
 ) -> Result<(), HistoryError> {
@@ -138,7 +138,7 @@ async fn trim<M: Machine, RT: AsyncRuntime>(
     if read < due {
         tracing::info!(
             from = read.0,
-            "somebody reads history from this event on: it stays until they are through"
+            "history from this event on is being read; keeping it until the read finishes"
         );
     }
     let bound = bound(shared, first).await?;
@@ -152,16 +152,18 @@ async fn trim<M: Machine, RT: AsyncRuntime>(
         && (head.seq.0 + 1, head.root) != (begins.0, root)
     {
         return Err(HistoryError::Damaged(format!(
-            "what is to go comes to event {}, and not to event {begins}",
+            "the history to be trimmed ends at event {}, which does not match the first retained \
+             event {begins}",
             head.seq
         )));
     }
     proofs::secure(shared, Seq(begins.0 - 1)).await?;
     let (wal, kept, told) = (shared.wal.clone(), shared.limits.snapshots_kept, shared.clone());
-    // In one job: what else is done for snapshots takes the old base for the base until then.
+    // Use a single job, because other snapshot jobs treat the old base as current until it
+    // completes.
     let job = move |files: &dyn Files| {
         base.map_or(Ok(()), |base| snapshot::write::<M>(files, &base))?;
-        // If a reader has begun in the meantime, the next check goes on.
+        // If a reader has started in the meantime, the next check resumes the trim.
         let goes = told.readers.unless_before(begins, || told.history_begins(from, begins));
         let gone = if goes { Some(wal.trim(files, bound)?) } else { None };
         snapshot::thin(files, kept, wal.oldest())?;

@@ -1,4 +1,4 @@
-//! A member that runs: what its tasks and its handles share.
+//! The state that the tasks and handles of a running member share.
 
 use crate::error::WriteError;
 use crate::member_state::MemberState;
@@ -18,7 +18,7 @@ use openraft::type_config::TypeConfigExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The parts that a member's tasks work with.
+/// The state that a member's tasks need.
 pub(crate) struct TaskContext<M: Machine, RT: AsyncRuntime> {
     pub(crate) shared: Arc<MemberState<M, RT>>,
     pub(crate) raft: Raft<M, RT>,
@@ -31,15 +31,15 @@ impl<M: Machine, RT: AsyncRuntime> Clone for TaskContext<M, RT> {
     }
 }
 
-/// The inside of [`crate::Member`].
+/// The inner state of [`crate::Member`].
 pub(crate) struct RunningMember<M: Machine, RT: AsyncRuntime> {
     pub(crate) shared: Arc<MemberState<M, RT>>,
     pub(crate) raft: Raft<M, RT>,
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) incoming: Incoming,
-    /// The membership is being changed.
+    /// A membership change is in progress.
     pub(crate) changing: AtomicBool,
-    /// An event was refused that the log's level of features does not have.
+    /// An event was rejected because it needs a higher feature level than the log has.
     pub(crate) level_wanted: AtomicBool,
 }
 
@@ -50,7 +50,7 @@ impl<M: Machine, RT: AsyncRuntime> From<&RunningMember<M, RT>> for TaskContext<M
     }
 }
 
-/// The tasks end with the last handle.
+/// The tasks stop when the last handle is dropped.
 impl<M: Machine, RT: AsyncRuntime> Drop for RunningMember<M, RT> {
     fn drop(&mut self) {
         self.shared.stop();
@@ -59,17 +59,17 @@ impl<M: Machine, RT: AsyncRuntime> Drop for RunningMember<M, RT> {
 }
 
 impl<M: Machine, RT: AsyncRuntime> RunningMember<M, RT> {
-    /// The newest leader that this member knows.
+    /// Returns the most recent leader known to this member.
     pub(crate) fn leader(&self) -> Option<u64> {
         self.raft.server_metrics().borrow_watched().current_leader
     }
 
-    /// The log has no other member.
+    /// Returns true if the cluster has no other member.
     pub(crate) fn is_alone(&self) -> bool {
         self.shared.head().members.addresses.keys().all(|id| *id == self.shared.member)
     }
 
-    /// Carries out a command, here or on the leader.
+    /// Executes a command, locally or on the leader.
     pub(crate) async fn decide(
         &self,
         command: Box<M::Command>,
@@ -79,8 +79,8 @@ impl<M: Machine, RT: AsyncRuntime> RunningMember<M, RT> {
         if shared.wal.full() {
             return Err(WriteError::DiskFull);
         }
-        // A leader whose disk stalls does not hear of the next leader, because Raft writes each new
-        // term to the disk first.
+        // A leader whose disk stalls does not learn of the next leader, because Raft writes each
+        // new term to the disk first.
         let others = || self.raft.voter_ids().any(|id| id != shared.member);
         if shared.wal.stalled() && self.leader() == Some(shared.member) && others() {
             return Err(WriteError::NoLeader);
@@ -101,7 +101,7 @@ impl<M: Machine, RT: AsyncRuntime> RunningMember<M, RT> {
         }
     }
 
-    /// Reads the answer to a repeated command from history.
+    /// Reads the original response to a duplicate command from history.
     async fn first_answer(&self, outcome: Outcome) -> Result<Answer<M>, WriteError<M::Rejection>> {
         let mut events = Vec::with_capacity(outcome.count as usize);
         while events.len() < outcome.count as usize {

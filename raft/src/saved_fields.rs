@@ -1,16 +1,16 @@
-//! The fields of a saved state: lengths, numbers and texts, little-endian, one after the other.
+//! Field encoding of a saved state: consecutive little-endian lengths, integers and strings.
 
 use cvlan_core::machine::Unreadable;
 
-/// After this many bytes, a thread that saves a state gives way to others: about 50 µs.
+/// A thread that saves a state yields after this many bytes, about every 50 µs.
 const STRIDE: usize = 16 << 10;
 
-/// Counts the bytes since the thread last gave way.
+/// Counts the bytes since the thread last yielded.
 #[derive(Default)]
 pub(crate) struct Strides(usize);
 
 impl Strides {
-    /// Counts bytes that were saved, and gives way from time to time.
+    /// Counts saved bytes and yields periodically.
     pub(crate) fn after(&mut self, bytes: usize, give_way: &mut dyn FnMut()) {
         self.0 += bytes;
         if self.0 >= STRIDE {
@@ -24,18 +24,18 @@ pub(crate) fn unreadable(detail: String) -> Unreadable {
     Unreadable { what: "head", detail }
 }
 
-/// Lengths are u32: no list in a head comes near it.
+/// Lengths are u32. No list in a head comes near that limit.
 pub(crate) fn put_len(out: &mut Vec<u8>, len: usize) {
     out.extend_from_slice(&(len as u32).to_le_bytes());
 }
 
-/// Takes fields off the front of saved bytes.
+/// Reads fields from the front of saved bytes.
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl Reader<'_> {
     pub(crate) fn take<const N: usize>(&mut self) -> Result<[u8; N], Unreadable> {
         let (field, rest) =
-            self.0.split_first_chunk::<N>().ok_or_else(|| unreadable("cut off".into()))?;
+            self.0.split_first_chunk::<N>().ok_or_else(|| unreadable("truncated".into()))?;
         self.0 = rest;
         Ok(*field)
     }
@@ -58,8 +58,8 @@ impl Reader<'_> {
     pub(crate) fn text(&mut self) -> Result<String, Unreadable> {
         let len = self.len()?;
         let (text, rest) =
-            self.0.split_at_checked(len).ok_or_else(|| unreadable("cut off".into()))?;
+            self.0.split_at_checked(len).ok_or_else(|| unreadable("truncated".into()))?;
         self.0 = rest;
-        String::from_utf8(text.to_vec()).map_err(|_| unreadable("an address is no text".into()))
+        String::from_utf8(text.to_vec()).map_err(|_| unreadable("an address is not valid UTF-8".into()))
     }
 }

@@ -1,6 +1,6 @@
-//! The sequencer: decides whatever has arrived against the head after everything in flight. One
-//! task; no timer: a single caller waits for one sync, many share one. The entry is made of it by
-//! [`crate::proposer`], while the next turn is decided.
+//! The sequencer decides queued commands against the head that includes all in-flight entries. It
+//! is one task with no timer: a lone caller waits for one sync, and concurrent callers share one.
+//! [`crate::proposer`] builds the entry while the next turn is decided.
 
 use crate::error::WriteError;
 use crate::member_state::{EssentialTask, MemberState};
@@ -15,7 +15,7 @@ use openraft::AsyncRuntime;
 use std::future::poll_fn;
 use std::sync::Arc;
 
-/// Events of an entry that room is made for beforehand, at most.
+/// Maximum number of events to preallocate for an entry.
 const EVENTS_ROOM: usize = 4096;
 
 /// Runs until the pipeline is closed.
@@ -33,7 +33,7 @@ pub(crate) async fn run<M: Machine, RT: AsyncRuntime>(shared: Arc<MemberState<M,
     }
 }
 
-/// Decides commands in order, each against the head after the ones before it.
+/// Decides commands in order, each against the head that the previous ones produced.
 pub(crate) fn decide<M: Machine, RT: AsyncRuntime>(
     turn: Turn<M, RT>,
     limits: &Limits,
@@ -70,7 +70,7 @@ pub(crate) fn decide<M: Machine, RT: AsyncRuntime>(
 struct Work<M: Machine> {
     clock_ms: u64,
     known_level: u32,
-    /// Number of the newest command that has events.
+    /// The deduplication number of the latest command that produced events.
     last: Option<Once>,
     draft: Draft<M>,
 }
@@ -97,7 +97,7 @@ impl<M: Machine> Work<M> {
         }
         let next_seq = Seq(head.seq.0 + 1);
         let (epoch_now, level, known_level) = (head.epoch, head.feature_level, self.known_level);
-        // For each command anew: the one before may have set the log's time back.
+        // Recomputed for each command, because the previous one may have set the log's time back.
         let (time_ms, clock_ms) = (head.time_ms.max(self.clock_ms), self.clock_ms);
         let context = Context { epoch: epoch_now, next_seq, time_ms, clock_ms, level, known_level };
         let events = match M::decide(&head.machine, &context, command) {
@@ -105,11 +105,11 @@ impl<M: Machine> Work<M> {
             Err(rejection) => return Verdict::Refused(WriteError::Rejected(rejection)),
         };
         let Some(first) = events.first() else { return Verdict::Unchanged(head.checkpoint()) };
-        // Only a folder that no member has open begins an epoch.
+        // An epoch can only be started offline, in a directory that no member has open.
         if let Some(SystemFact::EpochBegun { .. }) = M::event_fact(first) {
             return Verdict::Refused(WriteError::AlreadyBootstrapped);
         }
-        // Sized before anything is folded: what is too large leaves no trace.
+        // Check the size before folding, so that an oversized command has no effect.
         let bytes =
             events.iter().map(|event| EntryWriter::event_bytes(M::encoded_len(event))).sum();
         if bytes > command_bytes {
@@ -118,11 +118,11 @@ impl<M: Machine> Work<M> {
         let mut before = all.last();
         for event in &events {
             let due = Seq(head.seq.0 + 1);
-            assert_eq!(M::seq(event), due, "decide numbers its events from next_seq on");
+            assert_eq!(M::seq(event), due, "decide must number its events from next_seq");
             self.last = head.fold::<M>(event, before.map(|event| (event, self.last)), noted);
             before = Some(event);
         }
-        // What begins the log brings its epoch.
+        // The bootstrap command supplies the epoch.
         head.epoch = epoch.unwrap_or(head.epoch);
         *taken += bytes;
         let first = all.len();
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// An entry that is decided by itself.
+    /// Returns an entry with a single command.
     fn written(head: &Head<Count>, by: u64) -> PreparedEntry<Counter> {
         decide(turn(head.clone(), vec![Command::add(by)]), &Limits::default())
             .draft
@@ -195,8 +195,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
-        /// What the leader made while it decided is what everybody else folds from the bytes. It
-        /// goes on from heads without their tree, or from whole ones, as after a new term.
+        /// Followers fold the same state from the bytes as the leader computed while deciding. The
+        /// leader continues from heads without their tree, or from complete ones as after a new
+        /// term.
         #[test]
         fn replay_is_live(batches in proptest::collection::vec((any::<bool>(), proptest::collection::vec(command(), 1..12)), 1..12)) {
             let limits = Limits { entry_bytes: 300, ..Limits::default() };
@@ -243,8 +244,8 @@ mod tests {
         let (third, after_other) = (written(&second.head, 4), written(&other.head, 5));
         let foreign = written(&Head { epoch: Epoch([9; 16]), ..second.head.clone() }, 6);
         let mut replay = Replay::<Counter>::default();
-        // Number already taken; a number that fits on another root; another epoch; the first entry
-        // again.
+        // Cases: sequence number already used; valid number on a different root; different epoch;
+        // the first entry again.
         let log = [&first, &second, &other, &after_other, &foreign, &first, &third];
         let folded: Vec<bool> = log
             .iter()

@@ -1,10 +1,10 @@
-//! Deduplication: remembers the outcomes of numbered commands, so that a command that is sent again
-//! is not carried out again.
+//! Deduplication: records the outcomes of numbered commands, so that a retried command is not
+//! executed twice.
 //!
 //! ```text
 //! (session, n) ─► never seen: decide │ within the window: its outcome │ older than the window: unknown, never run again
 //! ```
-//! Part of the head: folded from the events of the log, equal on every replica.
+//! This is part of the head. It is folded from the log's events and identical on every replica.
 
 use crate::saved_fields::{Reader, put_len, unreadable};
 use cvlan_core::id::Seq;
@@ -12,41 +12,39 @@ use cvlan_core::machine::{Once, Unreadable};
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// Numbers below the highest of a session whose outcomes are kept.
+/// Size of the window, below a session's highest number, in which outcomes are kept.
 pub const WINDOW: u64 = 1024;
 
-/// Sessions kept; the one that is unused for longest goes first. Known limit: a member that invents
-/// many sessions can displace the sessions of others.
+/// Maximum number of sessions; the least recently used is evicted first. Known limitation: a member
+/// that creates many sessions can evict those of others.
 pub const MAX_SESSIONS: usize = 4096;
 
-/// Where a command's events are.
+/// The position of a command's events in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Number of its first event.
     pub first_seq: Seq,
-    /// How many events it has.
     pub count: u32,
 }
 
-/// The memory of a numbered command.
+/// The result of looking up a numbered command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// It has no events in the log.
+    /// The command has no events in the log.
     No,
-    /// It was carried out.
+    /// The command was executed.
     Done(Outcome),
-    /// Too old to say.
+    /// The command is older than the window, so its outcome is unknown.
     Forgotten,
 }
 
-/// A command's number and what became of it.
+/// A command's number and outcome.
 type Numbered = (u64, Outcome);
 
-/// Numbered outcomes that are copied with every change of their session; the others never are.
+/// Number of outcomes that are copied on every change to their session. Older outcomes are shared.
 const RECENT: usize = 16;
 
-/// Outcomes as they came, nearly in the order of their numbers. Those below the window do not
-/// count, there or not.
+/// Outcomes in arrival order, which is roughly numeric order. Outcomes below the window are ignored
+/// even if still stored.
 #[derive(Clone, Debug)]
 struct Session {
     highest: u64,
@@ -58,13 +56,12 @@ struct Session {
 
 #[derive(Debug)]
 struct Older {
-    /// The lowest and the highest number among them.
+    /// The lowest and highest number in `outcomes`.
     least: u64,
     most: u64,
     outcomes: Vec<Numbered>,
 }
 
-/// Sessions by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sessions(OrdMap<u64, Arc<Session>>);
 
@@ -82,7 +79,7 @@ impl Session {
         n.saturating_add(WINDOW) <= self.highest
     }
 
-    /// The newest first, should a number be there twice.
+    /// Searches newest first, in case a number occurs twice.
     fn find(&self, n: u64) -> Option<Outcome> {
         let among = |outcomes: &[Numbered]| {
             outcomes.iter().rfind(|(other, _)| *other == n).map(|(_, outcome)| *outcome)
@@ -111,7 +108,7 @@ impl Session {
         }
     }
 
-    /// The outcomes within the window, by number; the newest of each.
+    /// Returns the newest outcome of each number within the window, sorted by number.
     fn outcomes(&self) -> Vec<Numbered> {
         let older = self.older.iter().rev().flat_map(|older| older.outcomes.iter().rev());
         let newest_first = self.recent().iter().rev().chain(older);
@@ -132,7 +129,7 @@ impl PartialEq for Session {
 impl Eq for Session {}
 
 impl Sessions {
-    /// Looks a numbered command up.
+    /// Looks up a numbered command.
     pub fn look(&self, once: Once) -> Seen {
         let Some(session) = self.0.get(&once.session) else { return Seen::No };
         if once.n > session.highest {
@@ -144,17 +141,16 @@ impl Sessions {
         session.find(once.n).map_or(Seen::No, Seen::Done)
     }
 
-    /// Sessions known.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// True where no command was numbered yet.
+    /// Returns true if no numbered command has been recorded.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A command's first event.
+    /// Records a command's first event.
     pub(crate) fn note(&mut self, once: Once, seq: Seq) {
         let numbered = (once.n, Outcome { first_seq: seq, count: 1 });
         if let Some(session) = self.0.get_mut(&once.session) {
@@ -169,7 +165,7 @@ impl Sessions {
         self.0.insert(once.session, Arc::new(session));
     }
 
-    /// Counts one more event of the command that was noted last.
+    /// Counts one more event for the most recently recorded command.
     pub(crate) fn extend(&mut self, once: Once) {
         if let Some(session) = self.0.get_mut(&once.session).map(Arc::make_mut)
             && let Some(last) = session.len.checked_sub(1)
@@ -180,8 +176,8 @@ impl Sessions {
         }
     }
 
-    /// A new session comes seldom (a door's process starts), so a scan for the oldest is cheap
-    /// enough.
+    /// New sessions are rare (one per start of a listener's process), so scanning for the oldest is
+    /// cheap enough.
     fn make_room(&mut self) {
         if self.0.len() >= MAX_SESSIONS
             && let Some(oldest) =
@@ -191,7 +187,7 @@ impl Sessions {
         }
     }
 
-    /// Gives the bytes to `put`, a session at a time.
+    /// Passes the serialized bytes to `put`, one session at a time.
     pub(crate) fn save(&self, put: &mut dyn FnMut(&[u8])) {
         let mut out = Vec::new();
         put_len(&mut out, self.0.len());
@@ -294,8 +290,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Numbers that are ahead, late, missing or too late: kept is what a plain map keeps, and
-        /// not much more.
+        /// With numbers that are early, late, missing or too late, the session keeps what a plain
+        /// map keeps and little more.
         #[test]
         fn kept_is_the_window_whatever_the_order(steps in proptest::collection::vec((0u64..40, 0u64..1300, 0u32..3), 1..3000)) {
             let (mut sessions, mut all, mut highest) = (Sessions::default(), BTreeMap::new(), 1u64);

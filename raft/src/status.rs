@@ -1,4 +1,4 @@
-//! Counters of a member, which cost an atomic each, and its status.
+//! A member's status and its counters, each of which costs one atomic.
 
 use crate::sync::lock;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Buckets of a [`Histogram`]: bucket `n` counts values in `[2^(n-1), 2^n)`, bucket 0 the zeros.
 pub const BUCKETS: usize = 32;
 
-/// Counts values by their power of two.
+/// A histogram with power-of-two buckets.
 #[derive(Debug, Default)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -19,14 +19,11 @@ pub struct Histogram {
 /// The counts of a [`Histogram`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// By power of two.
     pub buckets: [u64; BUCKETS],
-    /// Sum of the values.
     pub sum: u64,
 }
 
 impl Histogram {
-    /// Counts one value.
     pub fn add(&self, value: u64) {
         let bucket = (u64::BITS - value.leading_zeros()) as usize;
         if let Some(count) = self.buckets.get(bucket.min(BUCKETS - 1)) {
@@ -35,7 +32,6 @@ impl Histogram {
         self.sum.fetch_add(value, Relaxed);
     }
 
-    /// The counts so far.
     pub fn counts(&self) -> Counts {
         Counts {
             buckets: std::array::from_fn(|n| self.buckets.get(n).map_or(0, |c| c.load(Relaxed))),
@@ -45,12 +41,12 @@ impl Histogram {
 }
 
 impl Counts {
-    /// Values counted.
+    /// Returns the number of recorded values.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// Upper bound of the bucket in which the `q`-quantile lies; 0 of nothing.
+    /// Returns the upper bound of the bucket that contains the `q`-quantile, or 0 if empty.
     pub fn quantile(&self, q: f64) -> u64 {
         let rank = (self.count() as f64 * q).ceil() as u64;
         let mut seen = 0;
@@ -71,18 +67,18 @@ pub struct Stats {
     pub sync_us: Histogram,
     /// Bytes of each group commit.
     pub sync_bytes: Histogram,
-    /// Events of each entry.
+    /// Events per entry.
     pub entry_events: Histogram,
-    /// From the proposal of an entry of this member's to its application here, µs: durable on a
-    /// majority in between.
+    /// Time from proposing an entry to applying it locally, µs. This includes making it durable on
+    /// a quorum.
     pub commit_us: Histogram,
     /// Entries proposed by this member.
     pub entries: AtomicU64,
-    /// Commands answered: carried out, without effect, rejected.
+    /// Commands completed, whether executed, without effect or rejected.
     pub commands: AtomicU64,
-    /// Entries skipped because they continued another history.
+    /// Entries skipped because they continued a different history.
     pub skipped: AtomicU64,
-    /// Requests of other members that those may not make.
+    /// Unauthorized requests from other members.
     pub not_allowed: AtomicU64,
     /// Duration of the last snapshot (save, compress, write), µs.
     pub snapshot_us: AtomicU64,
@@ -99,20 +95,16 @@ impl Stats {
 /// The role of a member in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Decides.
     Leader,
-    /// Votes, follows.
     Follower,
-    /// Asks for votes.
     Candidate,
-    /// Follows without a vote.
+    /// Replicates the log but does not vote.
     Learner,
-    /// Has stopped.
     Stopped,
 }
 
 impl Role {
-    /// Stable name.
+    /// Returns the stable name of the role.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -127,7 +119,7 @@ impl Role {
 /// Committed events that a member has and the leader's log lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostEvents {
-    /// The first of them. It is `last + 1` if the lost entries have no events.
+    /// The first lost event. It is `last + 1` if the lost entries have no events.
     pub first: u64,
     /// The last event in that member's log.
     pub last: u64,
@@ -136,7 +128,7 @@ pub struct LostEvents {
 }
 
 impl LostEvents {
-    /// The loss and the remedy, for the log and for health checks.
+    /// Describes the loss and the remedy, for logs and health checks.
     pub fn explain(&self) -> String {
         format!(
             "{self}; this controller keeps its log and has stopped replicating: see \"Lost events\" in docs/cluster.md"
@@ -159,60 +151,56 @@ impl fmt::Display for LostEvents {
     }
 }
 
-/// Another member, as seen from here.
+/// Another cluster member, as seen by this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Its id.
     pub id: u64,
-    /// Where it is reached; empty where that is not known.
+    /// The member's address, or empty if unknown.
     pub address: String,
-    /// It decides with the others.
+    /// The member is a voter.
     pub voter: bool,
-    /// How long ago something came from it, ms; `None` where nothing did since the start.
+    /// Time since the member was last seen, ms. `None` if it has not been seen since startup.
     pub heard_ms: Option<u64>,
-    /// How long ago it answered, ms; one that asks and does not answer does not count as alive.
+    /// Time since its last response, ms. A member that sends requests but does not respond does not
+    /// count as alive.
     pub answered_ms: Option<u64>,
-    /// Its wall clock less this one's, ms.
+    /// Its wall clock minus the local one, ms.
     pub skew_ms: Option<i64>,
-    /// The last entry that it is known to have; known to the leader alone.
+    /// The last entry that it is known to have. Only the leader knows this.
     pub matched: Option<u64>,
-    /// Entries that it lacks; known to the leader alone.
+    /// Number of entries that it lacks. Only the leader knows this.
     pub behind: Option<u64>,
-    /// It lost entries that it had acknowledged, and does not count until it is rebuilt; known to
-    /// the leader alone.
+    /// It lost entries that it had acknowledged, and does not count until it is rebuilt. Only the
+    /// leader knows this.
     pub regressed: bool,
     /// It has stopped replicating, because the cluster lost these events of its log.
     pub lost_events: Option<LostEvents>,
 }
 
-/// A summary, as of now.
+/// The current status of a member.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Its role.
     pub role: Role,
-    /// Its id.
     pub member: u64,
-    /// Raft's term.
     pub term: u64,
-    /// The leader.
     pub leader: Option<u64>,
-    /// How long ago entries, a heartbeat or a snapshot came from a leader, ms; `None` where none
-    /// did since the start.
+    /// Time since entries, a heartbeat or a snapshot last arrived from a leader, ms. `None` if none
+    /// has arrived since startup.
     pub led_ms: Option<u64>,
-    /// It was removed from the cluster: it serves no writes.
+    /// This member was removed from the cluster and serves no writes.
     pub removed: bool,
-    /// The first event that can be read here.
+    /// The first event in the local history.
     pub history_from: u64,
-    /// Level of features that the log is at.
+    /// The log's current feature level.
     pub feature_level: u32,
-    /// The highest one that this version knows.
+    /// The highest feature level that this version supports.
     pub known_level: u32,
     /// The other members.
     pub peers: Vec<PeerStatus>,
-    /// True where this member leads and its term is open for commands.
+    /// This member is the leader and its term is open for commands.
     pub writable: bool,
-    /// What this machine's clock lacks by the word of most voters, ms; 0 where it is right, or where
-    /// they do not agree.
+    /// How far the local clock is behind a majority of voters, ms. 0 if it is correct or the voters
+    /// disagree.
     pub clock_offset_ms: i64,
     /// Last entry in its log.
     pub last_index: u64,
@@ -220,10 +208,10 @@ pub struct Status {
     pub committed_index: u64,
     /// Last entry applied.
     pub applied_index: u64,
-    /// Entries that are committed, as leaders say, and not applied here.
+    /// Number of entries that the leader reports as committed and that are not yet applied locally.
     pub behind: u64,
-    /// This member lost entries that it had acknowledged (its folder is an older copy): it does not
-    /// vote until it is rebuilt.
+    /// This member lost entries that it had acknowledged (its directory is an older copy). It does
+    /// not vote until it is rebuilt.
     pub regressed: bool,
     /// This member has stopped replicating, because the leader lacks entries that are committed here.
     pub forked: bool,
@@ -234,23 +222,22 @@ pub struct Status {
     /// Bytes of all segments, preallocated ones included. For sled this is the length of the files
     /// in the database, not the space that sled uses on disk.
     pub log_bytes: u64,
-    /// Segments of the log.
     pub segments: u64,
     /// Last entry in the newest snapshot.
     pub snapshot_index: Option<u64>,
-    /// Last event in it.
+    /// Last event in the newest snapshot.
     pub snapshot_seq: Option<u64>,
-    /// Its age, ms, if it was made since the start.
+    /// Age of the newest snapshot, ms, if it was created since startup.
     pub snapshot_age_ms: Option<u64>,
     /// Why the last snapshot could not be written.
     pub snapshot_error: Option<String>,
-    /// Commands that wait.
+    /// Number of queued commands.
     pub queue: usize,
-    /// Entries on their way.
+    /// Number of in-flight entries.
     pub in_flight: usize,
-    /// The log has no room to grow.
+    /// The disk has no free space for the log.
     pub disk_full: bool,
-    /// The disk has neither taken nor refused the log's newest block for seconds.
+    /// The write of the log's newest block has neither completed nor failed for several seconds.
     pub disk_stalled: bool,
     /// The checkpoint at which this replica's state was found to differ.
     pub diverged: Option<u64>,
@@ -260,16 +247,16 @@ pub struct Status {
     pub sync_us: Counts,
     /// Bytes of group commits.
     pub sync_bytes: Counts,
-    /// Events of entries.
+    /// Events per entry.
     pub entry_events: Counts,
-    /// From the proposal of entries to their application, µs.
+    /// Time from proposing an entry to applying it, µs.
     pub commit_us: Counts,
-    /// Entries proposed here.
+    /// Entries proposed by this member.
     pub entries: u64,
-    /// Commands answered here.
+    /// Commands completed by this member.
     pub commands: u64,
-    /// Entries skipped here.
+    /// Entries skipped by this member.
     pub skipped: u64,
-    /// Requests of other members, refused here, that those may not make.
+    /// Unauthorized requests from other members that this member rejected.
     pub not_allowed: u64,
 }

@@ -1,13 +1,13 @@
-//! A leader hands over whose disk is full or stalled, because its own log takes nothing more and
-//! those of others may; and one whose clock is far from those of most voters.
+//! Transfers leadership if the leader's disk is full or stalled, because other members may still
+//! accept writes. It does the same if the leader's clock is far from the majority of voters.
 //!
 //! The log reports a full disk while half a segment is left, so that an election still fits. If no
-//! member has room, the leadership goes round, once in [`REST`] each. The successor is the voter
-//! with the most complete log. Whether its disk has room is not known here.
+//! member has free space, leadership rotates once per [`REST`]. The successor is the voter with the
+//! most complete log. Its free space is not known here.
 //!
-//! A leader whose disk does not answer would go on: the others are a majority, and it keeps in
-//! memory what its own log does not write. Its Raft stops at the first thing that must be on disk
-//! before it is said. It learns who leads once the disk is back.
+//! A leader with a stalled disk would otherwise stay the leader: the others form a quorum, and it
+//! buffers unwritten entries in memory. Its Raft core blocks at the first message that needs a
+//! durable write. It learns of the new leader once the disk recovers.
 
 use crate::error::MemberError;
 use crate::membership::{TRANSFER_LIMIT, can_hand_over, hand_over};
@@ -20,13 +20,13 @@ use openraft::type_config::TypeConfigExt;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// Between two looks.
+/// Interval between checks.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// After a try.
+/// Pause after a transfer attempt.
 const REST: Duration = Duration::from_secs(30);
 
-/// Looks, for as long as the member is there.
+/// Checks periodically until the member stops.
 pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMember<M, RT>>) {
     let Some(mut halt) = member.upgrade().map(|member| member.shared.halt()) else { return };
     let mut pause = EVERY;
@@ -44,16 +44,16 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMembe
         }
         pause = REST;
         let why = match (stalled, full) {
-            (true, _) => "the disk does not answer",
+            (true, _) => "the disk is not responding",
             (false, true) => "the disk is full",
-            (false, false) => "the clock differs from those of most voters",
+            (false, false) => "the clock differs from the majority of voters",
         };
         match hand_over(&member, None, TRANSFER_LIMIT).await {
-            Ok(leader) => tracing::warn!(leader, "{why} here: another member leads"),
+            Ok(leader) => tracing::warn!(leader, "{why}; transferred leadership to another member"),
             Err(MemberError::TimedOut) if stalled => {
-                tracing::warn!("{why} here: another member was asked to lead")
+                tracing::warn!("{why}; asked another member to become the leader")
             }
-            Err(error) => tracing::warn!(%error, "{why} here, and nobody took over"),
+            Err(error) => tracing::warn!(%error, "{why}, and the leadership transfer failed"),
         }
     }
 }

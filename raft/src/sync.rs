@@ -1,5 +1,5 @@
-//! Locks that survive a panic of another thread, because each change leaves the guarded data whole;
-//! and a way to yield.
+//! Locking that ignores poisoning, because every change leaves the guarded data consistent, and a
+//! yield helper.
 
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};

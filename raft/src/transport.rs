@@ -1,18 +1,19 @@
-//! The way to other members, as a seam: a [`Transport`] yields a connection as a pair of channels
-//! of frames. Codec, pipelining and time limits lie above it, in [`crate::peer`].
+//! The transport abstraction between cluster members. A [`Transport`] provides a connection as a
+//! pair of frame channels. The codec, pipelining and timeouts are layered above it, in
+//! [`crate::peer`].
 //!
-//! A log of one member needs none: [`NoTransport`].
+//! A single-member log uses [`NoTransport`].
 
 use crate::types::{Rx, Tx};
 use bytes::Bytes;
 use openraft::AsyncRuntime;
 use std::io;
 
-/// One connection: frames in order; a closed channel is a lost connection.
+/// An ordered connection of frames. A closed channel means that the connection is lost.
 pub struct Pipe<RT: AsyncRuntime> {
-    /// Frames to the other side.
+    /// Outgoing frames.
     pub tx: Tx<RT, Bytes>,
-    /// Frames from it.
+    /// Incoming frames.
     pub rx: Rx<RT, Bytes>,
 }
 
@@ -22,7 +23,7 @@ pub trait Transport<RT: AsyncRuntime>: Clone + Send + Sync + 'static {
     fn connect(&self, to: u64, address: &str) -> impl Future<Output = io::Result<Pipe<RT>>> + Send;
 }
 
-/// For a log with one member: connects to no one.
+/// The transport of a single-member log. Every connection attempt fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoTransport;
 
@@ -30,7 +31,7 @@ impl<RT: AsyncRuntime> Transport<RT> for NoTransport {
     async fn connect(&self, to: u64, _address: &str) -> io::Result<Pipe<RT>> {
         Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            format!("member {to} cannot be reached: this log has one member"),
+            format!("member {to} is unreachable: this is a single-member log"),
         ))
     }
 }

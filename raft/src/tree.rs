@@ -1,5 +1,5 @@
-//! The Merkle tree over the events, for proofs: derived from history when it is asked for, never in
-//! a write's way.
+//! The Merkle tree over the events, used for proofs. It is derived from history on demand, off the
+//! write path.
 //!
 //! ```text
 //! asked at `size` ─► catch up: leaves of the events applied since ─► root = the head's? ─► roots of subtrees ─► proof
@@ -7,13 +7,13 @@
 //!                                        ▼
 //!            tiles/NNNNNNNNNN.tile = header │ 65,536 leaves │ 256 roots of 256 │ 1 root of all          never changed
 //! ```
-//! One file holds the tiles of levels 0 and 1 of C2SP `tlog-tiles`. A file is whole or not there:
-//! it is written beside, synced and renamed. Leaves after the last full file are in memory only, 2
-//! MiB while the disk has room, and are read from history again after a restart. Before that
-//! history goes, they are written to `tiles/partial`. The files outlive the history that they were
-//! made of. If a snapshot replaced the history after them, the tree begins with the head's own
-//! roots. It proves from there on, in memory only, and begins again with a newer head when that is
-//! over 8 MiB.
+//! One file holds the level 0 and level 1 tiles of C2SP `tlog-tiles`. Files are written atomically
+//! (temporary file, sync, rename). Leaves after the last full file are kept only in memory (2 MiB
+//! while the disk has free space), and are reread from history after a restart. Before that history
+//! is trimmed, they are written to `tiles/partial`. The files outlive the history that they were
+//! built from. If a snapshot replaced the history after them, the tree starts from the head's own
+//! roots. It then serves proofs from that point on, in memory only, and restarts from a newer head
+//! once it exceeds 8 MiB.
 
 use crate::disk::{File, Files};
 use crate::error::HistoryError;
@@ -26,11 +26,11 @@ use std::io;
 
 const FOLDER: &str = "tiles";
 const MAGIC: &[u8; 8] = b"CVLANTIL";
-/// Version of the files' layout.
+/// Version of the file format.
 const FORMAT: u32 = 1;
-/// Levels of a file: 65,536 leaves.
+/// Tree levels per file: 65,536 leaves.
 const BLOCK_LEVEL: u32 = 16;
-/// Levels of a tile: 256 hashes.
+/// Tree levels per tile: 256 hashes.
 pub(crate) const TILE_LEVEL: u32 = 8;
 pub(crate) const BLOCK: usize = 1 << BLOCK_LEVEL;
 pub(crate) const TILE: usize = 1 << TILE_LEVEL;
@@ -41,14 +41,14 @@ const EIGHTS_AT: usize = HEADER + BLOCK * HASH;
 const ROOT_AT: usize = EIGHTS_AT + BLOCK / TILE * HASH;
 const FILE: usize = ROOT_AT + HASH;
 
-/// "CVLANPRT" │ u32 format │ u64 number of the file that it will be │ zeros up to 32 bytes │ leaves
-/// │ root of everything
+/// "CVLANPRT" │ u32 format │ u64 number of the future file │ zeros up to 32 bytes │ leaves │ root
+/// of the whole tree
 const PARTIAL: &str = "tiles/partial";
-/// The tree that history begins with, where it begins late: "CVLANBAS" │ u32 format │ u64 events │
-/// zeros up to 32 bytes │ roots
+/// The base tree of a history that does not start at event 1: "CVLANBAS" │ u32 format │ u64 events
+/// │ zeros up to 32 bytes │ roots
 const BASE: &str = "tiles/base";
 const BASE_MAGIC: &[u8; 8] = b"CVLANBAS";
-/// Leaves that a tree which begins late keeps in memory, at most.
+/// Maximum number of leaves in memory for a tree that starts from a base.
 pub(crate) const LATE_MAX: usize = 32 * BLOCK;
 const PARTIAL_MAGIC: &[u8; 8] = b"CVLANPRT";
 
@@ -62,14 +62,14 @@ pub(crate) struct Tree {
     pub(crate) opened: bool,
     /// Roots of the files.
     blocks: Vec<Hash>,
-    /// Leaves behind them.
+    /// Leaves after the last file.
     pub(crate) leaves: Vec<Hash>,
-    /// Roots of each full 256 of those.
+    /// The root of each full tile of 256 of those leaves.
     eights: Vec<Hash>,
-    /// Of everything.
+    /// The compact range of the whole tree.
     pub(crate) range: CompactRange,
-    /// Where it begins late: the events before the leaves, as level, index and root, and how many
-    /// they are.
+    /// For a tree that starts from a base: the subtrees before the leaves, as level, index and
+    /// root. The next field counts their events.
     base: Vec<(u32, u64, Hash)>,
     pub(crate) begins: u64,
 }
@@ -79,7 +79,7 @@ impl Tree {
         self.range.size()
     }
 
-    /// It begins with what a head knows of it.
+    /// Creates a tree that starts from a head's compact range.
     pub(crate) fn late(range: &CompactRange) -> Self {
         let (mut at, size) = (0, range.size());
         let levels = (0..u64::BITS).rev().filter(|level| size >> level & 1 == 1);
@@ -97,7 +97,7 @@ impl Tree {
         }
     }
 
-    /// Finds the files that are there, up to the first that is not, or is none.
+    /// Loads the existing files, up to the first missing or invalid one.
     pub(crate) fn open(files: &dyn Files) -> io::Result<Self> {
         let mut tree = Self { opened: true, ..Self::default() };
         files.make_folder(FOLDER)?;
@@ -127,7 +127,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Takes the leaves that were kept behind the last file, if they are what they say.
+    /// Loads the leaves saved after the last file, if they match their stored root.
     fn partial_read(&mut self, files: &dyn Files) -> io::Result<()> {
         let file = files.open(PARTIAL)?;
         let len = file.len()? as usize;
@@ -150,15 +150,15 @@ impl Tree {
         Ok(())
     }
 
-    /// Keeps the leaves behind the last file: the history that they are made of goes.
+    /// Saves the leaves after the last file, because their history is about to be trimmed.
     pub(crate) fn partial_write(&self, files: &dyn Files) -> io::Result<()> {
         let mut bytes = header_as(PARTIAL_MAGIC, self.blocks.len()).to_vec();
         bytes.extend(self.leaves.iter().chain([&self.range.root()]).flatten());
         write_whole(files, PARTIAL, &bytes)
     }
 
-    /// Adds the events of an entry that are not in it; false where the entry says that it is
-    /// another tree's.
+    /// Adds an entry's events that are not yet in the tree. Returns false if the entry belongs to a
+    /// different tree.
     pub(crate) fn add(&mut self, frame: &Frame) -> Result<bool, HistoryError> {
         let entry =
             entry_decode(&frame.0).map_err(|error| HistoryError::Damaged(error.to_string()))?;
@@ -186,7 +186,7 @@ impl Tree {
         Ok(true)
     }
 
-    /// Gives full files to the disk.
+    /// Writes full files to disk.
     pub(crate) fn seal(&mut self, files: &dyn Files) -> io::Result<()> {
         while self.begins == 0
             && let Some((leaves, eights)) =
@@ -204,7 +204,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Removes the files: what is in them does not come to the root that it should.
+    /// Removes the files, because their contents do not yield the expected root.
     pub(crate) fn forget(&mut self, files: &dyn Files) -> io::Result<()> {
         for number in 0..self.blocks.len() {
             files.remove(&name(number))?;
@@ -217,14 +217,14 @@ impl Tree {
     }
 }
 
-/// The tree as a job on the disk reads it.
+/// A read view of the tree for a disk job.
 pub(crate) struct View<'t> {
     pub(crate) tree: &'t Tree,
     pub(crate) files: &'t dyn Files,
 }
 
 impl View<'_> {
-    /// Of the leaves that are in memory; `index` counts from there.
+    /// Returns a subtree root from the in-memory leaves. `index` is relative to the first of them.
     fn memory(&self, level: u32, index: usize) -> Option<Hash> {
         match level {
             0 => self.tree.leaves.get(index).copied(),
@@ -236,7 +236,7 @@ impl View<'_> {
         }
     }
 
-    /// Of a tree that begins late.
+    /// Returns a subtree root of a tree that starts from a base.
     fn late(&self, level: u32, index: u64) -> Result<Hash, HistoryError> {
         let is = |at: &&(u32, u64, Hash)| (at.0, at.1) == (level, index);
         if let Some((_, _, root)) = self.tree.base.iter().find(is) {
@@ -247,7 +247,7 @@ impl View<'_> {
             .and_then(|at| self.tree.leaves.get(at as usize));
         match (level, leaf) {
             (0, Some(leaf)) => Ok(*leaf),
-            // Subtrees inside the first roots cannot be told apart.
+            // Subtrees inside the base roots are not available.
             _ if level == 0 || ((index + 1) << level) <= self.tree.begins => {
                 Err(HistoryError::Gone { first: Seq(self.tree.begins + 1) })
             }
@@ -258,7 +258,7 @@ impl View<'_> {
         }
     }
 
-    /// Within one file.
+    /// Returns the root of a subtree that lies within one file.
     fn block(&self, level: u32, index: u64) -> io::Result<Hash> {
         let leaf = index << level;
         let (number, within) = ((leaf >> BLOCK_LEVEL) as usize, (leaf as usize) % BLOCK);
@@ -273,7 +273,7 @@ impl View<'_> {
 }
 
 impl View<'_> {
-    /// The first `width` hashes of a tile; `None` where a file is not what it was.
+    /// Returns the first `width` hashes of a tile, or `None` if a file is corrupt.
     pub(crate) fn tile(
         &self,
         level: u32,
@@ -291,8 +291,8 @@ impl View<'_> {
         let (number, within) = ((leaf >> BLOCK_LEVEL) as usize, leaf as usize % BLOCK);
         let at = if level == 0 { HEADER + within * HASH } else { EIGHTS_AT };
         let read = self.files.open(&name(number)).and_then(|file| hashes(&*file, at, TILE));
-        let mut tile = read.map_err(|error| HistoryError::Damaged(format!("the tree: {error}")))?;
-        // One piece of a file is not trusted alone.
+        let mut tile = read.map_err(|error| HistoryError::Damaged(format!("Merkle tree: {error}")))?;
+        // Verify the tile against its parent hash.
         let good = fold(&tile) == self.subtree(below + TILE_LEVEL, index)?;
         tile.truncate(width);
         Ok(good.then_some(tile))
@@ -308,20 +308,20 @@ impl Subtrees for View<'_> {
         }
         let sealed = (self.tree.blocks.len() as u64) << BLOCK_LEVEL;
         let damaged =
-            |why: &dyn ToString| HistoryError::Damaged(format!("the tree: {}", why.to_string()));
+            |why: &dyn ToString| HistoryError::Damaged(format!("Merkle tree: {}", why.to_string()));
         match level {
             BLOCK_LEVEL if index < self.tree.blocks.len() as u64 => self
                 .tree
                 .blocks
                 .get(index as usize)
                 .copied()
-                .ok_or_else(|| damaged(&"no such file")),
+                .ok_or_else(|| damaged(&"file not found")),
             0..BLOCK_LEVEL if index << level < sealed => {
                 self.block(level, index).map_err(|error| damaged(&error))
             }
             0..=BLOCK_LEVEL => {
                 let index = (index - (sealed >> level)) as usize;
-                self.memory(level, index).ok_or_else(|| damaged(&"it does not reach that far"))
+                self.memory(level, index).ok_or_else(|| damaged(&"index out of range"))
             }
             _ => Ok(node_hash(
                 &self.subtree(level - 1, 2 * index)?,
@@ -331,7 +331,7 @@ impl Subtrees for View<'_> {
     }
 }
 
-/// The root of these, a power of two.
+/// Returns the root of `hashes`, whose length must be a power of two.
 fn fold(hashes: &[Hash]) -> Hash {
     match hashes {
         [one] => *one,
@@ -346,7 +346,7 @@ fn header_of(number: usize) -> [u8; HEADER] {
     header_as(MAGIC, number)
 }
 
-/// Writes a file beside, syncs it, and gives it its name: it is whole or not there.
+/// Writes a file atomically: temporary file, sync, rename.
 fn write_whole(files: &dyn Files, name: &str, bytes: &[u8]) -> io::Result<()> {
     // The temporary name is unique, because backfill writes at the same time.
     let beside = format!("{name}.tmp");
@@ -379,8 +379,8 @@ fn hashes(file: &dyn File, at: usize, count: usize) -> io::Result<Vec<Hash>> {
 }
 
 impl View<'_> {
-    /// True if this is the root of the first `size` events, by all files together: one file is not
-    /// trusted alone.
+    /// Returns true if `root` is the root of the first `size` events. The check uses all files, so
+    /// that no single file is trusted.
     pub(crate) fn knows(&self, size: u64, root: &Hash) -> Result<bool, HistoryError> {
         let (all, range) = (self.tree.size(), &self.tree.range);
         let path = proof::consistency(self, size, all)?;
@@ -388,7 +388,7 @@ impl View<'_> {
     }
 }
 
-/// Keeps the tree that history begins with.
+/// Saves the base tree of the history.
 pub(crate) fn base_write(files: &dyn Files, base: &CompactRange) -> io::Result<()> {
     files.make_folder(FOLDER)?;
     let mut bytes = header_as(BASE_MAGIC, base.size() as usize).to_vec();

@@ -1,5 +1,5 @@
-//! openraft's type configuration, generic over the async runtime alone: entries, log ids, votes are
-//! the same Rust types under every runtime.
+//! openraft's type configuration, generic only over the async runtime. Entries, log ids and votes
+//! are the same Rust types under every runtime.
 
 use bytes::Bytes;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_adv};
@@ -12,10 +12,9 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
 
-/// The type configuration.
 pub struct Cfg<RT>(PhantomData<fn() -> RT>);
 
-// By hand: a derive would demand the same traits of RT.
+// Implemented by hand, because a derive would require the same traits of RT.
 impl<RT> Clone for Cfg<RT> {
     fn clone(&self) -> Self {
         *self
@@ -73,17 +72,14 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Cfg<RT> {
 
 /// The leader of a term.
 pub type LeaderId = leader_id_adv::LeaderId<u64, u64>;
-/// The same once a quorum granted it.
+/// The leader of a term, once a quorum has granted its vote.
 pub(crate) type Leader = <LeaderId as RaftLeaderId>::Committed;
-/// Place of an entry in the Raft log: term, leader, index.
+/// The position of an entry in the Raft log: term, leader and index.
 pub type LogId = openraft::LogId<Leader>;
-/// A vote.
 pub type Vote = openraft::Vote<LeaderId>;
-/// The payload of an entry.
 pub type Payload = EntryPayload<Frame, u64, BasicNode>;
-/// An entry of the Raft log.
 pub type Entry = openraft::Entry<Leader, Payload>;
-/// Members, and the entry that made them so.
+/// The membership and the id of the entry that set it.
 pub type Membership = openraft::StoredMembership<Leader, u64, BasicNode>;
 /// openraft's description of a snapshot.
 pub type SnapshotMeta = openraft::storage::SnapshotMeta<Leader, u64, BasicNode>;
@@ -110,7 +106,7 @@ impl fmt::Display for Frame {
     }
 }
 
-/// Takes openraft's answer to a write where it arises: no channel, no task that waits for it.
+/// Receives openraft's response to a write inline, without a channel or a waiting task.
 pub struct Hook<T>(pub(crate) Box<dyn FnOnce(T) + Send>);
 
 impl<RT: AsyncRuntime, T: OptionalSend + 'static> Responder<Cfg<RT>, T> for Hook<T> {
@@ -119,12 +115,11 @@ impl<RT: AsyncRuntime, T: OptionalSend + 'static> Responder<Cfg<RT>, T> for Hook
     }
 }
 
-/// The index of an entry.
 pub(crate) fn index(id: &Option<LogId>) -> Option<u64> {
     id.as_ref().map(|id| id.index)
 }
 
-/// Roughly what an entry takes.
+/// Returns the approximate size of an entry.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(frame) => frame.0.len() + 16,

@@ -1,13 +1,14 @@
-//! The level of features rises once every member knows it: only then is a new kind of event
-//! written.
+//! Raises the feature level once every member supports it. Events of a new type are written only
+//! after that.
 //!
 //! ```text
 //! hello says what a member knows ─► the leader: all of them know more than the log is at ─► LevelRaised ─► new kinds of events
 //! ```
-//! A member that is away is waited for: it may come back as it was. One that was away for [`AWAY`]
-//! is not: when it comes back with an older version it stops at that event, and says so. Before the
-//! level is raised, every member may be put back to the older version; afterwards none. A log with one member has no time
-//! in which only some are upgraded. So it stays at its level for a while, unless a new kind of event is needed.
+//! The leader waits for an unreachable member, which may return with its old version. It stops
+//! waiting after [`AWAY`]; such a member, if it returns with an older version, stops at that event
+//! and reports why. Members can be rolled back to the older version until the level is raised, but
+//! not afterwards. A single-member log has no mixed-version period. It therefore stays at its level
+//! for a grace period, unless a new event type is needed.
 
 use crate::attest;
 use crate::fault_injection::planted;
@@ -23,16 +24,15 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Between two looks.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// A member that has not answered for longer does not hold the others up.
+/// A member that has not responded for this long no longer blocks the others.
 const AWAY: Duration = Duration::from_secs(600);
 
-/// Looks, for as long as the member is there, and raises the level whenever it leads.
+/// Polls while the member runs, and raises the level when it is the leader.
 pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMember<M, RT>>) {
     let Some(mut halt) = member.upgrade().map(|member| member.shared.halt()) else { return };
-    // Since when it leads, on its own clock.
+    // Monotonic time at which this member became the leader.
     let mut leads_us = None;
     while !*halt.borrow_watched() {
         if let Select2::First(_) = Cfg::<RT>::select2(halt.changed(), Cfg::<RT>::sleep(EVERY)).await
@@ -56,19 +56,19 @@ pub(crate) async fn keep<M: Machine, RT: AsyncRuntime>(member: Weak<RunningMembe
                 Ok(_) => {
                     tracing::info!(
                         level,
-                        "every member knows this level of features: the log is at it from now on"
+                        "raised the log's feature level, which all members support"
                     )
                 }
                 Err(error) => tracing::warn!(
                     code = error.code(),
-                    "the feature level was not raised; trying again"
+                    "failed to raise the feature level; retrying"
                 ),
             }
         }
     }
 }
 
-/// The highest level that every member knows.
+/// Returns the highest level that every member supports.
 fn known_by_all<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, led_ms: u64) -> u32 {
     let shared = &member.shared;
     if planted(shared.faults.level_early) {

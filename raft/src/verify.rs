@@ -1,6 +1,5 @@
-//! Replay of the log from its first event, or from the state that history begins with, to see that
-//! it is what it says: every checksum, every number, every root, and the digest at every attested
-//! checkpoint.
+//! Verifies the log by replaying it from its first event or its base snapshot. Checks every
+//! checksum, sequence number and root, and the digest at every attested checkpoint.
 
 use crate::base_snapshot;
 use crate::disk::{Disk, Lane, on_disk};
@@ -23,7 +22,7 @@ use cvlan_core::machine::Machine;
 use openraft::{AsyncRuntime, EntryPayload};
 use std::sync::Arc;
 
-/// A `Checkpointed` in the log; the replay found the same at its seq.
+/// A `Checkpointed` event that the replay confirmed at its seq.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointChecked {
     /// The `CheckpointOpened` event.
@@ -39,15 +38,15 @@ pub struct CheckpointChecked {
 pub struct VerifyReport {
     /// The log's incarnation.
     pub epoch: Epoch,
-    /// The first event that was replayed: 1, or the one after the state that history begins with.
+    /// The first replayed event: 1, or the event after the base snapshot.
     pub from: Seq,
     /// Entries with events that were applied.
     pub entries: u64,
-    /// Entries of Raft's log up to there: also changes of members and empty ones.
+    /// All Raft entries up to the last event, including membership changes and blank entries.
     pub all_entries: u64,
-    /// Entries that were skipped, as apply does: they continue another history.
+    /// Entries skipped because they continue a different history, as apply would skip them.
     pub skipped: u64,
-    /// Events up to the last one.
+    /// Number of events up to the last one.
     pub events: u64,
     /// The last event.
     pub seq: Seq,
@@ -55,11 +54,11 @@ pub struct VerifyReport {
     pub root: [u8; 32],
     /// SHA-256 of the canonical state after it.
     pub digest: [u8; 32],
-    /// Every attested checkpoint up to there.
+    /// Every attested checkpoint up to the last event.
     pub checkpoints: Vec<CheckpointChecked>,
 }
 
-/// Replays what a member has applied, page by page, beside its writes.
+/// Replays a running member's applied entries page by page, concurrently with its writes.
 pub(crate) async fn live<M: Machine, RT: AsyncRuntime>(
     shared: &Arc<MemberState<M, RT>>,
     to: Option<Seq>,
@@ -86,14 +85,14 @@ pub(crate) async fn live<M: Machine, RT: AsyncRuntime>(
     report.map_err(|_| HistoryError::Stopped)?
 }
 
-/// Replays the log of a folder that no member has open; changes nothing in it.
+/// Replays the log in a directory that no member has open, without modifying it.
 pub async fn verify_dir<M: Machine, RT: AsyncRuntime>(
     disk: Arc<dyn Disk>,
 ) -> Result<VerifyReport, VerifyError> {
     read_dir::<M, RT>(disk, |_| {}, |_, _| {}).await
 }
 
-/// The same, and tells the tree of the events that it begins with, and then every one that follows
+/// Like `verify_dir`, but also passes the base tree to a callback, and then each following event
 /// with its bytes, in order.
 pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
     disk: Arc<dyn Disk>,
@@ -145,11 +144,11 @@ pub async fn read_dir<M: Machine, RT: AsyncRuntime>(
 
 struct Check<M: Machine> {
     replay: Replay<M>,
-    /// The last event of the state that it begins with.
+    /// The last event of the base snapshot.
     base: Seq,
-    /// Entries that the member knows to be no part of history.
+    /// Entries that the member is known to have skipped.
     known: Vec<u64>,
-    /// The first of those that it does not.
+    /// The first skipped entry that the member did not skip.
     other: Option<u64>,
     entries: u64,
     opened: Vec<CheckpointChecked>,
@@ -157,7 +156,7 @@ struct Check<M: Machine> {
 }
 
 impl<M: Machine> Check<M> {
-    /// Begins with the first event, or with a state.
+    /// Starts from the first event, or from a base snapshot.
     fn begin(base: Option<Snapshot<M::State>>) -> Self {
         let mut replay = Replay::default();
         if let Some(Snapshot { meta, skipped: _, head }) = base {
@@ -175,7 +174,7 @@ impl<M: Machine> Check<M> {
         }
     }
 
-    /// The first entry to replay, of those from `oldest` on.
+    /// Returns the first entry to replay, at or after `oldest`.
     fn next(&self, oldest: u64) -> u64 {
         index(&self.replay.place.last).map_or(oldest, |last| last + 1)
     }
@@ -227,12 +226,12 @@ impl<M: Machine> Check<M> {
             }
             Noted::Checkpointed { seq, root, digest } => {
                 let attested = CheckpointChecked { seq, root, digest };
-                // Opened before what is replayed.
+                // The checkpoint was opened before the replayed range.
                 if seq <= self.base && self.base.0 > 0 {
                     return Ok(());
                 }
                 let Some(at) = self.opened.iter().position(|opened| opened.seq == seq) else {
-                    return Err((seq, "a checkpoint is attested that was not opened".into()));
+                    return Err((seq, "an attested checkpoint was never opened".into()));
                 };
                 let found = self.opened.swap_remove(at);
                 if found != attested {
@@ -251,9 +250,9 @@ impl<M: Machine> Check<M> {
     }
 
     fn report(self) -> Result<VerifyReport, VerifyError> {
-        // Nothing fits a state that is none of this log.
+        // If no entry fits the base snapshot, the snapshot belongs to a different log.
         if let (Some(index), 1.., 0) = (self.other, self.base.0, self.entries) {
-            let detail = "it does not continue the state that history begins with".to_owned();
+            let detail = "it does not continue from the base snapshot".to_owned();
             return Err(VerifyError::Entry { index, seq: Seq(self.base.0 + 1), detail });
         }
         let Head { epoch, seq, root, .. } = self.replay.head;

@@ -1,4 +1,4 @@
-//! A machine's clocks in the simulation: they drift, and the wall clock jumps.
+//! A simulated machine's clocks, with drift and wall clock jumps.
 
 use crate::lock;
 use crate::runtime::now_us;
@@ -8,7 +8,7 @@ use std::sync::Mutex;
 /// 2026-01-01T00:00:00Z.
 const START_MS: u64 = 1_767_225_600_000;
 
-/// Both clocks are a little fast or slow; the wall clock also jumps, to both sides.
+/// Both clocks run slightly fast or slow. The wall clock also jumps forward and backward.
 #[derive(Debug)]
 pub struct SimClock {
     drift_ppm: i64,
@@ -16,7 +16,7 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// Faster than real time by `drift_ppm` millionths.
+    /// Creates a clock that runs `drift_ppm` parts per million fast.
     pub fn new(drift_ppm: i64) -> Self {
         Self { drift_ppm, jumped_ms: Mutex::new(0) }
     }

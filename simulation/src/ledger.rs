@@ -1,5 +1,5 @@
-//! The ledger of everything that observers, readers and clients were told: events, acknowledgements
-//! and refusals. Every later claim of a member is checked against it.
+//! The ledger of everything reported to observers, readers and clients: events, acknowledgements
+//! and rejections. Every later claim by a member is checked against it.
 //!
 //! ```text
 //! observers ─► observed events, in order ─┐
@@ -19,10 +19,10 @@ use cvlan_raft::{Answer, Applied, Head};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-/// A broken promise, in one line.
+/// A one-line description of a violated invariant.
 pub type Violation = String;
 
-/// Notes what a seed's members have said, and the first broken promise.
+/// Records what a seed's members have reported, and the first violation.
 pub struct Ledger {
     trace: Trace,
     known: Mutex<Known>,
@@ -30,24 +30,24 @@ pub struct Ledger {
 
 #[derive(Default)]
 struct Known {
-    /// Event `n + 1` at place `n`.
+    /// Event `n + 1` is at index `n`.
     events: Vec<Bytes>,
-    /// Merkle root after each.
+    /// The Merkle root after each event.
     roots: Vec<[u8; 32]>,
     tree: CompactRange,
-    /// Observed beyond a gap that history has to fill.
+    /// Events observed beyond a gap that history must still fill.
     ahead: BTreeMap<u64, Bytes>,
-    /// The last event and entry that each member has shown in this life: after an event comes the
-    /// next one, unless a snapshot takes the place of some.
+    /// The last event and entry that each member has reported since it started. Events must be
+    /// consecutive unless a snapshot replaces some.
     observed: BTreeMap<u64, (u64, u64)>,
-    /// First and last event of each entry, by its place in the Raft log.
+    /// First and last event of each entry, by Raft log index.
     entries: BTreeMap<u64, (u64, u64)>,
     /// Heads after the newest entries.
     heads: BTreeMap<u64, Arc<Head<State>>>,
-    /// After the last entry ever observed.
+    /// The head after the last entry ever observed.
     head: Option<Arc<Head<State>>>,
     done: BTreeMap<CommandId, Place>,
-    /// Refused or without effect, for good.
+    /// Commands that were definitely rejected or had no effect.
     nothing: BTreeSet<CommandId>,
     lookups: Vec<Lookup>,
     highest: u64,
@@ -56,13 +56,13 @@ struct Known {
     closed: bool,
 }
 
-/// A command about a CVLAN that was found by its name.
+/// A command on a CVLAN that was looked up by name.
 pub struct Lookup {
-    /// The command, which was carried out.
+    /// The executed command.
     pub command: CommandId,
     /// The tenant in which the name was looked up.
     pub tenant: TenantId,
-    /// The name that the request gave.
+    /// The name in the request.
     pub name: String,
     /// The CVLAN that was found.
     pub cvlan: CvlanId,
@@ -80,24 +80,23 @@ impl Lookup {
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Heads that are kept, to judge refusals by.
+/// Number of heads kept to validate rejections.
 const HEADS: usize = 512;
 
-/// A command's first event and how many it has.
+/// A command's first event and its event count.
 type Place = (u64, u64);
 
 impl Ledger {
-    /// Nothing is known yet.
     pub fn new(trace: Trace) -> Self {
         Self { trace, known: Mutex::default() }
     }
 
-    /// The first broken promise, if any.
+    /// Returns the first violation, if any.
     pub fn violation(&self) -> Option<Violation> {
         lock(&self.known).violation.clone()
     }
 
-    /// Notes a broken promise.
+    /// Records a violation unless the ledger is closed.
     pub fn broken(&self, violation: Violation) {
         if !self.is_closed() {
             self.fail(violation);
@@ -114,7 +113,7 @@ impl Ledger {
         lock(&self.known).closed
     }
 
-    /// Records a violation, also in a closed ledger.
+    /// Records a violation even if the ledger is closed.
     pub fn fail(&self, violation: Violation) {
         self.trace.mark(None, Sign::Violation, format_args!("VIOLATION {violation}"));
         lock(&self.known).violation.get_or_insert(violation);
@@ -125,13 +124,13 @@ impl Ledger {
         lock(&self.known).highest
     }
 
-    /// Commands whose outcome is known.
+    /// Returns the number of commands whose outcome is known.
     pub fn answered(&self) -> usize {
         let known = lock(&self.known);
         known.done.len() + known.nothing.iter().filter(|id| !known.done.contains_key(id)).count()
     }
 
-    /// The last event up to which all are known.
+    /// Returns the last event of the gapless known prefix.
     pub fn last(&self) -> u64 {
         lock(&self.known).events.len() as u64
     }
@@ -141,12 +140,12 @@ impl Ledger {
         lock(&self.known).head.clone()
     }
 
-    /// A member starts: it shows events from wherever its recovery ended.
+    /// Records that a member starts. It reports events from wherever its recovery ended.
     pub fn starts(&self, member: u64) {
         lock(&self.known).observed.remove(&member);
     }
 
-    /// An observer's call.
+    /// Checks and records an entry reported to an observer.
     pub fn observe(&self, member: u64, applied: &Applied<Rules>) {
         let (seq, index) = (applied.head.seq.0, applied.index);
         self.trace.line(format_args!(
@@ -162,13 +161,13 @@ impl Ledger {
         }
     }
 
-    /// A reader was shown the log up to this event: later answers must not be older.
+    /// Records that a reader saw the log up to this event. Later responses must not be older.
     pub fn seen(&self, seq: u64) {
         let mut known = lock(&self.known);
         known.highest = known.highest.max(seq);
     }
 
-    /// Events as history gives them.
+    /// Checks and records events read from history.
     pub fn read_back(&self, events: &[(Seq, Bytes)]) {
         let mut known = lock(&self.known);
         let wrong = events.iter().find_map(|(seq, raw)| {
@@ -185,7 +184,8 @@ impl Ledger {
         }
     }
 
-    /// A command is done, says the member; `highest` was acknowledged before it was first sent.
+    /// Records a command that a member acknowledged. `highest` was acknowledged before the command
+    /// was first sent.
     pub fn done(&self, command: &CommandEnvelope, answer: &Answer<Rules>, highest: u64) {
         let (first, count, last) =
             (answer.first_seq.0, answer.events.len() as u64, answer.checkpoint.seq.0);
@@ -200,20 +200,21 @@ impl Ledger {
         }
         if last < highest {
             self.broken(format!(
-                "{id} was answered with event {last}, yet {highest} had been acknowledged before it was sent"
+                "the response to {id} is at event {last}, but {highest} had been acknowledged \
+                 before it was sent"
             ));
         }
         for (event, seq) in answer.events.iter().zip(first..) {
             if event.command_id != id.to_string() || event.seq != seq {
                 self.broken(format!(
-                    "{id} was answered with event {} of {}",
+                    "the response to {id} contains event {} of {}",
                     event.seq, event.command_id
                 ));
             }
             let mut raw = Vec::new();
             Rules::encode(event, &mut raw);
-            // Where it is not known yet, it will be: observers are called before the answer, in
-            // this life or one before.
+            // The event is known or soon will be, because observers are called before the response,
+            // in this or an earlier run of the process.
             let same = lock(&self.known).equals(seq, &raw);
             if let Err(violation) = same {
                 self.broken(format!("{id}: {violation}"));
@@ -226,23 +227,23 @@ impl Ledger {
             if count > 0 { known.done.insert(id, place) } else { None }
         };
         if let Some(before) = before.filter(|before| *before != place) {
-            self.broken(format!("{id} was answered with {before:?} and with {place:?}"));
+            self.broken(format!("{id} was acknowledged as both {before:?} and {place:?}"));
         }
     }
 
-    /// A command was refused, or had no effect, and no attempt of it is open any more: it must
-    /// leave nothing.
+    /// Records a command that was rejected or had no effect, with no attempt still open. It must
+    /// not appear in the log.
     pub fn leaves_nothing(&self, command: &CommandEnvelope) {
         lock(&self.known).nothing.insert(command.meta.id);
     }
 
-    /// A thing was found by its name, and the command about it was carried out.
+    /// Records that a resource was looked up by name and a command on it was executed.
     pub fn looked_up(&self, lookup: Lookup) {
         lock(&self.known).lookups.push(lookup);
     }
 
-    /// A command was refused, says the member. Some state since event `highest`, which was
-    /// acknowledged before it was first sent, must be a reason to refuse it.
+    /// Records a command that a member rejected. Some state since event `highest`, which was
+    /// acknowledged before the command was first sent, must justify the rejection.
     pub fn refused(&self, command: &CommandEnvelope, code: &str, highest: u64) {
         self.trace.line(format_args!("refused {}: {code}", command.meta.id));
         let wrong = {
@@ -251,13 +252,14 @@ impl Ledger {
         };
         if wrong {
             self.broken(format!(
-                "{} was refused with {code}, yet every state since event {highest} would take it",
+                "{} was rejected with {code}, but every state since event {highest} would accept \
+                 it",
                 command.meta.id
             ));
         }
     }
 
-    /// A head against the events that led to it.
+    /// Checks a head against the events that produced it.
     pub fn check_head(&self, head: &Head<State>) {
         let known = lock(&self.known);
         let seq = head.seq.0;
@@ -265,12 +267,12 @@ impl Ledger {
             .checked_sub(1)
             .map_or(Some(CompactRange::default().root()), |n| known.roots.get(n).copied());
         let wrong = match root {
-            None => Some(format!("a head at event {seq}; {} are known", known.events.len())),
+            None => Some(format!("a head is at event {seq}, but only {} are known", known.events.len())),
             Some(root)
                 if root != head.root || head.tree.root() != root || head.tree.size() != seq =>
             {
                 Some(format!(
-                    "at event {seq} the head has root {}, its events {}",
+                    "at event {seq} the head has root {}, but its events yield {}",
                     short(&head.root),
                     short(&root)
                 ))
@@ -284,7 +286,7 @@ impl Ledger {
         }
     }
 
-    /// Everything that can be said once all is quiet: `head` is the last one.
+    /// Runs the final checks once the cluster is quiet. `head` is the last head.
     pub fn check_all(&self, head: &Head<State>) -> Result<(), Violation> {
         let known = lock(&self.known);
         let mut state = State::default();
@@ -300,9 +302,9 @@ impl Ledger {
             bytes
         };
         if save(&state) != save(&head.machine) {
-            return Err(format!("the state at event {} is not what its events make", head.seq));
+            return Err(format!("the state at event {} does not match its events", head.seq));
         }
-        // What an event leaves the log's time at: its own, unless it sets the time back.
+        // The log's time after an event is the event's own time, unless it sets the time back.
         let leaves = |event: &Event| match Rules::event_fact(event) {
             Some(SystemFact::TimeSetBack { to_ms }) => to_ms,
             Some(_) | None => Rules::time_ms(event),
@@ -320,19 +322,19 @@ impl Ledger {
         known.once_only(&events)
     }
 
-    /// All events that are known without a gap, decoded.
+    /// Returns the gapless prefix of known events, decoded.
     pub fn events(&self) -> Vec<Event> {
         lock(&self.known).events.iter().filter_map(|raw| Rules::decode(raw).ok()).collect()
     }
 
-    /// Times of two neighbouring events, for questions about time.
+    /// Returns the time of event `seq`.
     pub fn time_of(&self, seq: u64) -> Option<u64> {
         let known = lock(&self.known);
         let event = Rules::decode(known.events.get(seq.checked_sub(1)? as usize)?).ok()?;
         Some(Rules::time_ms(&event))
     }
 
-    /// The event `seq` as it is known.
+    /// Returns the Merkle root after event `seq`.
     pub fn root_at(&self, seq: u64) -> Option<[u8; 32]> {
         lock(&self.known).roots.get(seq.checked_sub(1)? as usize).copied()
     }
@@ -349,20 +351,20 @@ impl Known {
             && (first != seq + 1 || applied.index <= index)
         {
             return Err(format!(
-                "entry {} with event {first} was shown after entry {index} with event {seq}",
+                "entry {} with event {first} was reported after entry {index} with event {seq}",
                 applied.index
             ));
         }
         if applied.raw.len() != applied.events.len() {
             return Err(format!(
-                "entry {} was shown with {} events in bytes",
+                "entry {} was reported with {} raw events",
                 applied.index,
                 applied.raw.len()
             ));
         }
         for ((event, raw), seq) in applied.events.iter().zip(applied.raw.iter()).zip(first..) {
             if event.seq != seq || Rules::decode(raw).ok().as_ref() != Some(event) {
-                return Err(format!("event {seq} was shown as {event:?}"));
+                return Err(format!("event {seq} was reported as {event:?}"));
             }
             if seq > self.events.len() as u64 + 1 {
                 self.ahead.insert(seq, raw.clone());
@@ -392,14 +394,15 @@ impl Known {
         Ok(())
     }
 
-    /// A snapshot took the place of entries: it leads forward, to a head that is known.
+    /// Checks an installed snapshot. It must move forward, and match the known root.
     fn installed(&mut self, member: u64, applied: &Applied<Rules>) -> Result<(), Violation> {
         let (last, index) = (applied.head.seq.0, applied.index);
         if let Some((seq, before)) = self.observed.insert(member, (last, index))
             && (last < seq || index < before)
         {
             return Err(format!(
-                "a snapshot led back to entry {index}, event {last}, from entry {before}, event {seq}"
+                "a snapshot went back to entry {index}, event {last}, from entry {before}, event \
+                 {seq}"
             ));
         }
         let root = (last as usize).checked_sub(1).and_then(|at| self.roots.get(at));
@@ -411,13 +414,13 @@ impl Known {
         }
     }
 
-    /// False where no state since event `from` refuses the command. Where not all of them are
-    /// known: true.
+    /// Returns false if no state since event `from` rejects the command. Returns true if some of
+    /// those states are unknown.
     fn refusable(&self, command: &CommandEnvelope, from: u64) -> bool {
         let Some((oldest, first)) = self.heads.range(..=from).next_back() else { return true };
         let refuses = |state: &State, head: &Head<State>, seq: u64, time_ms: u64| {
             let (epoch, next_seq, level) = (head.epoch, Seq(seq + 1), head.feature_level);
-            // A token's life may have ended since the last event.
+            // A token may have expired since the last event.
             [time_ms, time_ms + DAY_MS].into_iter().any(|time_ms| {
                 let (clock_ms, known_level) = (time_ms, level);
                 let context = Context { epoch, next_seq, time_ms, clock_ms, level, known_level };
@@ -434,7 +437,7 @@ impl Known {
         if self.heads.last_key_value().is_some_and(|(last, _)| *last > self.events.len() as u64) {
             return true;
         }
-        // Commands of one entry are decided one after the other.
+        // The commands of one entry are decided in sequence, so check the intermediate states too.
         let mut state = first.machine.clone();
         let later = self.events.iter().enumerate().skip(*oldest as usize);
         later.filter_map(|(at, raw)| Some((at as u64 + 1, Rules::decode(raw).ok()?))).any(
@@ -445,11 +448,11 @@ impl Known {
         )
     }
 
-    /// The next event, or one that is known.
+    /// Records the next event, or checks an already known one.
     fn event(&mut self, seq: u64, raw: &Bytes) -> Result<(), Violation> {
         let next = self.events.len() as u64 + 1;
         if seq > next {
-            return Err(format!("event {seq} where {next} was due"));
+            return Err(format!("got event {seq}, expected {next}"));
         }
         self.equals(seq, raw)?;
         if seq < next {
@@ -470,13 +473,13 @@ impl Known {
 
     fn equals(&self, seq: u64, raw: &[u8]) -> Result<(), Violation> {
         match self.events.get(seq as usize - 1).or_else(|| self.ahead.get(&seq)) {
-            Some(known) if known != raw => Err(format!("event {seq} is another one than before")),
+            Some(known) if known != raw => Err(format!("event {seq} differs from its earlier version")),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// A thing that was found by its name, and changed, had the name at some time between the
-    /// request and the change.
+    /// Checks that a resource that was looked up by name and changed had that name at some point
+    /// between the request and the change.
     fn names_were_held(&self, events: &[Event]) -> Result<(), Violation> {
         let change = |lookup: &Lookup| self.done.get(&lookup.command).map(|(first, _)| *first);
         let lookups = self.lookups.iter();
@@ -492,22 +495,22 @@ impl Known {
         }
         match unproven.first() {
             Some((seq, Lookup { name, cvlan, .. })) => Err(format!(
-                "event {seq} changes CVLAN {cvlan}, which was asked for as {name:?} and had lost \
+                "event {seq} changes CVLAN {cvlan}, which was requested as {name:?} but had lost \
                  that name before the request"
             )),
             None => Ok(()),
         }
     }
 
-    /// Acknowledged commands are in the log once, at their place. Commands that were refused, or
-    /// had no effect, are not.
+    /// Checks that each acknowledged command is in the log exactly once, at its reported position,
+    /// and that rejected or no-op commands are absent.
     fn once_only(&self, events: &[Event]) -> Result<(), Violation> {
         let mut places: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for event in events {
             let (first, count) = places.entry(&event.command_id).or_insert((event.seq, 0));
             if *first + *count != event.seq {
                 return Err(format!(
-                    "command {} has events from {first} on and again {}",
+                    "command {} has events starting at {first} and again at {}",
                     event.command_id, event.seq
                 ));
             }
@@ -517,20 +520,20 @@ impl Known {
             let place = places.get(id.to_string().as_str()).copied();
             if place != Some(*due) {
                 return Err(format!(
-                    "acknowledged command {id} was {due:?}, the log has {place:?}"
+                    "acknowledged command {id} was reported at {due:?}, but the log has {place:?}"
                 ));
             }
         }
         match self.nothing.iter().find(|id| places.contains_key(id.to_string().as_str())) {
             Some(id) => {
-                Err(format!("command {id} was refused or had no effect, and is in the log"))
+                Err(format!("command {id} was rejected or had no effect, but is in the log"))
             }
             None => Ok(()),
         }
     }
 }
 
-/// The first bytes of a hash.
+/// Returns the first bytes of a hash, in hex.
 pub fn short(hash: &[u8; 32]) -> String {
     hex::encode(hash.first_chunk::<6>().unwrap_or(&[0; 6]))
 }

@@ -1,4 +1,4 @@
-//! Deterministic simulation of the real log and the real rules.
+//! Deterministic simulation of the real log and state machine.
 //!
 //! ```text
 //!  seed ─► cluster: machines boot processes ─► raft/ + core/ on NodeRt (virtual time, one thread) and SimDisk
@@ -7,9 +7,9 @@
 //!            └─ ledger: observed, acknowledged, refused ─► checks in every round and at the end
 //! ```
 //! Invariants: the same seed gives the same trace in any process. Nothing reads a clock, a random
-//! number or an address of the real machine.
+//! number or an address from the host.
 //!
-//! Where to start reading: [`cluster`]. The crate in `lab/` tests and measures real processes.
+//! Start reading at [`cluster`]. The crate in `lab/` tests and measures real processes.
 
 #![cfg_attr(
     test,
@@ -32,7 +32,7 @@ pub mod trace;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks that survive a panic elsewhere.
+/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

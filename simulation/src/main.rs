@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 
-/// Where seeds that failed are kept, in a checkout: a test replays them.
+/// The file in a checkout that records failed seeds. A test replays them.
 const CORPUS: &str = "simulation/tests/corpus/seeds.txt";
 
-/// A line on stdout; a reader that has gone is no reason to stop.
+/// Prints a line to stdout, ignoring a closed pipe.
 macro_rules! say {
     ($($text:tt)*) => {{
         let _ = writeln!(std::io::stdout(), $($text)*);
@@ -46,31 +46,31 @@ enum Verb {
     Run(Run),
     /// Run many seeds and print the rate and the failures.
     Seeds(Seeds),
-    /// Run seeds here and in another build of this program, and compare their digests.
+    /// Run seeds in this and another build of the program, and compare their digests.
     Same(Same),
 }
 
 #[derive(Args)]
 struct Play {
-    /// One member instead of several, with more faults of its disk, power and process.
+    /// Simulate a single member, with more disk, power and process faults.
     #[arg(long)]
     alone: bool,
-    /// The clients send at least this many commands, all together.
+    /// Minimum total number of commands that the clients send.
     #[arg(long)]
     commands: Option<u64>,
-    /// Virtual time, minutes.
+    /// Virtual time in minutes.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Keep all history, and give all members one version, in every seed.
+    /// Keep all history and run the same version on all members, in every seed.
     #[arg(long)]
     plain: bool,
     /// End each seed with voters that restart from older copies of their disks.
     #[arg(long, conflicts_with = "alone")]
     rollback: bool,
-    /// Only these faults of the schedule, by their places in it.
+    /// Inject only these faults, given by their index in the schedule.
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<usize>>,
-    /// A bug to be found; several may be planted.
+    /// Inject a bug that the checks should find; can be repeated.
     #[arg(long, value_parser = PossibleValuesParser::new(PLANTS.map(|(name, _)| name)))]
     plant: Vec<String>,
 }
@@ -86,30 +86,30 @@ impl Play {
             only: self.faults.as_ref().map(|faults| BTreeSet::from_iter(faults.iter().copied())),
             ..basis
         };
-        // The parser knows the names.
+        // The parser has already validated the names.
         self.plant.iter().fold(setup, |setup, name| setup.clone().with_plant(name).unwrap_or(setup))
     }
 }
 
 #[derive(Args)]
 struct Run {
-    /// The seed.
+    /// Seed to run.
     #[arg(long, default_value_t = 1, conflicts_with = "seeds")]
     seed: u64,
-    /// Several seeds, A..B (B is left out).
+    /// Range of seeds, A..B (B is excluded).
     #[arg(long, value_parser = range)]
     seeds: Option<std::ops::Range<u64>>,
     /// Write the trace to a file.
     #[arg(long)]
     trace: Option<PathBuf>,
-    /// Draw the seed's space-time picture into a file; of a seed that fails, with as few faults as
-    /// it takes.
+    /// Write the seed's space-time diagram to an HTML file; a failing seed is first shrunk to the
+    /// fewest faults.
     #[arg(long)]
     html: Option<PathBuf>,
-    /// Print a seed that fails as it is, without a search for fewer faults.
+    /// Print a failing seed as is, without shrinking its faults.
     #[arg(long)]
     no_shrink: bool,
-    /// Run each seed twice, with every decision of the scheduler in the digest, and compare.
+    /// Run each seed twice, with every scheduler decision in the digest, and compare.
     #[arg(long)]
     twice: bool,
     #[command(flatten)]
@@ -124,7 +124,7 @@ struct Seeds {
     /// Last seed.
     #[arg(long)]
     to: u64,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
     #[command(flatten)]
@@ -133,10 +133,10 @@ struct Seeds {
 
 #[derive(Args)]
 struct Same {
-    /// The other build.
+    /// Path to the other build.
     #[arg(long)]
     other: PathBuf,
-    /// Seeds, A..B (B is left out).
+    /// Range of seeds, A..B (B is excluded).
     #[arg(long, value_parser = range, default_value = "1..4")]
     seeds: std::ops::Range<u64>,
     #[command(flatten)]
@@ -145,7 +145,7 @@ struct Same {
 
 fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
     let parse = |number: &str| number.parse().map_err(|e| format!("{number}: {e}"));
-    let (from, to) = text.split_once("..").ok_or("give A..B")?;
+    let (from, to) = text.split_once("..").ok_or("expected a range A..B")?;
     Ok(parse(from)?..parse(to)?)
 }
 
@@ -198,7 +198,7 @@ fn one_by_one(args: &Run) -> anyhow::Result<ExitCode> {
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs each seed in both builds at once.
+/// Runs each seed in both builds concurrently.
 fn same(args: &Same) -> anyhow::Result<()> {
     let setup = args.play.setup();
     for seed in args.seeds.clone() {
@@ -213,7 +213,7 @@ fn same(args: &Same) -> anyhow::Result<()> {
         let (here, there) =
             (digest_line(&[report.digest]), said.lines().last().unwrap_or_default());
         if here != there {
-            bail!("seed {seed}: {here} here, {there:?} of {}", args.other.display());
+            bail!("seed {seed}: {here} in this build, but {there:?} in {}", args.other.display());
         }
         say!(
             "seed {seed}: {here} in both builds, {} trace lines, {} ms",
@@ -224,7 +224,7 @@ fn same(args: &Same) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Over the digests of seeds, in their order.
+/// Returns the combined digest of the seeds' digests, in order.
 fn digest_line<'d>(digests: impl IntoIterator<Item = &'d [u8; 32]>) -> String {
     let mut all = Sha256::new();
     digests.into_iter().for_each(|digest| all.update(digest));
@@ -235,7 +235,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Prints the broken promise and the fewest faults that lead to it. Returns that run.
+/// Prints the violation and the smallest set of faults that causes it. Returns that run.
 fn failed(report: Report, setup: &Setup, as_it_is: bool) -> (Setup, Report) {
     let seed = report.seed;
     say!(
@@ -249,7 +249,7 @@ fn failed(report: Report, setup: &Setup, as_it_is: bool) -> (Setup, Report) {
     let progress = std::io::stderr().is_terminal();
     let (fewer, report) = shrink::shrink(seed, setup, report, &|runs, left| {
         if progress {
-            eprint!("\rfewer faults: run {runs}, {left} left ");
+            eprint!("\rshrinking: run {runs}, {left} faults left ");
         }
     });
     if progress {
@@ -264,8 +264,7 @@ fn failed(report: Report, setup: &Setup, as_it_is: bool) -> (Setup, Report) {
     (fewer, report)
 }
 
-/// A seed that failed is kept, where this is a checkout, so that it is run with all tests from now
-/// on.
+/// Appends a failed seed to the corpus, if this is a checkout, so that the tests replay it.
 fn keep(report: &Report, setup: &Setup) {
     let Some(violation) = report.violation.as_deref().filter(|_| setup.planted().is_empty()) else {
         return;
@@ -288,7 +287,7 @@ fn many(args: &Seeds) -> anyhow::Result<ExitCode> {
     let setup = args.play.setup();
     let total = (args.to + 1).saturating_sub(args.from);
     let progress = Progress::of(total);
-    // Seeds end in any order; the digest takes them in theirs.
+    // Seeds finish in any order, but the digest uses seed order.
     let state: Mutex<(BTreeMap<u64, [u8; 32]>, u64)> = Mutex::default();
     let summary: Summary = seeds(args.from..=args.to, args.threads, &setup, false, &|report| {
         let mut state = state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

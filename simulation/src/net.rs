@@ -1,4 +1,4 @@
-//! The network between the members of a simulated cluster: connections, not datagrams.
+//! The network of a simulated cluster. It models connections, not datagrams.
 //!
 //! ```text
 //! connect ─► two pipes ─► a relay each way: frames in order, each after a delay ─► accept, in the other process
@@ -26,34 +26,34 @@ use std::io;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
 
-/// Frames that a side may have written before the other one reads.
+/// Number of frames that a side can write before the other side reads.
 const PIPE: usize = 32;
 
-/// Frames on their way in one direction; more wait in the pipe.
+/// Maximum number of frames in flight per direction. Further ones wait in the pipe.
 const WINDOW: usize = 64;
 
-/// While a direction is cut it is looked at this often, µs.
+/// Poll interval of a partitioned direction, µs.
 const CUT_STEP_US: u64 = 20_000;
 
-/// A connection attempt into a cut, or to a machine without power, ends after this, µs.
+/// Connect timeout across a partition or to a powered-off machine, µs.
 const CONNECT_LIMIT_US: u64 = 1_500_000;
 
-/// A disturbance that lasts for a while.
+/// A temporary network fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing passes from one of these machines to one of those.
+    /// Nothing passes from the first set of machines to the second.
     Cut(BTreeSet<usize>, BTreeSet<usize>),
-    /// Frames between these two machines take so much longer, µs.
+    /// Extra latency between two machines, µs.
     Slow(usize, usize, u64),
 }
 
-/// Cheap to clone.
+/// The simulated network. Cheap to clone.
 #[derive(Clone)]
 pub struct Net(Arc<Inner>);
 
 struct Inner {
     trace: Trace,
-    /// A frame takes this long and up to twice it, µs.
+    /// Base latency, µs. A frame takes between one and two times this.
     base_us: u64,
     state: Mutex<State>,
 }
@@ -61,7 +61,7 @@ struct Inner {
 struct State {
     rng: Rng,
     listeners: BTreeMap<usize, Listener>,
-    /// Machines without power.
+    /// Machines that are powered off.
     dark: BTreeSet<usize>,
     effects: BTreeMap<u64, Effect>,
     last_effect: u64,
@@ -69,7 +69,7 @@ struct State {
     opened: u64,
 }
 
-/// Where connections to a machine arrive.
+/// Accepts connections to a machine.
 #[derive(Clone)]
 pub struct Listener {
     /// The member that serves them.
@@ -88,14 +88,14 @@ struct Connection {
 #[derive(Default)]
 struct Condition {
     broken: bool,
-    /// By direction: from here on frames are lost.
+    /// Per direction: all further frames are dropped.
     swallows: [bool; 2],
-    /// For each end: its machine lost power, so the other end was not told.
+    /// Per end: its machine lost power, so the other end was not notified.
     silent: [bool; 2],
     waiters: Waiters,
 }
 
-/// The name of a machine, which is its address too.
+/// Returns a machine's name, which is also its address.
 pub fn address(machine: usize) -> String {
     format!("s{machine}:8445")
 }
@@ -105,7 +105,7 @@ fn machine_of(address: &str) -> Option<usize> {
 }
 
 impl Net {
-    /// A network without faults.
+    /// Creates a network without faults.
     pub fn new(mut rng: Rng, trace: Trace) -> Self {
         let base_us = [100, 300, 1_000, 4_000].get(rng.below(4) as usize).copied().unwrap_or(300);
         let state = State {
@@ -120,12 +120,12 @@ impl Net {
         Self(Arc::new(Inner { trace, base_us, state: Mutex::new(state) }))
     }
 
-    /// The way out of a machine, for the member that runs on it.
+    /// Returns the transport for the member that runs on a machine.
     pub fn transport(&self, machine: usize, member: u64) -> SimTransport {
         SimTransport { net: self.clone(), machine, member }
     }
 
-    /// Connections to the machine arrive there from now on; `None` = they are refused.
+    /// Sets a machine's listener. With `None`, connections are refused.
     pub fn listen(&self, machine: usize, listener: Option<Listener>) {
         let mut state = lock(&self.0.state);
         match listener {
@@ -134,7 +134,8 @@ impl Net {
         }
     }
 
-    /// Switches a machine's power. Without power, the other ends of its connections are not told.
+    /// Switches a machine's power. Without power, the other ends of its connections are not
+    /// notified.
     pub fn power(&self, machine: usize, on: bool) {
         let mut state = lock(&self.0.state);
         if on {
@@ -149,7 +150,7 @@ impl Net {
         }
     }
 
-    /// An effect begins; its number ends it.
+    /// Starts an effect and returns the id that ends it.
     pub fn begin(&self, effect: Effect) -> u64 {
         let mut state = lock(&self.0.state);
         state.last_effect += 1;
@@ -158,7 +159,7 @@ impl Net {
         number
     }
 
-    /// An effect ends. After a cut, some of the connections that it held back are given up.
+    /// Ends an effect. After a partition, some of the connections that it blocked are broken.
     pub fn end(&self, number: u64) {
         let mut broken = Vec::new();
         {
@@ -177,7 +178,7 @@ impl Net {
         broken.iter().for_each(|connection| connection.end());
     }
 
-    /// Breaks all connections between two machines, or loses all later frames from `a` to `b`.
+    /// Breaks all connections between two machines, or drops all later frames from `a` to `b`.
     pub fn disturb(&self, a: usize, b: usize, swallow: bool) {
         let between: Vec<_> =
             lock(&self.0.state).live().filter(|c| c.ends == [a, b] || c.ends == [b, a]).collect();
@@ -193,18 +194,18 @@ impl Net {
         }
     }
 
-    /// Everything that was wrong is over.
+    /// Ends all effects.
     pub fn heal(&self) {
         let effects: Vec<u64> = lock(&self.0.state).effects.keys().copied().collect();
         effects.into_iter().for_each(|number| self.end(number));
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         lock(&self.0.state).live().count()
     }
 
-    /// True if a request from one machine to another would be answered.
+    /// Returns true if a request from one machine to another would get a response.
     pub fn answers(&self, from: usize, to: usize) -> bool {
         !self.cut(from, to) && !self.cut(to, from) && !self.is_dark(to)
     }
@@ -216,7 +217,7 @@ impl Net {
         })
     }
 
-    /// How long a frame takes, µs.
+    /// Returns the latency of a frame, µs.
     fn delay(&self, from: usize, to: usize) -> u64 {
         let state = &mut *lock(&self.0.state);
         let slower = state.effects.values().map(|effect| match effect {
@@ -233,7 +234,7 @@ impl Net {
         lock(&self.0.state).dark.contains(&machine)
     }
 
-    /// Carries frames one way until the connection ends.
+    /// Forwards frames in one direction until the connection closes.
     async fn relay(
         self,
         connection: Arc<Connection>,
@@ -265,8 +266,8 @@ impl Net {
                 return connection.end();
             }
             if line.is_empty() && !open {
-                // A machine that lost power says nothing: the other one finds out when it sends, if
-                // the machine runs again.
+                // A machine that lost power sends no reset. The other end finds out when it sends
+                // after the machine has restarted.
                 if connection.is_silent(way) {
                     connection.broken().await;
                 }
@@ -387,7 +388,7 @@ impl Net {
         let channel = || Cfg::<NodeRt>::mpsc::<Bytes>(PIPE);
         let ((here_tx, from_here), (to_there, there_rx)) = (channel(), channel());
         let ((there_tx, from_there), (to_here, here_rx)) = (channel(), channel());
-        // The network belongs to the world: a killed process does not take it along.
+        // The relays belong to the simulation, so they survive a killed process.
         let _world = Inside::of(None);
         let _there = NodeRt::spawn(self.clone().relay(connection.clone(), 0, from_here, to_there));
         let _here = NodeRt::spawn(self.clone().relay(connection.clone(), 1, from_there, to_here));

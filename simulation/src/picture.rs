@@ -1,12 +1,12 @@
-//! A space-time picture of a seed, as one HTML file that needs nothing else: machines beside each
-//! other, time downwards.
+//! A space-time diagram of a seed as a self-contained HTML file, with machines side by side and
+//! time running downwards.
 //!
 //! ```text
 //!      s0    s1    s2
 //!      █     █     ░        █ a member is open, ▌ leads, ░ a fault
 //!      █▌────▶█             frames, answers; the tool tips say what
 //! ```
-//! Drawn twice: the whole run without frames, and the last seconds with all of them.
+//! It is drawn twice: the whole run without frames, and the last seconds with all frames.
 
 use crate::report::Report;
 use crate::setup::{Setup, reproduce};
@@ -16,7 +16,7 @@ use std::fmt::Write;
 const LANE: u64 = 140;
 const LEFT: u64 = 90;
 
-/// The last seconds that are drawn with frames, µs.
+/// Length of the final interval that is drawn with frames, µs.
 const CLOSE_US: u64 = 4_000_000;
 
 struct View {
@@ -37,7 +37,7 @@ impl View {
     }
 }
 
-/// The picture of a report whose trace was kept.
+/// Renders the diagram of a report whose trace was kept.
 pub fn html(report: &Report, setup: &Setup) -> String {
     let end_us = report.virtual_ms * 1000;
     let whole = View { from_us: 0, to_us: end_us, height: 1_400, frames: false };
@@ -47,15 +47,16 @@ pub fn html(report: &Report, setup: &Setup) -> String {
         height: 6_000,
         frames: true,
     };
-    let violation = report.violation.as_deref().unwrap_or("no broken promise");
+    let violation = report.violation.as_deref().unwrap_or("no violation");
     let faults: Vec<String> =
         report.faults.iter().enumerate().map(|(n, fault)| format!("{n:>3} {fault}")).collect();
     let mut page = String::from(STYLE);
     // Writing into a String cannot fail.
     let _ = write!(
         page,
-        "<h1>Seed {}: {}</h1><pre>{}</pre><p>{} ms of virtual time, {} lines of trace. {}</p>\
-         <details><summary>{} faults</summary><pre>{}</pre></details><h2>All of it</h2>{}<h2>The last {} ms</h2>{}",
+        "<h1>Seed {}: {}</h1><pre>{}</pre><p>{} ms of virtual time, {} lines of trace. \
+         {}</p><details><summary>{} faults</summary><pre>{}</pre></details><h2>Whole \
+         run</h2>{}<h2>The last {} ms</h2>{}",
         report.seed,
         escape(violation),
         escape(&reproduce(report.seed, setup)),
@@ -105,7 +106,7 @@ fn x(lane: usize) -> u64 {
 fn draw(out: &mut String, view: &View, mark: &Mark, later: &[Mark], width: u64) {
     let title = format!("{} µs: {}", mark.at_us, escape(&mark.text));
     let lane = x(mark.lane.unwrap_or_default());
-    // Until the next mark on the same machine that ends it.
+    // A bar lasts until the next mark on the same machine that ends it.
     let until = |ends: fn(&Sign) -> bool| {
         let next = later.iter().find(|other| other.lane == mark.lane && ends(&other.sign));
         next.map_or(view.to_us, |other| other.at_us)

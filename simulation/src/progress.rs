@@ -1,13 +1,14 @@
-//! The progress of a long run, on stderr: a bar on a terminal, a line every few seconds in a file.
+//! Reports the progress of a long run on stderr: a bar on a terminal, otherwise a line every few
+//! seconds.
 
 use crate::lock;
 use std::io::{IsTerminal, Write};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Between two lines.
+/// Interval between progress lines.
 const EVERY: Duration = Duration::from_secs(10);
-/// Signs of the bar.
+/// Width of the bar in characters.
 const BAR: usize = 30;
 
 /// The progress of one run.
@@ -19,13 +20,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of so many seeds, from now on.
+    /// Starts tracking a run of `total` seeds.
     pub fn of(total: u64) -> Self {
         let now = Instant::now();
         Self { total, since: now, terminal: std::io::stderr().is_terminal(), told: Mutex::new(now) }
     }
 
-    /// Shows how many seeds are done, and how many of them failed.
+    /// Shows how many seeds are done and how many failed.
     pub fn tell(&self, done: u64, failed: u64) {
         let mut told = lock(&self.told);
         if !self.terminal && told.elapsed() < EVERY {
@@ -33,17 +34,17 @@ impl Progress {
         }
         *told = Instant::now();
         let line = line(done, failed, self.total, self.since.elapsed());
-        // A reader that has gone is no reason to stop.
+        // Ignore a closed pipe.
         let _ = match self.terminal {
             true => write!(std::io::stderr(), "\r\x1b[K{} {line}", bar(done, self.total)),
             false => writeln!(std::io::stderr(), "{line}"),
         };
     }
 
-    /// Makes room for another line.
+    /// Clears the bar so that another line can be printed.
     pub fn clear(&self) {
         if self.terminal {
-            // As above.
+            // Ignore a closed pipe.
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 pub struct Tally(BTreeMap<&'static str, u64>);
 
 impl Tally {
-    /// Counts one more.
+    /// Increments a counter.
     pub fn one(&mut self, what: &'static str) {
         self.add(what, 1);
     }
 
-    /// Counts `n` more.
+    /// Adds `n` to a counter.
     pub fn add(&mut self, what: &'static str, n: u64) {
         if n > 0 {
             *self.0.entry(what).or_default() += n;
@@ -27,17 +27,17 @@ impl Tally {
         *most = n.max(*most);
     }
 
-    /// A count, 0 if it never happened.
+    /// Returns a count, or 0 if it never happened.
     pub fn get(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or_default()
     }
 
-    /// Adds another seed's.
+    /// Adds another seed's counts.
     pub fn merge(&mut self, other: &Self) {
         other.0.iter().for_each(|(what, n)| self.add(what, *n));
     }
 
-    /// All of it, in the order of names.
+    /// Formats all counts on one line, sorted by name.
     pub fn line(&self) -> String {
         let all: Vec<String> = self.0.iter().map(|(what, n)| format!("{what} {n}")).collect();
         all.join(", ")
@@ -47,21 +47,20 @@ impl Tally {
 /// The result of one seed.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
     /// Hash over the trace.
     pub digest: [u8; 32],
-    /// Lines of the trace.
+    /// Number of trace lines.
     pub lines: u64,
     /// The trace, if it was kept.
     pub text: Option<String>,
-    /// The marks of the picture, if the trace was kept.
+    /// The marks of the diagram, if the trace was kept.
     pub marks: Vec<Mark>,
-    /// The schedule of faults, a line each.
+    /// The fault schedule, one line per fault.
     pub faults: Vec<String>,
     /// Virtual time, ms.
     pub virtual_ms: u64,
-    /// The first broken promise.
+    /// The first violation.
     pub violation: Option<Violation>,
     /// Counts of its events.
     pub counts: Tally,

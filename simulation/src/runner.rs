@@ -1,4 +1,4 @@
-//! Many seeds: threads, progress, limits in wall time, panics.
+//! Runs many seeds on threads, with wall-time limits and panic capture.
 
 use crate::cluster::run;
 use crate::lock;
@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 
-/// The wall time of one seed, without the time in which its thread waited for a processor. Only
-/// this limit catches a task that never yields.
+/// The wall-time limit of one seed, excluding time spent waiting for a CPU. Only this limit catches
+/// a task that never yields.
 pub const WALL_LIMIT: Duration = Duration::from_secs(120);
 
 thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    /// The line that runs the seed of this thread again.
+    /// The command that reproduces this thread's seed.
     static AGAIN: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Notes every panic of this thread from now on: the runtime hides a task's in its handle. One of
-/// the executor's own (a loop that lets no time pass, tasks that all wait) leaves it locked: it is
-/// told, and ends the process.
+/// Records every further panic on this thread, because the runtime hides a task's panic in its
+/// handle. A panic of the executor itself (a livelock or deadlock) leaves it locked, so that one is
+/// printed and exits the process.
 fn watch_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -51,12 +51,13 @@ fn watch_panics() {
     PANIC.set(Some(String::new()));
 }
 
-/// The panics of this thread so far; ends the watch.
+/// Returns this thread's recorded panics, and stops recording.
 fn take_panic() -> Option<String> {
     PANIC.take().filter(|text| !text.is_empty())
 }
 
-/// Plays a world on this thread, in virtual time: that time, ms, and the panic that ended it.
+/// Runs a simulation on this thread in virtual time. Returns that time in ms, and the panic that
+/// ended it, if any.
 pub fn stage(
     seed: u64,
     setup: &Setup,
@@ -67,8 +68,8 @@ pub fn stage(
     AGAIN.set(reproduce(seed, setup));
     let mut rt = NodeRt::with_seed(seed);
     rt.sim().record_trace(setup.schedule);
-    // A task's panic stays in its handle, and the hook has noted it; this one is for the executor's
-    // own.
+    // A task's panic stays in its handle and is recorded by the hook. This catches the executor's
+    // own panics.
     let virtual_ms = catch_unwind(AssertUnwindSafe(|| rt.block_on(play))).unwrap_or_default();
     if setup.schedule {
         for step in rt.sim().take_trace() {
@@ -85,7 +86,7 @@ pub fn over(mut report: Report, trace: &Trace) -> Report {
     if others > 0 {
         report
             .violation
-            .get_or_insert_with(|| format!("{others} parts of the finished world are still there"));
+            .get_or_insert_with(|| format!("{others} parts of the finished simulation were not freed"));
     }
     report
 }
@@ -93,20 +94,19 @@ pub fn over(mut report: Report, trace: &Trace) -> Report {
 /// The result of many seeds.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// How many ran.
+    /// Number of seeds run.
     pub seeds: u64,
-    /// Broken promises, by seed.
+    /// Violations by seed.
     pub failed: BTreeMap<u64, String>,
-    /// Virtual time of all, ms.
+    /// Total virtual time, ms.
     pub virtual_ms: u64,
-    /// Wall time.
     pub wall: Duration,
     /// Counts of all seeds.
     pub counts: Tally,
 }
 
 impl Summary {
-    /// One line.
+    /// Formats the summary as one line.
     pub fn line(&self) -> String {
         let seconds = self.wall.as_secs_f64().max(0.001);
         let commands = self.counts.get("done") + self.counts.get("refused");
@@ -123,18 +123,18 @@ impl Summary {
     }
 }
 
-/// Since when a thread runs a seed.
+/// Measures how long a thread has been running a seed.
 struct Begun {
     at: Instant,
-    /// Time that the thread had waited for a processor before.
+    /// Time that the thread had already waited for a CPU at the start.
     waited: Duration,
-    /// Where the kernel says how long it ran, and how long it waited for a processor, ns. Where it
-    /// does not, all time counts.
+    /// The kernel file with the thread's run time and run-queue wait time, ns. If it is
+    /// unavailable, all wall time counts.
     schedstat: PathBuf,
 }
 
 impl Begun {
-    /// Now, on this thread.
+    /// Starts timing the current thread.
     fn here() -> Self {
         let thread = std::fs::read_link("/proc/thread-self").unwrap_or_default();
         Self::of(Path::new("/proc").join(thread).join("schedstat"))
@@ -144,8 +144,7 @@ impl Begun {
         Self { at: Instant::now(), waited: waited(&schedstat), schedstat }
     }
 
-    /// Wall time since then in which it ran, or slept: on a busy machine it may not get to run for
-    /// minutes.
+    /// Returns the elapsed wall time minus run-queue waits, which can last minutes on a busy host.
     fn took(&self) -> Duration {
         self.at.elapsed().saturating_sub(waited(&self.schedstat).saturating_sub(self.waited))
     }
@@ -155,7 +154,7 @@ impl Begun {
     }
 }
 
-/// How long a thread was ready to run and had no processor.
+/// Returns how long a thread was runnable but had no CPU.
 fn waited(schedstat: &Path) -> Duration {
     let text = std::fs::read_to_string(schedstat).unwrap_or_default();
     Duration::from_nanos(
@@ -163,8 +162,8 @@ fn waited(schedstat: &Path) -> Duration {
     )
 }
 
-/// Runs seeds on `threads` threads, up to the first that fails where `first`; `each` hears of every
-/// one, in any order. Ends the process where one is over [`WALL_LIMIT`].
+/// Runs seeds on `threads` threads, stopping at the first failure if `first` is set. `each` is
+/// called for every report, in any order. Exits the process if a seed exceeds [`WALL_LIMIT`].
 pub fn seeds(
     range: RangeInclusive<u64>,
     threads: usize,
@@ -224,7 +223,7 @@ fn watchdog(running: &Mutex<BTreeMap<u64, Begun>>, done: &AtomicBool, setup: &Se
         let late = lock(running).iter().find(|(_, begun)| begun.is_late()).map(|(seed, _)| *seed);
         if let Some(seed) = late {
             eprintln!(
-                "seed {seed}: VIOLATION: it has taken {} s, without what it waited for a processor, and goes on\n  {}",
+                "seed {seed}: VIOLATION: still running after {} s, not counting time spent waiting for a CPU\n  {}",
                 WALL_LIMIT.as_secs(),
                 reproduce(seed, setup)
             );

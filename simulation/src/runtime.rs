@@ -1,9 +1,8 @@
 //! [`NodeRt`]: openraft's simulated runtime, in which every task belongs to a process that can be
 //! killed.
 //!
-//! `Raft::shutdown` is graceful and would wait for a disk that is gone. A crash is none of that:
-//! all tasks of the process are dropped at one instant, wherever they are; only their `Drop` code
-//! still runs.
+//! `Raft::shutdown` is graceful and would wait for a disk that no longer exists. A crash instead
+//! drops all of the process's tasks at once, wherever they are, and only their `Drop` code runs.
 
 use crate::lock;
 use openraft::{AsyncRuntime, OptionalSend};
@@ -20,7 +19,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<Process>>> = const { RefCell::new(None) };
 }
 
-/// One life of a process, from its start to its end: owns all tasks that were spawned by it.
+/// One run of a process, from start to exit. It owns all tasks that it spawned.
 #[derive(Default)]
 pub struct Process(Mutex<Tasks>);
 
@@ -36,8 +35,8 @@ struct Tasks {
     held: Waiters,
 }
 
-/// Tasks that wait for a condition. The simulated runtime makes another waker for each poll, so
-/// only the place of a task tells which waker is replaced.
+/// Tasks that wait for a condition. The simulated runtime creates a new waker for each poll, so
+/// wakers are replaced by slot.
 #[derive(Default)]
 pub(crate) struct Waiters {
     next: u64,
@@ -50,13 +49,13 @@ impl Waiters {
         self.wakers.insert(self.next, waker);
     }
 
-    /// In the order in which they began to wait.
+    /// Removes and returns the wakers in the order in which they started waiting.
     pub(crate) fn take(&mut self) -> impl Iterator<Item = Waker> + use<> {
         std::mem::take(&mut self.wakers).into_values()
     }
 }
 
-/// Ready once it is so.
+/// A future that completes once a condition holds.
 pub(crate) struct Until<'a, T> {
     state: &'a Mutex<T>,
     /// Whether the condition holds, and the tasks that wait for it.
@@ -94,7 +93,7 @@ impl<T> Future for Until<'_, T> {
 impl<T> Drop for Until<'_, T> {
     fn drop(&mut self) {
         if let Some(place) = self.place {
-            // Outside of the lock: a waker may be the last to know of its task.
+            // Drop the waker outside the lock, because it may hold the last reference to its task.
             let waker = (self.look)(&mut lock(self.state)).1.wakers.remove(&place);
             drop(waker);
         }
@@ -102,7 +101,7 @@ impl<T> Drop for Until<'_, T> {
 }
 
 impl Process {
-    /// Spawns a task of this process; whatever it spawns is of this process too.
+    /// Spawns a task in this process. Tasks that it spawns belong to this process too.
     pub fn spawn<F>(self: &Arc<Self>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -127,13 +126,13 @@ impl Process {
         waiters.for_each(Waker::wake);
     }
 
-    /// Holds every task where it is, as SIGSTOP does. Time passes, and the network keeps frames.
+    /// Suspends every task, like SIGSTOP. Time passes, and the network buffers frames.
     pub fn pause(&self) {
         let mut tasks = lock(&self.0);
         tasks.paused = !tasks.dead;
     }
 
-    /// Lets the tasks go on after [`Process::pause`].
+    /// Resumes the tasks after [`Process::pause`].
     pub fn resume(&self) {
         let held = {
             let mut tasks = lock(&self.0);
@@ -143,23 +142,23 @@ impl Process {
         held.for_each(Waker::wake);
     }
 
-    /// True between [`Process::pause`] and [`Process::resume`].
+    /// Returns true between [`Process::pause`] and [`Process::resume`].
     pub fn is_paused(&self) -> bool {
         lock(&self.0).paused
     }
 
-    /// Done once the process is not paused.
+    /// Completes once the process is not paused.
     pub fn running(&self) -> impl Future<Output = ()> {
         Until::new(&self.0, |tasks| (!tasks.paused, &mut tasks.held))
     }
 
-    /// When the last pause ended, µs; now, during a pause.
+    /// Returns when the last pause ended, µs, or the current time during a pause.
     pub fn resumed_us(&self) -> u64 {
         let tasks = lock(&self.0);
         if tasks.paused { now_us() } else { tasks.resumed_us }
     }
 
-    /// During a pause: keeps the waker of a task for the end of it.
+    /// If the process is paused, stores the waker until it resumes and returns true.
     fn holds(&self, waker: &Waker) -> bool {
         let mut tasks = lock(&self.0);
         if tasks.paused {
@@ -168,12 +167,12 @@ impl Process {
         tasks.paused
     }
 
-    /// Done once the process is killed: for those outside who wait for an answer of it.
+    /// Completes once the process is killed, for external callers that await its response.
     pub fn gone(&self) -> impl Future<Output = ()> {
         Until::new(&self.0, |tasks| (tasks.dead, &mut tasks.mourners))
     }
 
-    /// True after [`Process::kill`].
+    /// Returns true after [`Process::kill`].
     pub fn is_dead(&self) -> bool {
         lock(&self.0).dead
     }
@@ -191,11 +190,10 @@ impl Process {
     }
 }
 
-/// Code up to the end of the scope runs as this process, or as the world (`None`).
+/// A guard under which code runs as this process, or outside any process (`None`).
 pub struct Inside(Option<Arc<Process>>);
 
 impl Inside {
-    /// Enters.
     pub fn of(process: Option<Arc<Process>>) -> Self {
         Self(CURRENT.replace(process))
     }
@@ -232,7 +230,7 @@ impl<F: Future + Send> Future for Owned<F> {
         if self.process.holds(cx.waker()) {
             return Poll::Pending;
         }
-        // Killed: never again.
+        // A killed task never runs again.
         let Some(mut future) = lock(&self.slot.0).take() else { return Poll::Pending };
         let _inside = Inside::of(Some(self.process.clone()));
         let polled = future.as_mut().poll(cx);
@@ -243,10 +241,10 @@ impl<F: Future + Send> Future for Owned<F> {
     }
 }
 
-/// A task's result.
+/// A handle to a task's result.
 pub type JoinHandle<T> = <SimRuntime as AsyncRuntime>::JoinHandle<T>;
 
-/// Single thread, virtual time, tasks with an owner.
+/// A single-threaded runtime with virtual time, in which tasks have an owner.
 #[derive(Debug)]
 pub struct NodeRt(SimRuntime);
 
@@ -256,7 +254,7 @@ impl NodeRt {
         Self(SimRuntime::with_seed(seed))
     }
 
-    /// The runtime below.
+    /// Returns the underlying runtime.
     pub fn sim(&mut self) -> &mut SimRuntime {
         &mut self.0
     }
@@ -331,12 +329,12 @@ impl AsyncRuntime for NodeRt {
     }
 }
 
-/// Virtual time since the start, µs; 0 outside of a simulation.
+/// Virtual time since the start, µs; 0 outside a simulation.
 pub fn now_us() -> u64 {
     SimInstant::try_now().map_or(0, |now| now.elapsed_since_start().as_micros() as u64)
 }
 
-/// Lets virtual time pass.
+/// Sleeps in virtual time.
 pub async fn sleep_us(us: u64) {
     NodeRt::sleep(Duration::from_micros(us)).await;
 }

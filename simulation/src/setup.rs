@@ -1,13 +1,13 @@
-//! The settings of a seed, and the command line that runs it again.
+//! The settings of a seed, and the command line that reproduces it.
 
 use cvlan_raft::FaultInjection;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// A planted bug's name and its switch.
+/// An injectable bug's name and its switch.
 pub type Planted = (&'static str, fn(&mut Setup) -> &mut bool);
 
-/// Bugs that can be planted, by name: the checks have to find each.
+/// The injectable bugs by name. The checks must find each of them.
 pub const PLANTS: [Planted; 25] = [
     ("skip_fsync", |setup| &mut setup.faults.skip_fsync),
     ("early_ack", |setup| &mut setup.faults.early_ack),
@@ -36,66 +36,68 @@ pub const PLANTS: [Planted; 25] = [
     ("untold_fault", |setup| &mut setup.gateways.untold_fault),
 ];
 
-/// Bugs planted into what controllers and vrouters do for gateways and routes. All off.
+/// Bugs injected into the gateway and route logic of controllers and vrouters. All are off by
+/// default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GatewayFaults {
-    /// Controllers tell both vrouters of a gateway to play it.
+    /// Controllers make both vrouters of a gateway active.
     pub two_active: bool,
-    /// A vrouter goes on with a gateway that another one has taken over.
+    /// A vrouter stays active for a gateway that has failed over to another.
     pub role_kept: bool,
-    /// A leader that is cut off from the other members goes on hearing vrouters.
+    /// A leader that is partitioned from the other members keeps accepting vrouter heartbeats.
     pub cut_off_leader: bool,
-    /// The leader does not hear vrouters that play a gateway.
+    /// The leader ignores heartbeats from active vrouters.
     pub deaf_leader: bool,
-    /// A new leader counts the time before it led as silence of the vrouters.
+    /// A new leader counts the time before its election as vrouter silence.
     pub empty_memory: bool,
-    /// The leader moves no gateway.
+    /// The leader never fails a gateway over.
     pub no_takeover: bool,
     /// The private key of a gateway comes with the wrong sender.
     pub wrong_sender: bool,
-    /// The log is not told of the faults of machines.
+    /// Machine faults are not written to the log.
     pub untold_fault: bool,
 }
 
 /// The settings of a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// The cluster has one member: faults hit its disk, power and process alone, and more often.
+    /// The cluster has one member. Faults affect only its disk, power and process, and occur more
+    /// often.
     pub alone: bool,
-    /// The clients send at least this many commands, all together.
+    /// Minimum total number of commands that the clients send.
     pub commands: u64,
     /// Virtual time, minutes.
     pub minutes: u64,
-    /// All history is kept, and all members have one version, in every seed.
+    /// All history is kept, and all members run the same version, in every seed.
     pub plain: bool,
     /// The seed ends with voters that restart from older copies of their disks. It keeps all history.
     pub rollback: bool,
-    /// Only these faults of the schedule, by their place in it.
+    /// Injects only these faults, given by their index in the schedule.
     pub only: Option<BTreeSet<usize>>,
-    /// Bugs planted into raft/.
+    /// Bugs injected into raft/.
     pub faults: FaultInjection,
-    /// A bug planted into a cluster's shell: a stream that ends takes the node's session with it,
-    /// also one elsewhere.
+    /// Injected into the controller's shell: a closing stream ends the node's session, even one on
+    /// another member.
     pub two_sessions: bool,
-    /// A bug planted there: deltas never name removed nodes.
+    /// Injected into the controller's shell: deltas never list removed nodes.
     pub lost_tombstone: bool,
-    /// A bug planted there: names are looked up in a state that may be old.
+    /// Injected into the controller's shell: names are looked up in a possibly stale state.
     pub stale_lookup: bool,
-    /// Bugs planted there. A seed with one of them has vrouters.
+    /// Injected gateway bugs. A seed with one of them always has vrouters.
     pub gateways: GatewayFaults,
     /// Keep the trace's text.
     pub text: bool,
-    /// Let every decision of the scheduler go into the digest; slow.
+    /// Includes every scheduler decision in the digest. This is slow.
     pub schedule: bool,
 }
 
 impl Setup {
-    /// One member.
+    /// Returns the default setup for a single member.
     pub fn alone() -> Self {
         Self { alone: true, plain: true, commands: 500, minutes: 3, ..Self::cluster() }
     }
 
-    /// A cluster.
+    /// Returns the default setup for a cluster.
     pub fn cluster() -> Self {
         Self {
             alone: false,
@@ -114,20 +116,20 @@ impl Setup {
         }
     }
 
-    /// The same with a bug planted; `None` where there is none of this name.
+    /// Returns the setup with the named bug injected, or `None` if the name is unknown.
     pub fn with_plant(mut self, name: &str) -> Option<Self> {
         let (_, bug) = PLANTS.iter().find(|(known, _)| *known == name)?;
         *bug(&mut self) = true;
         Some(self)
     }
 
-    /// Names of the bugs that are planted.
+    /// Returns the names of the injected bugs.
     pub fn planted(&self) -> Vec<&'static str> {
         let mut copy = self.clone();
         PLANTS.iter().filter(|(_, bug)| *bug(&mut copy)).map(|(name, _)| *name).collect()
     }
 
-    /// The arguments of `cvlan-sim run` for one seed of it.
+    /// Returns the `cvlan-sim run` arguments for one seed of this setup.
     pub fn arguments(&self, seed: u64) -> String {
         let mut line =
             format!("--seed {seed} --minutes {} --commands {}", self.minutes, self.commands);
@@ -152,7 +154,7 @@ impl Setup {
     }
 }
 
-/// The line that runs one seed again.
+/// Returns the command that reproduces a seed.
 pub fn reproduce(seed: u64, setup: &Setup) -> String {
     format!("cargo run -q -p cvlan-sim -- run {} --trace trace.txt", setup.arguments(seed))
 }

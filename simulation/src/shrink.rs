@@ -1,16 +1,16 @@
-//! Fewer faults that break a promise just as well: easier to understand than fifty.
+//! Shrinks a failing seed to a smaller set of faults that still causes a violation.
 
 use crate::cluster::run;
 use crate::report::Report;
 use crate::setup::Setup;
 use std::collections::BTreeSet;
 
-/// Runs that a search may take.
+/// Maximum number of runs per search.
 pub const RUNS: usize = 60;
 
-/// Leaves out what it can of the schedule of a seed that fails: first what began after the end,
-/// then halves, then less and less, down to single faults. `each` hears of every run. Returns the
-/// setup with the faults that are left, and its report.
+/// Removes as many faults as possible from a failing seed's schedule, in chunks that halve in size
+/// down to single faults. `each` is called after every run. Returns the setup with the remaining
+/// faults, and its report.
 pub fn shrink(
     seed: u64,
     setup: &Setup,

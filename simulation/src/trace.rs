@@ -1,5 +1,5 @@
-//! The trace: every event of a simulation with its virtual time, in one running hash. Same seed,
-//! same trace.
+//! The trace: every event of a simulation with its virtual time, folded into one running hash. The
+//! same seed yields the same trace.
 
 use crate::lock;
 use crate::runtime::now_us;
@@ -8,44 +8,42 @@ use std::collections::VecDeque;
 use std::fmt::{Arguments, Write};
 use std::sync::{Arc, Mutex};
 
-/// Marks that are kept for the picture: the newest ones.
+/// Maximum number of marks kept for the diagram. The newest are kept.
 pub const MARKS: usize = 60_000;
 
-/// The meaning of a mark.
+/// The kind of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sign {
     /// A member has opened.
     Up,
-    /// A process has ended.
+    /// A process has exited.
     Down,
-    /// A member leads, in this term.
+    /// A member became the leader in this term.
     Leads(u64),
-    /// A member does not lead any more.
+    /// A member is no longer the leader.
     Follows,
-    /// A fault, until then, µs.
+    /// A fault that lasts until the given time, µs.
     Fault(u64),
-    /// A frame has arrived at this machine; it was sent then, µs.
+    /// A frame arrived, with its source machine and send time in µs.
     Frame(usize, u64),
-    /// A command or a read was answered; it was sent then, µs.
+    /// A command or read got its response, with the request's send time in µs.
     Answer(u64),
-    /// A promise was broken.
+    /// An invariant was violated.
     Violation,
 }
 
-/// A mark in the picture.
+/// A mark in the diagram.
 #[derive(Clone, Debug)]
 pub struct Mark {
-    /// When, µs.
+    /// Virtual time, µs.
     pub at_us: u64,
-    /// On which machine; `None` = on none of them.
+    /// The machine, or `None` for a global mark.
     pub lane: Option<usize>,
-    /// What.
     pub sign: Sign,
-    /// In words.
     pub text: String,
 }
 
-/// Cheap to clone.
+/// The trace of one seed. Cheap to clone.
 #[derive(Clone)]
 pub struct Trace(Arc<Mutex<Lines>>);
 
@@ -59,7 +57,7 @@ struct Lines {
 }
 
 impl Trace {
-    /// `keep` = the text and the marks too, not only the hash.
+    /// With `keep`, the text and marks are stored as well as the hash.
     pub fn new(keep: bool) -> Self {
         Self(Arc::new(Mutex::new(Lines { kept: keep.then(String::new), ..Lines::default() })))
     }
@@ -77,7 +75,7 @@ impl Trace {
         }
     }
 
-    /// Adds a line that is also in the picture.
+    /// Adds a line that also appears in the diagram.
     pub fn mark(&self, lane: Option<usize>, sign: Sign, what: Arguments<'_>) {
         match lane {
             Some(lane) => self.line(format_args!("s{lane} {what}")),
@@ -97,7 +95,7 @@ impl Trace {
         lock(&self.0).hash.clone().finalize().into()
     }
 
-    /// Lines so far.
+    /// Returns the number of lines so far.
     pub fn count(&self) -> u64 {
         lock(&self.0).count
     }

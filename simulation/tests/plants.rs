@@ -1,11 +1,10 @@
-//! Bugs that are planted into the real code: the checks find each of them, within a bounded number
-//! of seeds.
+//! Injects bugs into the real code, and checks that each is found within a bounded number of seeds.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use cvlan_sim::runner::seeds;
 use cvlan_sim::setup::{GatewayFaults, PLANTS, Setup};
 
-/// Seeds within which a cluster must show a bug.
+/// Maximum number of seeds in which a bug must be found in a cluster.
 const WITHIN: u64 = 40;
 
 /// The search for a bug starts at the seed that found it last, or else at seed 1.
@@ -17,14 +16,14 @@ const FOUND_LAST: [(&str, u64); 5] = [
     ("stale_lookup", 29),
 ];
 
-/// Without it no entry whose number fits and whose root does not gets into a log, so that
-/// `wrong_root` needs it; alone it breaks nothing, as such entries are skipped.
+/// `wrong_root` needs this bug, because otherwise no entry with the right number and the wrong root
+/// reaches a log. Alone it breaks nothing, because such entries are skipped.
 const NO_FENCE: &str = "no_fence";
 
 fn planted(names: &[&str]) -> Setup {
     let setup = Setup { minutes: 4, commands: 800, ..Setup::cluster() };
     let setup = names.iter().fold(setup, |setup, name| setup.with_plant(name).unwrap());
-    // Bugs of gateways show in short seeds: vrouters do the same all the time.
+    // Gateway bugs show up in short seeds, because vrouter behaviour is repetitive.
     let is_of_gateways = setup.gateways != GatewayFaults::default();
     if is_of_gateways { Setup { minutes: 2, commands: 200, ..setup } } else { setup }
 }

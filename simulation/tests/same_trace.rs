@@ -1,4 +1,4 @@
-//! The same seed gives the same trace: in one process, in two, and step by step of the scheduler.
+//! The same seed yields the same trace: in one process, across two, and for every scheduler step.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use cvlan_sim::cluster::run;
@@ -29,7 +29,7 @@ fn check_same(setup: Setup, seeds: impl IntoIterator<Item = u64>, lines_min: u64
 #[test]
 fn a_seed_twice_in_one_process_is_the_same_to_the_last_step() {
     check_same(Setup { minutes: 2, commands: 300, ..Setup::alone() }, 301..=304, 10_000);
-    // The second one has vrouters.
+    // The second seed has vrouters.
     check_same(Setup { minutes: 2, commands: 200, ..Setup::cluster() }, [11, 21], 50_000);
 }
 

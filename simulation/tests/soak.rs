@@ -97,8 +97,8 @@ fn entries_decided_on_a_lost_head_are_skipped() {
     check_reach(&counts, &[("skipped", 1)]);
 }
 
-/// Every seed that ever failed is run again, as it failed: `tests/corpus/seeds.txt` has the
-/// arguments, a line each.
+/// Replays every seed that ever failed with its original arguments. `tests/corpus/seeds.txt` has
+/// one per line.
 #[test]
 fn seeds_that_failed_before_do_not_fail_again() {
     let corpus = include_str!("corpus/seeds.txt");

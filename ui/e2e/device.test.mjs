@@ -165,7 +165,7 @@ step("a new device gets a QR code and a file, and its private key is never sent"
   const sections = text.trimEnd().split("\n\n");
   assert.equal(
     sections[0],
-    `# phone in prod of ${slug}. Get these settings again after adding machines.
+    `# phone in prod of ${slug}. Regenerate this file after adding machines.
 [Interface]
 PrivateKey = ${privateKey}
 Address = ${ipv4}/24, ${ipv6}/64`,

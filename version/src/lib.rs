@@ -1,17 +1,20 @@
-//! `version!()`: which build a program is, as `0.2.0+c0ffee12`.
+//! `version!()`: the version of a build, such as `0.2.0+c0ffee12`.
 //!
-//! The number stands in the root Cargo.toml; a release may get another one by the variable CVLAN_VERSION. The commit comes from `.git`, or from `version/commit`, into which `git
-//! archive` writes it; without both the version is the number alone. Changes that are not committed do not show.
+//! The number comes from the root Cargo.toml, and a release can override it with the variable
+//! CVLAN_VERSION. The commit comes from `.git`, or from `version/commit`, where `git archive`
+//! writes it. Without either, the version is only the number. Uncommitted changes are not
+//! reflected.
 //!
-//! This is a macro and not a build script: after a commit cargo compiles only the files again that call it, which are
-//! those with a `main`. They tell the libraries by `cvlan_core::version::set`.
+//! This is a macro and not a build script, so that after a commit cargo recompiles only its
+//! callers, the files with a `main`. They pass the version to the libraries with
+//! `cvlan_core::version::set`.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use proc_macro::TokenStream;
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// The variable with the number of a release.
+/// The environment variable that overrides the version number.
 const NUMBER: &str = "CVLAN_VERSION";
 /// Hex digits of the commit that are shown.
 const DIGITS: usize = 8;
@@ -25,7 +28,7 @@ pub fn version(_: TokenStream) -> TokenStream {
     let number = number.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned());
     let version = [number, id].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     let version = version.join("+");
-    // The compiler notes which files it includes, and cargo compiles again if one of them changes.
+    // The compiler tracks included files, so cargo recompiles if one of them changes.
     let noted = files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});"));
     let noted = noted.collect::<String>();
     let code =
@@ -33,7 +36,7 @@ pub fn version(_: TokenStream) -> TokenStream {
     code.parse().unwrap_or_default()
 }
 
-/// What the sources are.
+/// The commit that the sources come from.
 #[derive(Debug, Default, PartialEq)]
 struct Commit {
     /// Its first digits; empty if it is not known.
@@ -48,7 +51,7 @@ impl Commit {
             let archived = root.join("version/commit");
             return Self::new(read(&archived), vec![archived]);
         };
-        // The folder of a second work tree names the repository's.
+        // The git directory of a linked work tree points to the repository's.
         let common = git.join(read(&git.join("commondir")));
         let head = read(&git.join("HEAD"));
         let (loose, packed) = match head.strip_prefix("ref: ") {
@@ -78,7 +81,7 @@ fn is_id(text: &str) -> bool {
     text.len() >= 40 && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// Where git keeps what belongs to this work tree.
+/// The git directory of this work tree.
 fn git_folder(root: &Path) -> Option<PathBuf> {
     let git = root.join(".git");
     match read(&git).strip_prefix("gitdir: ") {
@@ -87,7 +90,7 @@ fn git_folder(root: &Path) -> Option<PathBuf> {
     }
 }
 
-/// Without white space at the end; empty if there is no such file.
+/// Reads a file without trailing whitespace; empty if it does not exist.
 fn read(path: &Path) -> String {
     read_to_string(path).unwrap_or_default().trim_end().to_owned()
 }
@@ -96,7 +99,7 @@ fn read(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// `files`: paths and contents. `wanted`: the id, and how many files are noted.
+    /// `files` are paths and contents. `wanted` is the ID and the number of tracked files.
     fn check(files: &[(&str, &str)], wanted: (&str, usize)) {
         let root = std::env::temp_dir().join(format!("cvlan-version-{}", std::process::id()));
         std::fs::create_dir_all(&root).unwrap();

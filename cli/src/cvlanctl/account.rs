@@ -1,4 +1,4 @@
-//! Oneself: login, logout, password.
+//! Commands for the caller's own account: `login`, `logout` and `passwd`.
 
 use crate::Global;
 use crate::client::{Client, api_key_of_environment, pin_parse};
@@ -14,25 +14,24 @@ use serde_json::{Value, json};
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  cvlanctl login https://127.0.0.1:8443 --ca-pin sha256:…  cvlan-api prints it
+  cvlanctl login https://127.0.0.1:8443 --ca-pin sha256:…  printed by cvlan-api
   cvlanctl login https://c.example:8443 --ca-pin sha256:… -t acme --name ada
   cvlanctl login                                           the current context
   cvlanctl login --password-stdin < password.txt           or CVLAN_PASSWORD
 
-A script needs no password: while CVLAN_API_KEY has an API key, commands use that, \
-and login only remembers the controller.
-The pin is the SHA-256 of the CA's key. It is checked at every connection; there is no way \
-without.")]
+Scripts need no password: if CVLAN_API_KEY is set, commands use that API key, and login only \
+saves the controller.
+The pin is the SHA-256 of the CA's key. It is verified on every connection; this cannot be disabled.")]
 pub struct Login {
-    /// https://HOST:PORT of the controller [default: the context's]
+    /// https://HOST:PORT of the controller [default: from the context]
     url: Option<String>,
-    /// Fingerprint of the controller's CA key, as cvlan-api prints it
+    /// Fingerprint of the controller's CA key, as printed by cvlan-api
     #[arg(long, value_name = "sha256:HEX")]
     ca_pin: Option<String>,
-    /// Your login name [default: the context's, else admin]
+    /// Your login name [default: from the context, otherwise admin]
     #[arg(long, alias = "user")]
     name: Option<String>,
-    /// Read the password from stdin, one line
+    /// Read the password from the first line of stdin
     #[arg(long)]
     password_stdin: bool,
 }
@@ -52,8 +51,8 @@ impl Login {
         let again = known.clone().unwrap_or_default();
         let Some(url) = url.or_else(|| known.as_ref().map(|k| k.url.clone())) else {
             let which = global
-                .again("which controller? cvlanctl login https://HOST:8443 --ca-pin sha256:…");
-            return Err(Failure::usage(which).hint("cvlan-api prints the line when it starts"));
+                .again("no controller specified: cvlanctl login https://HOST:8443 --ca-pin sha256:…");
+            return Err(Failure::usage(which).hint("cvlan-api prints the login command at startup"));
         };
         let same = url == again.url || again.urls.contains(&url);
         let Some(pin) = self
@@ -63,9 +62,9 @@ impl Login {
             .or_else(|| Some(again.ca_pin.clone()).filter(|p| same && !p.is_empty()))
         else {
             return Err(Failure::usage(
-                "the first login to a controller needs its --ca-pin sha256:…",
+                "the first login to a controller requires --ca-pin sha256:…",
             )
-            .hint("cvlan-api prints it when it starts: there is no trust on first use"));
+            .hint("cvlan-api prints the pin at startup; there is no trust on first use"));
         };
         pin_parse(&pin)?;
         let kept = |text: &str| Some(text.to_owned()).filter(|t| same && !t.is_empty());
@@ -76,8 +75,8 @@ impl Login {
             self.name.clone().or_else(|| kept(&again.user)).unwrap_or_else(|| usual.to_owned());
         let home = global.tenant.clone().or_else(|| kept(&again.home)).unwrap_or_default();
 
-        // The cluster's other controllers, where this is about the same one. A user's session stays
-        // there beside an API key.
+        // Keep the other controller URLs if this is the same cluster. A login with an API key also
+        // keeps the user's session.
         let is_known = same && pin == again.ca_pin;
         let before = if is_known && !is_user { again.clone() } else { Context::default() };
         let others = [again.url].into_iter().chain(again.urls).filter(|other| *other != url);
@@ -101,7 +100,7 @@ impl Login {
             client.get("/me").await?
         };
         if text(&me, "tenantId").is_empty() {
-            // Where the other controllers are; not everybody may see it.
+            // Discover the other controllers. Not every user may read the cluster status.
             let cluster = client.get("/cluster").await.unwrap_or_default();
             client.learn(&[cluster])?;
         }
@@ -116,15 +115,16 @@ impl Login {
             Ok(())
         })?;
         talk(&format!(
-            "logged in to {url} as {who} ({role}); context {asked:?} is the current one"
+            "logged in to {url} as {who} ({role}); current context is {asked:?}"
         ));
         if is_user && api_key_of_environment() != Ok(String::new()) {
-            talk("warning: while CVLAN_API_KEY is set, commands use that key, not this session");
+            talk("warning: while CVLAN_API_KEY is set, commands use that key instead of this \
+                 session");
         }
         Ok(())
     }
 
-    /// The API key of the environment, unless the command says that a user logs in.
+    /// Returns the API key from the environment, unless the arguments imply a user login.
     fn api_key(&self) -> Result<String, Failure> {
         let is_user = self.name.is_some() || self.password_stdin || password_given().is_some();
         if is_user { Ok(String::new()) } else { api_key_of_environment() }
@@ -137,31 +137,31 @@ impl Login {
         }
         match password_given() {
             Some(password) => Ok(password),
-            None => prompt::password(&format!("Password of {user}")).await,
+            None => prompt::password(&format!("Password for {user}")).await,
         }
     }
 }
 
-/// `CVLAN_PASSWORD`.
+/// Returns `CVLAN_PASSWORD` if it is set and not empty.
 fn password_given() -> Option<String> {
     std::env::var("CVLAN_PASSWORD").ok().filter(|password| !password.is_empty())
 }
 
-/// https://HOST[:PORT], without a path.
+/// Validates and normalises a controller URL: `https://HOST[:PORT]`, without a path.
 fn url_check(text: &str) -> Result<String, Failure> {
     let wrong = |why: &str| {
-        Err(Failure::usage(format!("{text:?} is no controller's URL: {why}"))
+        Err(Failure::usage(format!("{text:?} is not a valid controller URL: {why}"))
             .hint("https://HOST:8443"))
     };
     let url = text.trim().trim_end_matches('/');
     let Some((scheme, authority)) = url.split_once("://") else {
-        return wrong("it starts with https://");
+        return wrong("it must start with https://");
     };
     if !scheme.eq_ignore_ascii_case("https") {
-        return wrong("it starts with https://");
+        return wrong("it must start with https://");
     }
     if authority.is_empty() || authority.contains(['/', '?', '#', '@', ' ']) {
-        return wrong("it is a host and a port, nothing else");
+        return wrong("it must contain only a host and a port");
     }
     match reqwest::Url::parse(url) {
         Ok(parsed) if parsed.has_host() => Ok(format!("https://{}", authority.to_lowercase())),
@@ -182,27 +182,27 @@ pub async fn logout(global: &Global) -> Result<(), Failure> {
     talk(&format!(
         "logged out of {}; {}",
         client.context.url,
-        global.again("`cvlanctl login` logs in again")
+        global.again("run `cvlanctl login` to log in again")
     ));
     Ok(())
 }
 
 /// `cvlanctl passwd`
 #[derive(Args)]
-#[command(after_help = "All your sessions end with it; this context gets a new one.")]
+#[command(after_help = "Changing the password revokes all your sessions; this context gets a new one.")]
 pub struct Passwd {
-    /// Read two lines from stdin: the old password, the new one
+    /// Read two lines from stdin: the old password, then the new one
     #[arg(long)]
     password_stdin: bool,
 }
 
 impl Passwd {
-    /// Another password for oneself, and a new session.
+    /// Changes the caller's password and starts a new session.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut client = Client::open(global)?;
         let me: Value = client.get("/me").await?;
         if me.get("apiKey") == Some(&Value::Bool(true)) {
-            return Err(Failure::usage("an API key has no password, and CVLAN_API_KEY has one")
+            return Err(Failure::usage("CVLAN_API_KEY is set, and an API key has no password")
                 .hint("unset CVLAN_API_KEY to change your own password"));
         }
         let user = text(&me, "name");
@@ -212,17 +212,17 @@ impl Passwd {
             (old, new)
         } else {
             (
-                prompt::password(&format!("Old password of {user}")).await?,
+                prompt::password(&format!("Old password for {user}")).await?,
                 prompt::password_new(&user).await?,
             )
         };
-        // Known limit: if the answer is lost, this reports an ended session although the new password
-        // may be in force.
+        // Known limit: if the response is lost, this reports an expired session although the new
+        // password may be in effect.
         client.post("/me/password", Some(json!({"oldPassword": old, "newPassword": new}))).await?;
         let home = client.context.home.clone();
         client.login(&user, &new, &home).await?;
         talk(&format!(
-            "the password of {} is changed; all other sessions have ended",
+            "changed the password of {}; all other sessions are revoked",
             print::plain(&user)
         ));
         Ok(())

@@ -1,4 +1,4 @@
-//! `cvlanctl api-key …`: keys that let scripts in, a tenant's or the cluster's.
+//! `cvlanctl api-key …`: manages tenant and cluster API keys for scripts.
 
 use crate::Global;
 use crate::client::{Client, secret_lost};
@@ -12,7 +12,7 @@ use crate::user::Role;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-/// What can be done with API keys.
+/// API key subcommands.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create an API key: cvlanctl api-key create ci --role member --expires 90d
@@ -34,7 +34,8 @@ pub enum Verb {
         #[command(flatten)]
         whose: Whose,
     },
-    /// Delete an API key: all controllers refuse it at once. Lists the users, keys, tokens and nodes that it created
+    /// Delete an API key; all controllers reject it immediately. Lists the users, keys, tokens and
+    /// nodes that it created
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
@@ -52,31 +53,31 @@ Examples:
   cvlanctl -t acme api-key create ci --role member --expires 90d
   cvlanctl api-key create audit --global --role auditor -o name > audit.key
 
-The key is shown once. In a script:
+The key is shown only once. In a script:
   export CVLAN_API_KEY=cvk_…
   cvlanctl login https://c.example:8443 --ca-pin sha256:…
   cvlanctl node list
 
-Other programs send it in the header X-API-Key, or as Authorization: Bearer.")]
+Other programs send it in the X-API-Key header, or as Authorization: Bearer.")]
 pub struct Create {
     /// Name of the key, unique in its tenant: a-z, 0-9 and -
     name: String,
-    /// What scripts with the key may do
+    /// Role granted to the key
     #[arg(long, value_enum)]
     role: Role,
-    /// How long the key is good, at most a year: 12h, 7d, 90d
+    /// Lifetime of the key, at most a year: 12h, 7d, 90d
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = seconds_parse)]
     expires: u64,
     #[command(flatten)]
     whose: Whose,
 }
 
-/// Whether a key is good.
+/// Status of an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Status {
-    /// The key lets scripts in
+    /// The key is valid
     Active,
-    /// The time of the key is over
+    /// The key has expired
     Expired,
 }
 
@@ -89,7 +90,7 @@ impl Status {
     }
 }
 
-/// A tenant's or the cluster's.
+/// Selects tenant or cluster scope.
 #[derive(Args)]
 pub struct Whose {
     /// The key belongs to the cluster, not to a tenant
@@ -98,13 +99,13 @@ pub struct Whose {
 }
 
 impl Whose {
-    /// The path that such keys are below.
+    /// Returns the API path prefix for keys in this scope.
     async fn home(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
         if self.global { Ok(String::new()) } else { client.tenant_path(global).await }
     }
 }
 
-/// An API key, as people see it.
+/// Table layout of API keys.
 pub const NOUN: Noun = Noun {
     name: "api-key",
     path: "api-keys",
@@ -124,9 +125,8 @@ pub const NOUN: Noun = Noun {
 };
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate the column selection before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
@@ -146,7 +146,7 @@ impl Verb {
                 let item = find_sure(&mut client, &NOUN, &home, &target, yes).await?;
                 let name = NOUN.name_of(&item);
                 let question = format!("delete API key {name} ({})", text(&item, "role"));
-                let done = format!("API key {name} is deleted; all controllers refuse it");
+                let done = format!("deleted API key {name}; all controllers now reject it");
                 let creator = Creator::new(&home, NOUN.path, &item)?;
                 creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }
@@ -172,8 +172,8 @@ impl Create {
             Format::Table | Format::Wide => {
                 let until = time(key, "expiresAt");
                 talk(&format!(
-                    "API key {name} ({role}) is good until {until}. It is shown this once.\n\
-                     In a script:\n"
+                    "API key {name} ({role}) is valid until {until}. It is shown only once.\nIn \
+                     a script:\n"
                 ));
                 let (url, pin) = (&client.context.url, &client.context.ca_pin);
                 lines([

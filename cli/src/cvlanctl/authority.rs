@@ -1,4 +1,4 @@
-//! `cvlanctl cluster ca …`
+//! `cvlanctl cluster ca …`: rotates the cluster's certificate authority.
 
 use crate::Global;
 use crate::client::Client;
@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Time between two requests for the status.
+/// Interval between status requests.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// A machine, gateway or controller that trusts only the former authority.
+/// A machine, gateway or controller that trusts only the previous CA.
 const WAITING: Noun = Noun {
     name: "machine",
-    path: "machines, gateways and controllers that need the former authority",
+    path: "machines, gateways and controllers that need the previous CA",
     key: "name",
     columns: &[
         Column { name: "name", wide: false, value: |i, _| text(i, "name") },
@@ -29,7 +29,7 @@ const WAITING: Noun = Noun {
     ],
 };
 
-/// Machines alone say whether they are connected.
+/// Only machines report whether they are online.
 fn state(item: &Value) -> String {
     match (text(item, "kind").as_str(), text(item, "online").as_str()) {
         ("node", "true") => "online".to_owned(),
@@ -38,27 +38,28 @@ fn state(item: &Value) -> String {
     }
 }
 
-/// What can be done with the certificate authority.
+/// Certificate authority subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
-After an administrator who had the cluster's keys has left:
-  cvlanctl cluster ca replace  a new authority signs; both are trusted
-  cvlanctl cluster ca status   lists machines that need the former authority
-  cvlanctl cluster ca retire   ends the trust in the former authority")]
+After an administrator with access to the cluster's keys has left:
+  cvlanctl cluster ca replace  switches to a new CA; both are trusted
+  cvlanctl cluster ca status   lists machines that need the previous CA
+  cvlanctl cluster ca retire   stops trusting the previous CA")]
 pub enum Verb {
-    /// Show which certificate authority signs, and which machines still need the former authority
+    /// Show the active certificate authority, and the machines that still need the previous one
     Status,
-    /// Let a new certificate authority sign, and wait until machines, gateways and controllers trust it
+    /// Switch to a new certificate authority, and wait until machines, gateways and controllers
+    /// trust it
     Replace(Replace),
-    /// End the trust in the former certificate authority; refused while a machine needs it
+    /// Stop trusting the previous certificate authority; rejected while a machine needs it
     #[command(after_help = "\
-A machine that is lost comes back with a new token: put it where the first one was, and restart \
-cvlan-ctrl there. It stays the same node.")]
+To recover a machine that is locked out, replace its registration token with a new one and \
+restart cvlan-ctrl on it. It remains the same node.")]
     Retire {
-        /// Do it also if machines, gateways or controllers are lost
+        /// Proceed even if this locks out machines, gateways or controllers
         #[arg(long)]
         force: bool,
-        /// Do it without a question
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -67,33 +68,34 @@ cvlan-ctrl there. It stays the same node.")]
 /// `cvlanctl cluster ca replace`
 #[derive(Args)]
 pub struct Replace {
-    /// Wait at most this long for machines, gateways and controllers to trust the new authority
+    /// Maximum time to wait for machines, gateways and controllers to trust the new CA
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = seconds_parse)]
     wait: u64,
-    /// Do it without a question
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate the column selection before making any change.
         WAITING.chosen(global)?;
         let mut client = Client::open(global)?;
         match self {
             Self::Status => show(global, &status(&mut client).await?),
             Self::Replace(replace) => replace.run(client, global).await,
             Self::Retire { force, yes } => {
-                confirm("end the trust in the former certificate authority", yes)?;
-                // It teaches this context the new authority: without that, the user's next command would fail.
+                confirm("stop trusting the previous certificate authority", yes)?;
+                // This pins the new CA in the context. Otherwise the user's next command would
+                // fail.
                 let before = status(&mut client).await?;
                 client.post("/cluster/ca/retire", Some(json!({"force": force}))).await?;
-                // A controller that has not followed is lost now, and is no reason to keep the former one.
+                // A controller that has not switched is now locked out, so it is no reason to keep
+                // the previous pin.
                 client.trust(&json!({"fingerprint": before.get("fingerprint")}));
                 talk(
-                    "the former certificate authority is retired, and tokens from before the change are \
-                     deleted; make a new backup, and copy keys/ of a voter again",
+                    "retired the previous certificate authority and deleted the tokens created \
+                     before the rotation; take a new backup, and copy keys/ from a voter again",
                 );
                 Ok(())
             }
@@ -103,7 +105,7 @@ impl Verb {
 
 impl Replace {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
-        confirm("let a new certificate authority sign", self.yes)?;
+        confirm("switch to a new certificate authority", self.yes)?;
         client.post("/cluster/ca", None).await?;
         let (end, mut before) = (Instant::now() + Duration::from_secs(self.wait), None);
         loop {
@@ -113,19 +115,19 @@ impl Replace {
                 show(global, &status)?;
                 talk(match waiting {
                     0 => {
-                        "all machines trust the new certificate authority; to end the trust in the former one: \
-                          cvlanctl cluster ca retire"
+                        "all machines trust the new certificate authority; to stop trusting the \
+                         previous one: cvlanctl cluster ca retire"
                     }
                     _ => {
-                        "these machines follow when they are online, those of version 0.1 when they are updated; to see \
-                          them again: cvlanctl cluster ca status"
+                        "these machines switch when they come online (on version 0.1, when they \
+                         are updated); to list them again: cvlanctl cluster ca status"
                     }
                 });
                 return Ok(());
             }
             if before.replace(waiting) != Some(waiting) {
                 talk(&format!(
-                    "machines that still need the former certificate authority: {waiting}"
+                    "machines that still need the previous certificate authority: {waiting}"
                 ));
             }
             sleep(LOOK).await;

@@ -1,5 +1,5 @@
-//! `cvlanctl cluster backup`: the log as a file, checked on its way, and gone on with where it was
-//! cut off.
+//! `cvlanctl cluster backup`: downloads the log to a file, verifies it in transit, and resumes an
+//! interrupted download.
 
 use crate::Global;
 use crate::client::{self, Client};
@@ -22,45 +22,46 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Read from a file at once, bytes.
+/// Size of one file read, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// What was cut off longer ago is begun anew: a backup is to have what there is now.
+/// An older partial file is discarded instead of resumed, because a backup must reflect the current
+/// state.
 const PART_MAX: Duration = Duration::from_secs(3600);
 
 /// `cvlanctl cluster backup`
 #[derive(Args)]
 #[command(after_help = "\
-The file holds every event, or the state before the oldest that is kept and those from there on, \
-and no key: keep a copy of keys/ of a member that votes beside it, in a safe place.
+The file holds every event, or a snapshot and all retained events after it. It contains no keys: \
+also keep a copy of a voter's keys/ in a safe place.
   cvlanctl cluster backup --to cvlan.cvbackup
   cvlan-api restore --from cvlan.cvbackup --keys safe/keys --data-dir DIR
-It is written to FILE.part first; where that is there, and is of this log, the same command goes \
-on with it.")]
+The backup is written to FILE.part first. If that file exists and belongs to this log, the same \
+command resumes it.")]
 pub struct Backup {
-    /// The file
+    /// File to write the backup to
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// The voters' keys (`log keys -o name`): more than half of them must have signed
+    /// The voters' keys (`log keys -o name`); a majority of them must have signed
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Throw away a FILE.part that is not of this log, and begin anew
+    /// Discard a FILE.part that belongs to another log, and start over
     #[arg(long)]
     force: bool,
 }
 
 impl Backup {
-    /// Does it.
     pub async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
         target_fits(&self.to)?;
         if self.to == Path::new("-") {
             return Err(Failure::usage(
-                "a backup goes into a file, from which a later one can go on; encrypt that",
+                "a backup must be written to a file so that it can be resumed; encrypt the file \
+                 afterwards",
             ));
         }
         let known = keys(self.keys.as_deref())?;
         let beside = self.to.with_added_extension("part");
-        // It has hashes of passwords.
+        // The backup contains password hashes.
         let open = OpenOptions::new()
             .read(true)
             .write(true)
@@ -75,11 +76,12 @@ impl Backup {
         if let Some(why) = foreign(&mut client, &mut file, &checker).await? {
             let said = format!("{} {why}", beside.display());
             if !self.force {
-                return Err(Failure::new("backup_other", format!("{said}: it is not gone on with")).hint(
-                    "move it away to keep it, it may be all that is left; --force throws it away and begins anew",
+                return Err(Failure::new("backup_other", format!("{said}; cannot resume it")).hint(
+                    "move it elsewhere to keep it, as it may be the only remaining copy; --force \
+                     discards it and starts over",
                 ));
             }
-            talk(&format!("{said}: beginning anew"));
+            talk(&format!("{said}; starting over"));
             whole = 0;
         }
         let age = file
@@ -89,13 +91,13 @@ impl Backup {
             .elapsed()
             .unwrap_or_default();
         if age > PART_MAX {
-            talk(&format!("{} is too old to go on with: beginning anew", beside.display()));
+            talk(&format!("{} is too old to resume; starting over", beside.display()));
             whole = 0;
         }
-        // Without all of the state that it begins with it is hardly begun.
+        // Resume only if the initial snapshot is complete; otherwise there is little to save.
         if whole > 0 && checker.has_state() {
             let (done, all) = checker.progress();
-            talk(&format!("going on with {}: {done} of {all} events are there", beside.display()));
+            talk(&format!("resuming {}: {done} of {all} events already downloaded", beside.display()));
         } else {
             (checker, whole) = (Checker::new(known.clone()), 0);
         }
@@ -103,10 +105,10 @@ impl Backup {
         let (done, all) = checker.progress();
         if done < all || all == 0 {
             match fetch(&mut client, &mut checker, &mut file, &beside).await {
-                // What comes next is not kept any more, or not by the member that answers.
+                // The next events are no longer retained, at least by the responding member.
                 Err(f) if f.code == "history_gone" && done > 0 => {
                     talk(&format!(
-                        "{} cannot be gone on with ({}): beginning anew",
+                        "cannot resume {} ({}); starting over",
                         beside.display(),
                         f.detail
                     ));
@@ -136,8 +138,8 @@ impl Backup {
     }
 }
 
-/// Why what is there of a file is not the beginning of a backup of this log, if it is not: another
-/// log's may be all that is left of it.
+/// Returns the reason if the partial file is not a prefix of a backup of this log. It may be the
+/// only remaining copy of another log.
 async fn foreign(
     client: &mut Client,
     file: &mut File,
@@ -148,16 +150,17 @@ async fn foreign(
         let mut found = Vec::new();
         file.seek(SeekFrom::Start(0))?;
         file.take(begin.len() as u64).read_to_end(&mut found)?;
-        return Ok((!begin.starts_with(&found)).then(|| "is no backup".to_owned()));
+        return Ok((!begin.starts_with(&found)).then(|| "is not a backup".to_owned()));
     };
     let epoch = text(&client.get("/cluster").await?, "epoch");
     if header.epoch != epoch {
-        return Ok(Some(format!("is of epoch {}, and the cluster is in {epoch}", header.epoch)));
+        return Ok(Some(format!("is from epoch {}, but the cluster is in epoch {epoch}", header.epoch)));
     }
     let (done, to) = (checker.progress().0, header.to_seq);
     let beyond = |to| {
         Ok(Some(format!(
-            "has event {to}, and the cluster has not come so far: it is of another history"
+            "contains event {to}, which the cluster has not reached, so it belongs to a \
+             different history"
         )))
     };
     // Only the roots are compared here. The signatures are checked with the note at the file's end.
@@ -170,7 +173,7 @@ async fn foreign(
                 let proof = proof?;
                 if root.is_some_and(|root| text(&proof, "root") != hex::encode(root)) {
                     return Ok(Some(format!(
-                        "begins with {size} events of another history than the cluster's"
+                        "begins with {size} events that differ from the cluster's history"
                     )));
                 }
             }
@@ -179,8 +182,8 @@ async fn foreign(
     Ok(None)
 }
 
-/// Fetches the rest of the backup, without its last record: the caller writes that, because only the
-/// caller has counted what an earlier run fetched.
+/// Fetches the rest of the backup, except its last record. The caller writes that, because only it
+/// has counted what an earlier run fetched.
 async fn fetch(
     client: &mut Client,
     checker: &mut Checker,
@@ -197,12 +200,13 @@ async fn fetch(
     let mut stream = client.stream(&path, "*/*").await?;
     if stream.headers().contains_key("cvlan-no-majority") {
         talk(
-            "cvlanctl: too few voters could be asked to sign it: it cannot be checked with their keys; back up again later",
+            "cvlanctl: too few voters were reachable to sign the backup, so it cannot be \
+             verified with their keys; back up again later",
         );
     }
     let lost = |why: &str| {
-        Failure::new("unreachable", format!("the backup was cut off: {why}")).hint(
-            "the same command goes on with it, and says why where you may not have it any more",
+        Failure::new("unreachable", format!("the backup was interrupted: {why}")).hint(
+            "run the same command to resume; it reports the reason if you no longer have access",
         )
     };
     while let Some(piece) = client::piece(&mut stream).await.map_err(|why| lost(&why))? {
@@ -216,7 +220,7 @@ async fn fetch(
                     if (&header.epoch, &header.to_seq) != (epoch, to) {
                         return Err(Failure::new(
                             "epoch_other",
-                            "the cluster began another epoch since",
+                            "the cluster has started a new epoch in the meantime",
                         ));
                     }
                 }
@@ -232,7 +236,7 @@ async fn fetch(
         bar.set_position(done);
     }
     bar.finish_and_clear();
-    if ended { Ok(()) } else { Err(lost("the controller ended it")) }
+    if ended { Ok(()) } else { Err(lost("the controller closed the stream")) }
 }
 
 fn fault(fault: BackupFault) -> Failure {
@@ -240,16 +244,15 @@ fn fault(fault: BackupFault) -> Failure {
         return newer(fault);
     }
     Failure::new("backup_invalid", fault.to_string())
-        .hint("remove what is there of it, and begin anew")
+        .hint("remove the partial file and start over")
 }
 
-/// What is wrong with the next record.
+/// Returns the error for a record that cannot be decoded.
 fn unreadable(records: &Splitter, checker: &Checker, what: String) -> BackupFault {
     if records.is_newer() { checker.unknown(what) } else { checker.fault(what) }
 }
 
-/// Reads what is there already, up to the last whole record that is in order; returns how long that
-/// is, bytes.
+/// Reads the partial file up to its last complete, valid record. Returns that length in bytes.
 fn held(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
     let (mut records, mut piece, mut whole) = (Splitter::new(MAGIC, FORMAT), vec![0; PIECE], 0);
     loop {
@@ -264,7 +267,7 @@ fn held(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
                 Ok(None) => break,
                 Err(_) => return Ok(whole),
             };
-            // The end is written anew.
+            // The end record is always rewritten.
             if matches!(record.kind, Some(Kind::End(_))) || checker.record(record).is_err() {
                 return Ok(whole);
             }
@@ -274,7 +277,7 @@ fn held(file: &mut File, checker: &mut Checker) -> std::io::Result<u64> {
     }
 }
 
-/// Reads one through, and says what it is.
+/// Verifies a backup file and prints a summary.
 pub fn verify(
     global: &Global,
     (path, file): (&Path, &mut impl Read),
@@ -285,7 +288,7 @@ pub fn verify(
             return newer(format!("{}: {fault}", path.display()));
         }
         Failure::new("backup_invalid", format!("{}: {fault}", path.display()))
-            .hint("make another one, and look who had it")
+            .hint("take a new backup, and check who had access to this one")
     };
     let (mut records, mut checker) = (Splitter::new(MAGIC, FORMAT), Checker::new(known));
     let (mut piece, bar) = (vec![0; PIECE], bar());
@@ -305,7 +308,7 @@ pub fn verify(
     }
     bar.finish_and_clear();
     if !records.is_empty() {
-        return Err(wrong(checker.fault("the file ends within a record: it was cut off")));
+        return Err(wrong(checker.fault("the file is truncated in the middle of a record")));
     }
     print(global, &checker.finish().map_err(wrong)?)
 }
@@ -325,7 +328,7 @@ fn print(global: &Global, report: &BackupReport) -> Result<(), Failure> {
         return document(global.output, &report);
     }
     sheet(&[
-        ("result", "ok: every event is the one that the root stands for".to_owned()),
+        ("result", "ok: all events match the root hash".to_owned()),
         ("log", format!("{}.{}", report.epoch, report.events)),
         ("history", history(report)),
         ("entries", report.entries.to_string()),
@@ -333,18 +336,19 @@ fn print(global: &Global, report: &BackupReport) -> Result<(), Failure> {
         ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
         (
             "keys",
-            "none are in it: keep a copy of keys/ of a member that votes in a safe place"
+            "not included: keep a copy of a voter's keys/ in a safe place"
                 .to_owned(),
         ),
     ])
 }
 
-/// From where on the events are in it.
+/// Describes the range of events in the backup.
 fn history(report: &BackupReport) -> String {
     match report.from {
-        Seq(1) => "whole: from the first event".to_owned(),
+        Seq(1) => "complete: from the first event".to_owned(),
         from => format!(
-            "from event {from}, behind the state after event {}; the member that sent it can replay none older",
+            "from event {from}, on top of a snapshot at event {}; the member that sent it cannot \
+             replay older events",
             from.0 - 1
         ),
     }

@@ -1,15 +1,15 @@
-//! One cluster, asked over HTTPS at one of its controllers with the pinned CA, as the user of a
-//! context, or with the API key of the environment.
+//! HTTPS client for a cluster's controllers. It pins the CA and authenticates as the context's user
+//! or with the API key from the environment.
 //!
 //! ```text
 //!  command ─► access token (refreshed where it ends) ─► request, reads with Cvlan-Checkpoint ─► answer or problem
 //!                       ▲                                        │
 //!                       └──────────── context ◄── the answer's checkpoint, new tokens
 //! ```
-//! Invariants: nothing is sent to a server whose chain does not lead to the pinned CA; a write has
-//! an `Idempotency-Key` of its own, so that it has one effect however often it is sent; a request
-//! is sent again after `Retry-After`, and after a refused or broken connection; what a context has
-//! seen or written, its later reads see too.
+//! Invariants: nothing is sent to a server whose chain does not lead to the pinned CA. Each write
+//! has its own `Idempotency-Key`, so retries take effect only once. A request is retried after
+//! `Retry-After`, and after a refused or broken connection. A context's reads reflect everything it
+//! has read or written before.
 
 use crate::Global;
 use crate::clock::now_s;
@@ -26,92 +26,92 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode, header};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Where the API begins.
 const BASE: &str = "/api/v1";
 const CHECKPOINT: &str = "cvlan-checkpoint";
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// The longest answer that is read.
+/// Maximum size of a response body, in bytes.
 const BODY_MAX: usize = 64 << 20;
-/// Things on one page of a list; the controller gives no more.
+/// Maximum number of items per page; also the controller's limit.
 pub const PAGE_MAX: usize = 1000;
-/// Things that one command lists; beyond, filters help.
+/// Maximum number of items that one command lists. Larger sets need a filter.
 pub const LIST_MAX: usize = 100_000;
-/// An answer must be there within this; `log verify` takes as long as it takes.
+/// Response timeout. It does not apply to `log verify`.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
-/// A connection must be there within this; within less where there are other controllers to ask.
+/// Connect timeout. The shorter one applies if there are other controllers to try.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 const CONNECT_TIME_OTHERS: Duration = Duration::from_secs(5);
-/// A stream that says nothing for so long is dead; before it says the first thing a controller may
-/// read its log.
+/// A stream that is idle for this long is dead. A controller may have to read its log before it
+/// sends the first byte.
 const STREAM_SILENCE: Duration = Duration::from_secs(300);
 /// Maximum number of retries after `Retry-After` or a failed connection.
 const REPEATS: u32 = 3;
-/// Refusals of a repeated write that do not tell whether its first attempt succeeded.
+/// Errors for a retried write that do not reveal whether its first attempt succeeded.
 const UNREPLAYABLE: [&str; 3] =
     ["session_invalid", "idempotency_key_reused", "idempotency_answer_gone"];
-/// The longest it waits in between.
+/// Maximum delay between retries.
 const REPEAT_WAIT_S: u64 = 5;
-/// An access token that ends sooner is replaced.
+/// An access token that expires within this margin is refreshed.
 const ACCESS_MARGIN_S: u64 = 30;
 
-/// All of a path segment or query value but letters, digits and - . _ ~ @
+/// Characters to escape in a path segment or query value: all except letters, digits and - . _ ~ @
 const SEGMENT: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'@');
-/// What a header's text may not have as it is; not ASCII is always encoded.
+/// Characters to escape in a header value. Non-ASCII is always encoded.
 const TEXT: &AsciiSet = &CONTROLS.add(b'%');
 
-/// A value as part of a path or query.
+/// Percent-encodes a value for a path or query.
 pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, SEGMENT).to_string()
 }
 
-/// A body and what its headers said.
+/// A response body and the relevant headers.
 pub struct Answer {
-    /// JSON; null where there was none.
+    /// Null if the body was empty.
     pub body: Value,
-    /// `Cvlan-Complete-From`: the first event that a filtered page knows of.
+    /// `Cvlan-Complete-From`: the first event that a filtered page covers.
     pub complete_from: u64,
 }
 
-/// The key in `CVLAN_API_KEY`; empty = none.
+/// Returns the key in `CVLAN_API_KEY`, or an empty string if it is unset.
 pub fn api_key_of_environment() -> Result<String, Failure> {
     let text = std::env::var_os("CVLAN_API_KEY").unwrap_or_default();
     let key = secret_pasted(&text.to_string_lossy());
     if !key.is_empty() {
         api_key_parse(&key).map_err(|refused| {
             Failure::usage(format!("CVLAN_API_KEY: {refused}"))
-                .hint("`cvlanctl api-key create` makes one; unset it to use your session")
+                .hint("create a key with `cvlanctl api-key create`, or unset the variable to use \
+                     your session")
         })?;
     }
     Ok(key)
 }
 
-/// A controller and a session with it.
+/// An authenticated client for a controller.
 pub struct Client {
     https: HttpsClient,
     store: Option<(Store, String)>,
-    /// Who and where.
     pub context: Context,
-    /// Counts in the place of the context's session; empty = none.
+    /// Takes precedence over the context's session; empty if unset.
     api_key: String,
     reason: String,
     if_revision: Option<u64>,
     waits: bool,
-    /// It was said that the context cannot be kept.
+    /// Whether the warning that the context cannot be saved has been printed.
     told: bool,
 }
 
 impl Client {
-    /// For the context that the command names, or the current one.
+    /// Opens a client for the context that the command names, or for the current one.
     pub fn open(global: &Global) -> Result<Self, Failure> {
         let store = Store::of_environment()?;
         let contexts = store.read()?;
         let name = global.context.clone().unwrap_or_else(|| contexts.current.clone());
         let Some(context) = contexts.contexts.get(&name).cloned() else {
             let log_in =
-                "log in first: cvlanctl login URL --ca-pin sha256:… (cvlan-api prints the line)";
+                "log in first: cvlanctl login URL --ca-pin sha256:… (cvlan-api prints this \
+                 command at startup)";
             return Err(match name.as_str() {
-                "" => Failure::new("not_logged_in", "there is no context yet").hint(log_in),
+                "" => Failure::new("not_logged_in", "no context exists yet").hint(log_in),
                 _ => contexts.unknown(&name),
             });
         };
@@ -120,12 +120,12 @@ impl Client {
         Ok(Self { store: Some((store, name)), reason, if_revision, ..client })
     }
 
-    /// Proves its requests by this API key, if it is not empty.
+    /// Authenticates requests with this API key, unless it is empty.
     pub fn with_api_key(self, api_key: String) -> Self {
         Self { api_key, ..self }
     }
 
-    /// For a context that is not kept yet.
+    /// Creates a client for a context that is not saved yet.
     pub fn at(context: Context, global: &Global) -> Result<Self, Failure> {
         let tls = cvlan_link::tls::client_config(pin_parse(&context.ca_pin)?, None);
         let tls = tls.map_err(|e| Failure::new("tls", e.to_string()))?;
@@ -135,7 +135,7 @@ impl Client {
             connect_max: connect_time,
             idle_connections_max: 1,
         };
-        // HTTPS_PROXY does not count here: controllers are often reached without that proxy.
+        // HTTPS_PROXY is ignored here: controllers are often reached without that proxy.
         let proxy = Proxy::named(global.proxy.as_deref().unwrap_or_default());
         let proxy = proxy.map_err(|error| Failure::usage(error.to_string()))?;
         let https = HttpsClient::new(&tls, options, proxy)
@@ -152,52 +152,47 @@ impl Client {
         })
     }
 
-    /// What is written next is meant for this revision, unless the command names another one.
+    /// Makes subsequent writes conditional on this revision, unless the command specifies another.
     pub fn expect(&mut self, revision: u64) {
         self.if_revision.get_or_insert(revision);
     }
 
-    /// What is written next is about other things than the one whose revision the command named.
+    /// Clears the revision precondition, because subsequent writes target other resources.
     pub fn expect_any(&mut self) {
         self.if_revision = None;
     }
 
-    /// With as much time for each answer as it takes.
+    /// Disables the response timeout.
     pub fn patient(self) -> Self {
         Self { waits: true, ..self }
     }
 
-    /// GET.
     pub async fn get(&mut self, path: &str) -> Result<Value, Failure> {
         Ok(self.read(path).await?.body)
     }
 
-    /// GET, with what its headers say.
+    /// Like `get`, but also returns the relevant headers.
     pub async fn read(&mut self, path: &str) -> Result<Answer, Failure> {
         self.send(Method::GET, path, None).await
     }
 
-    /// POST.
     pub async fn post(&mut self, path: &str, body: Option<Value>) -> Result<Value, Failure> {
         Ok(self.send(Method::POST, path, body).await?.body)
     }
 
-    /// PATCH.
     pub async fn patch(&mut self, path: &str, body: Value) -> Result<Value, Failure> {
         Ok(self.send(Method::PATCH, path, Some(body)).await?.body)
     }
 
-    /// PUT.
     pub async fn put(&mut self, path: &str, body: Value) -> Result<Value, Failure> {
         Ok(self.send(Method::PUT, path, Some(body)).await?.body)
     }
 
-    /// DELETE.
     pub async fn delete(&mut self, path: &str) -> Result<(), Failure> {
         self.send(Method::DELETE, path, None).await.map(|_| ())
     }
 
-    /// A list, page by page, at most `limit` things. `path` may have a query already.
+    /// Fetches a paginated list of at most `limit` items. `path` may already have a query.
     pub async fn list(&mut self, path: &str, limit: usize) -> Result<Vec<Value>, Failure> {
         let (mut items, mut cursor) = (Vec::new(), String::new());
         loop {
@@ -215,7 +210,8 @@ impl Client {
             if cursor.is_empty() || items.len() >= limit {
                 if !cursor.is_empty() && limit == LIST_MAX {
                     talk(&format!(
-                        "warning: these are the first {LIST_MAX}, there are more; narrow it with -q"
+                        "warning: showing only the first {LIST_MAX} results; narrow the list \
+                         with -q"
                     ));
                 }
                 return Ok(items);
@@ -238,23 +234,23 @@ impl Client {
                 Err(failure) => failure,
                 answer => return answer,
             };
-            // The lost attempt may have caused this refusal, for example by replacing the cluster key.
+            // The lost attempt may have caused this error, for example by rotating the cluster key.
             if let Some(first) =
                 unanswered.take_if(|_| UNREPLAYABLE.contains(&failure.code.as_str()))
             {
                 return Err(first);
             }
             match failure.code.as_str() {
-                // Logged out elsewhere, or the clock is off; nothing was done.
+                // Logged out elsewhere, or clock skew. The request had no effect.
                 "session_invalid" if !renewed && self.api_key.is_empty() => self.refresh().await?,
-                // A controller that began anew: what is known of the old one is worth nothing.
+                // The controller started a new epoch, so the saved checkpoint is meaningless.
                 "epoch_other" if !renewed => self.remember(|c| c.checkpoint.clear())?,
-                // Nothing was done; without a key it is sent once.
+                // The request had no effect. Send it once more, without a key.
                 "idempotency_keys_full" if !key.is_empty() => {
                     key.clear();
                     continue;
                 }
-                // A read, or a write that the key makes one.
+                // Safe to retry: a read, or a write with an idempotency key.
                 _ if (method == Method::GET || !key.is_empty())
                     && wait_for_retry(&failure, &mut repeats).await =>
                 {
@@ -269,18 +265,18 @@ impl Client {
         }
     }
 
-    /// Names the member that is too old for a request.
+    /// Adds to the error which cluster member is too old for the request.
     async fn explained(&mut self, failure: Failure) -> Failure {
         if !is_unknown_request(&failure) {
             return failure;
         }
         let status = self.once(&Method::GET, "/cluster", None, "").await;
-        // Not every user may read it.
+        // Not every user may read the cluster status.
         let status = status.map_or(Value::Null, |answer| answer.body);
         older_member::explained(failure, &self.context, &status)
     }
 
-    /// Sends it, a write under a `key` if it has one, and reads the answer.
+    /// Sends one request and reads the response. A non-empty `key` is sent as the idempotency key.
     async fn once(
         &mut self,
         method: &Method,
@@ -305,8 +301,8 @@ impl Client {
         self.answer(response).await
     }
 
-    /// Sends it to one controller after the other until one answers; what may have arrived only
-    /// where it may come `again`. `within` is for the head of the answer.
+    /// Tries each controller in turn until one responds. A request that may have arrived is resent
+    /// only if `retryable`. `header_timeout` bounds the wait for the response headers.
     async fn sent(
         &mut self,
         ask: impl Fn(&Self) -> RequestBuilder,
@@ -330,17 +326,17 @@ impl Client {
             others -= 1;
             let away = self.context.url.clone();
             // Another command may have chosen another controller meanwhile. Known limit: this saves
-            // the next controller as the current one before it has answered.
+            // the next controller as the current one before it has responded.
             self.remember(|c| {
                 if c.url == away {
                     c.next_controller();
                 }
             })?;
-            talk(&format!("{away} does not answer; asking {}", self.context.url));
+            talk(&format!("{away} is not responding; trying {}", self.context.url));
         }
     }
 
-    /// Takes note of where all members are.
+    /// Saves the API URLs of all cluster members.
     pub fn learn(&mut self, members: &[Value]) -> Result<(), Failure> {
         let urls = members.iter().filter_map(|m| m.get("apiUrls")?.as_array());
         let urls: Vec<String> =
@@ -354,7 +350,8 @@ impl Client {
             .https
             .request(method, format!("{}{BASE}{path}", self.context.url))
             .header(header::ACCEPT, "application/json")
-            // Without it the controller omits the fields of a policy that an earlier cvlanctl refuses in a file.
+            // Without it the controller omits the fields of a policy that an earlier cvlanctl
+            // rejects in a file.
             .header(cvlan_core::sync::FEATURES, "subnets");
         if !self.credential().is_empty() {
             request = request.bearer_auth(self.credential());
@@ -399,7 +396,7 @@ impl Client {
         Ok(Answer { body, complete_from })
     }
 
-    /// Logs in, and keeps the session.
+    /// Logs in and saves the session.
     pub async fn login(
         &mut self,
         name: &str,
@@ -414,7 +411,7 @@ impl Client {
         Ok(body)
     }
 
-    /// What proves a request; empty = nothing yet.
+    /// Returns the bearer token for requests; empty if there is none yet.
     fn credential(&self) -> &str {
         if self.api_key.is_empty() { &self.context.access_token } else { &self.api_key }
     }
@@ -434,7 +431,7 @@ impl Client {
         self.refresh().await
     }
 
-    /// Connects, before a person types a password: a closed port or another CA shows now.
+    /// Connects before the password prompt, so that a closed port or a wrong CA is reported early.
     pub async fn reach(&mut self) -> Result<(), Failure> {
         match self.once(&Method::GET, "/me", None, "").await {
             Err(failure) if !failure.is_refusal() => Err(failure),
@@ -442,7 +439,7 @@ impl Client {
         }
     }
 
-    /// A new access token for the refresh token.
+    /// Exchanges the refresh token for a new access token.
     pub async fn refresh(&mut self) -> Result<(), Failure> {
         self.context.access_token.clear();
         let body = json!({"refreshToken": self.context.refresh_token});
@@ -455,7 +452,7 @@ impl Client {
             }
         };
         let (before, session) = (self.context.refresh_token.clone(), self.session_of(&body)?);
-        // Somebody else may have logged in there meanwhile.
+        // Another command may have logged in to this context meanwhile.
         self.remember_if_possible(|c| {
             if c.refresh_token == before {
                 session.keep(c);
@@ -477,7 +474,7 @@ impl Client {
         Ok(Session { access, refresh, expires_s, ca_pin })
     }
 
-    /// Ends the session, there and here.
+    /// Ends the session on the controller and locally.
     pub async fn logout(&mut self) -> Result<(), Failure> {
         if !self.context.refresh_token.is_empty() {
             let body = json!({"refreshToken": self.context.refresh_token});
@@ -495,8 +492,8 @@ impl Client {
         self.remember(Context::forget_session)
     }
 
-    /// From the next command on trusts the certificate authority that signs, unless a controller has yet
-    /// to follow: that one shows the former one still.
+    /// Pins the active CA for subsequent commands, unless a controller still presents the previous
+    /// one.
     pub fn trust(&mut self, ca_status: &Value) {
         let waiting = ca_status.get("waiting").and_then(Value::as_array);
         let is_shown = waiting.is_none_or(|all| all.iter().all(|one| one["kind"] != "member"));
@@ -506,7 +503,8 @@ impl Client {
         }
     }
 
-    /// What an answer brought along: it counts though the file cannot be written, a full disk say.
+    /// Like `update_context`, but only warns if the file cannot be written, for example on a full
+    /// disk.
     fn remember_if_possible(&mut self, change: impl Fn(&mut Context)) {
         if let Err(failure) = self.remember(change) {
             if !self.told {
@@ -516,7 +514,7 @@ impl Client {
         }
     }
 
-    /// Changes the context, and the file where that makes a difference.
+    /// Applies a change to the context, and saves it if anything changed.
     pub fn remember(&mut self, change: impl Fn(&mut Context)) -> Result<(), Failure> {
         let before = self.context.clone();
         change(&mut self.context);
@@ -524,7 +522,7 @@ impl Client {
             return Ok(());
         };
         store.change(|contexts| {
-            // Deleted meanwhile, it stays deleted.
+            // A context that was deleted meanwhile stays deleted.
             if let Some(kept) = contexts.contexts.get_mut(name) {
                 change(kept);
             }
@@ -532,12 +530,12 @@ impl Client {
         })
     }
 
-    /// A stream of server-sent events, read piece by piece; `None` = it ended.
+    /// Opens a stream of server-sent events.
     pub async fn follow(&mut self, path: &str) -> Result<Response, Failure> {
         self.stream(path, "text/event-stream").await
     }
 
-    /// A short file that the controller gives to everybody, outside the API; `None` = it has none.
+    /// Fetches a small public file outside the API. Returns `None` if it does not exist.
     pub async fn file(&mut self, path: &str) -> Result<Option<String>, Failure> {
         let ask = |client: &Self| {
             let url = format!("{}{path}", client.context.url);
@@ -554,7 +552,7 @@ impl Client {
         body.map(Some).map_err(|e| Failure::new("answer_broken", format!("{path}: {e}")))
     }
 
-    /// An answer that is read piece by piece.
+    /// Sends a GET whose response is read in chunks.
     pub async fn stream(&mut self, path: &str, accept: &str) -> Result<Response, Failure> {
         self.access_ensure().await?;
         let ask = |client: &Self| {
@@ -590,12 +588,12 @@ async fn wait_for_retry(failure: &Failure, repeats: &mut u32) -> bool {
     true
 }
 
-/// What a login or a refresh gives.
+/// The result of a login or a refresh.
 struct Session {
     access: String,
     refresh: String,
     expires_s: u64,
-    /// The certificate authority that signs, if it is another one than at the first login.
+    /// The pin of the active CA, if it has changed since the first login.
     ca_pin: Option<String>,
 }
 
@@ -608,49 +606,50 @@ impl Session {
     }
 }
 
-/// The next piece of a stream, or why there is none.
+/// Returns the next chunk of a stream, or `None` at its end.
 pub async fn piece(stream: &mut Response) -> Result<Option<impl AsRef<[u8]> + use<>>, String> {
     match tokio::time::timeout(STREAM_SILENCE, stream.chunk()).await {
         Ok(piece) => piece.map_err(|e| e.to_string()),
-        Err(_) => Err(format!("nothing came for {} s", STREAM_SILENCE.as_secs())),
+        Err(_) => Err(format!("no data received for {} s", STREAM_SILENCE.as_secs())),
     }
 }
 
-/// The answer that had the secret was lost, and a controller shows it once.
+/// The error for a lost response that carried a secret, which the controller returns only once.
 pub fn secret_lost(delete: &str, made: Option<&Value>) -> Failure {
     let id = made
         .and_then(|made| made.get("id"))
         .map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned));
     Failure::new(
         "secret_lost",
-        "it was made, but the answer with its secret was lost, and it is shown once",
+        "the resource was created, but the response with its secret was lost, and the secret is \
+         shown only once",
     )
-    .hint(format!("{delete} {} --yes, then make another one", id.unwrap_or_default()))
+    .hint(format!("{delete} {} --yes, then create a new one", id.unwrap_or_default()))
 }
 
 /// A random `Idempotency-Key`.
 fn key_draw() -> Result<String, Failure> {
     let mut key = [0; 16];
     getrandom::fill(&mut key)
-        .map_err(|e| Failure::new("random", format!("the system gives no random bytes: {e}")))?;
+        .map_err(|e| Failure::new("random", format!("cannot get random bytes from the system: {e}")))?;
     Ok(hex::encode(key))
 }
 
-/// A name as a path segment; `.` and `..` would lead elsewhere.
+/// Encodes a name as a path segment. Rejects `.` and `..`, which would change the path.
 pub fn segment(name: &str) -> Result<String, Failure> {
     match name {
-        "" | "." | ".." => Err(Failure::usage(format!("{name:?} is no name"))),
+        "" | "." | ".." => Err(Failure::usage(format!("{name:?} is not a valid name"))),
         name => Ok(encoded(name)),
     }
 }
 
-/// sha256:HEX.
+/// Parses a pin of the form `sha256:HEX`.
 pub fn pin_parse(text: &str) -> Result<[u8; 32], Failure> {
     let (mut pin, text) = ([0; 32], secret_pasted(text));
     let hex = text.strip_prefix("sha256:").unwrap_or_default();
     hex::decode_to_slice(hex, &mut pin).map_err(|_| {
-        Failure::usage(format!("{text:?} is no pin: it is sha256: and 64 hex digits"))
-            .hint("cvlan-api prints it when it starts, in the line `log in with`")
+        Failure::usage(format!("{text:?} is not a valid pin: expected sha256: and 64 hex digits"))
+            .hint("cvlan-api prints the pin at startup, in the line `log in with`")
     })?;
     Ok(pin)
 }

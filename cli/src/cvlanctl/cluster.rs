@@ -1,4 +1,4 @@
-//! `cvlanctl cluster …`
+//! `cvlanctl cluster …`: manages cluster members and leadership.
 
 use crate::Global;
 use crate::authority;
@@ -15,43 +15,43 @@ use clap::{Args, Subcommand};
 use cvlan_core::member::join_token_parse;
 use serde_json::{Value, json};
 
-/// What can be done with the cluster.
+/// Cluster subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
 From one controller to three:
-  cvlanctl cluster add m2  prints a token and the line to start m2 with
+  cvlanctl cluster add m2  prints a join token and the command to start m2
   cvlanctl cluster add m3
-  cvlanctl cluster status  m2 and m3 vote as soon as both have caught up
+  cvlanctl cluster status  m2 and m3 become voters once both have caught up
 
-Three members go on when one is lost, five when two are. With two, the second only follows: two \
-that vote would need both. Whatever a command says, any member takes it; writes go to the leader \
-by themselves.")]
+Three members tolerate one failure, five tolerate two. With two members, the second does not \
+vote, because a quorum would need both. Any member accepts any command; writes are forwarded to \
+the leader.")]
 pub enum Verb {
-    /// Show the controllers of the cluster: their roles, and how far each of them is
+    /// Show the cluster's controllers with their roles and replication progress
     Status,
-    /// Admit one more controller: prints its join token, once
+    /// Add a controller; prints its join token once
     Add(Add),
-    /// Remove a controller for good; refused if too few voters would be left
+    /// Remove a controller permanently; rejected if too few voters would remain
     #[command(after_help = "\
-A member that is lost is removed and replaced:
+To replace a failed cluster member:
   cvlanctl cluster remove m2
   cvlanctl cluster add m2  and start it with an empty --data-dir
-The removed one stops by itself, if it still runs. Its id does not come back.")]
+A removed member that is still running shuts down. Its id is never reused.")]
     Remove(DeleteArgs),
-    /// Let a follower vote now; it happens by itself when the cluster then has 1, 3 or 5 voters
+    /// Promote a learner to voter now; this is automatic if it results in 1, 3 or 5 voters
     Promote(Target),
-    /// Replace the certificate authority, whose key every voter has
+    /// Rotate the certificate authority, whose key every voter holds
     #[command(subcommand)]
     Ca(authority::Verb),
-    /// Replace the cluster key, which seals the secrets in the log
+    /// Rotate the cluster key, which encrypts the secrets in the log
     #[command(subcommand)]
     Key(cluster_key::Verb),
-    /// Save the log of the running cluster as a file, from which `cvlan-api restore` makes a controller
+    /// Back up the running cluster's log to a file, for `cvlan-api restore`
     Backup(backup::Backup),
-    /// Let another controller lead, before maintenance of the present leader
-    #[command(after_help = "A leader that is stopped with SIGTERM hands over by itself.")]
+    /// Transfer leadership to another controller, for example before maintenance
+    #[command(after_help = "A leader that is stopped with SIGTERM transfers leadership automatically.")]
     Transfer {
-        /// Name or id of a voter [default: the voter with most of the log]
+        /// Name or id of a voter [default: the most up-to-date voter]
         #[arg(add = crate::complete::targets())]
         target: Option<String>,
     },
@@ -60,30 +60,29 @@ The removed one stops by itself, if it still runs. Its id does not come back.")]
 /// `cvlanctl cluster add`
 #[derive(Args)]
 #[command(after_help = "\
-The token is shown once. -o name prints it alone:
+The token is shown only once. -o name prints just the token:
   T=$(cvlanctl cluster add m2 -o name)
   ssh m2 chmod 600 /etc/cvlan/api.env
   echo \"CVLAN_JOIN_TOKEN=$T\" | ssh m2 tee -a /etc/cvlan/api.env >/dev/null
   ssh m2 systemctl restart cvlan-api
-There api.env says where m2 listens, and where people, machines and members reach it \
-(docs/cluster.md).")]
+On m2, api.env sets the listen addresses and the addresses advertised to users, machines and \
+cluster members (docs/cluster.md).")]
 pub struct Add {
     /// Name of the new controller, unique in the cluster
     name: String,
-    /// How long the new controller may join: 60s to 7d
+    /// Lifetime of the join token: 60s to 7d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds_parse)]
     expires: u64,
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Self::Ca(verb) => return verb.run(global).await,
             Self::Key(verb) => return verb.run(global).await,
             _ => {}
         }
-        // Before anything is done.
+        // Validate the column selection before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
@@ -109,13 +108,13 @@ impl Verb {
                 let item = find_sure(&mut client, &NOUN, "", &target, yes).await?;
                 let name = NOUN.name_of(&item);
                 confirm(
-                    &format!("remove member {name} ({}) for good", text(&item, "address")),
+                    &format!("permanently remove member {name} ({})", text(&item, "address")),
                     yes,
                 )?;
                 client
                     .delete(&format!("/cluster/members/{}", segment(&text(&item, "id"))?))
                     .await?;
-                talk(&format!("member {name} is removed; its --data-dir is of no use any more"));
+                talk(&format!("removed member {name}; its --data-dir can no longer be used"));
                 Ok(())
             }
             Self::Promote(Target { target }) => {
@@ -128,7 +127,7 @@ impl Verb {
                     Some(target) => text(&find_whole(&mut client, &NOUN, "", &target).await?, "id"),
                     None => String::new(),
                 };
-                // Known limit: without a target, a repeated request may move the leadership twice.
+                // Known limit: without a target, a retried request may transfer leadership twice.
                 let leader =
                     client.post("/cluster/transfer-leader", Some(json!({"to": to}))).await?;
                 NOUN.row(global, &leader, &none)
@@ -137,7 +136,7 @@ impl Verb {
     }
 }
 
-/// HOST:PORT of the very machine that reads it.
+/// Returns true if HOST:PORT is a loopback address.
 fn is_here(address: &str) -> bool {
     ["127.", "[::1]", "localhost:"].iter().any(|here| address.starts_with(here))
 }
@@ -158,13 +157,15 @@ impl Add {
                     join_token_parse(&token).map(|claims| claims.addresses).unwrap_or_default();
                 if addresses.iter().all(|address| is_here(address)) {
                     talk(
-                        "warning: all members say that they are at an address that only their own machine reaches; start one with \
-                         --cluster-listen 0.0.0.0:8445 --advertise-cluster HOST:8445 first, or name it with --join",
+                        "warning: all cluster members advertise a loopback address; first start \
+                         one with --cluster-listen 0.0.0.0:8445 --advertise-cluster HOST:8445, \
+                         or specify it with --join",
                     );
                 }
                 talk(&format!(
-                    "member {} may join until {}. Its token holds the way into the cluster and is shown this once.\n\
-                     On its machine, with HOST as people, machines and the other members reach it:\n",
+                    "member {} may join until {}. Its token grants access to the cluster and is \
+                     shown only once.\nRun this on its host, where HOST is the address at which \
+                     users, machines and the other members reach it:\n",
                     self.name,
                     made.get("member").map(|m| time(m, "expiresAt")).unwrap_or_default(),
                 ));
@@ -176,7 +177,7 @@ impl Add {
                     "  --advertise-cluster HOST:8445".to_owned(),
                 ])?;
                 talk(
-                    "\nWith the package cvlan-controller, as root: CVLAN_JOIN_TOKEN=… cvlan-api setup HOST",
+                    "\nWith the cvlan-controller package, as root: CVLAN_JOIN_TOKEN=… cvlan-api setup HOST",
                 );
                 Ok(())
             }

@@ -1,4 +1,4 @@
-//! `cvlanctl cluster key …`
+//! `cvlanctl cluster key …`: rotates the cluster key.
 
 use crate::Global;
 use crate::client::Client;
@@ -7,33 +7,32 @@ use crate::print::talk;
 use crate::prompt::confirm;
 use clap::Subcommand;
 
-/// What can be done with the cluster key.
+/// Cluster key subcommands.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Seal all secrets of the log under a new cluster key; all people have to log in again
+    /// Re-encrypt all secrets in the log with a new cluster key; all users must log in again
     #[command(after_help = "\
-Every voter has to run: each gets the new key. Machines, gateways and API keys go on.
+All voters must be running to receive the new key. Machines, gateways and API keys are not affected.
 
-After an administrator who had the cluster's keys has left:
-  cvlanctl cluster key replace  the log's secrets get a new key
+After an administrator with access to the cluster's keys has left:
+  cvlanctl cluster key replace  re-encrypts the log's secrets
   cvlanctl login                starts a new session
-  cvlanctl cluster ca replace   a new certificate authority signs")]
+  cvlanctl cluster ca replace   switches to a new certificate authority")]
     Replace {
-        /// Do it without a question
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let Self::Replace { yes } = self;
         let mut client = Client::open(global)?;
-        confirm("replace the cluster key, and end all sessions of people", yes)?;
+        confirm("rotate the cluster key and revoke all user sessions", yes)?;
         client.post("/cluster/key", None).await?;
         talk(
-            "the cluster key is replaced; log in again (cvlanctl login), make a new backup, and copy keys/ of a voter again",
+            "rotated the cluster key; log in again (cvlanctl login), take a new backup, and copy keys/ from a voter again",
         );
         Ok(())
     }

@@ -1,20 +1,21 @@
-//! Arguments whose names the shell completes: `cvlanctl node get <TAB>`.
+//! Shell completion of resource names in arguments: `cvlanctl node get <TAB>`.
 //!
-//! The arguments of each noun use this file, and finding names needs all nouns: `main` says how names
-//! are found.
+//! Every noun depends on this file, and the lookup depends on every noun, so `main` injects the
+//! lookup function.
 
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use std::ffi::OsStr;
 use std::sync::OnceLock;
 
-/// Finds the names of things that start with a text. Without a noun, the command says which things.
+/// Finds the resource names with a given prefix. Without a noun, the command line determines the
+/// resource type.
 pub type FindNames = fn(noun: Option<&str>, begun: &OsStr) -> Vec<CompletionCandidate>;
 
 static FIND_NAMES: OnceLock<FindNames> = OnceLock::new();
 
-/// Sets how names are found; before, there are none.
+/// Installs the lookup function. Until then, nothing is completed.
 pub fn set_find_names(find: FindNames) {
-    // Only a second call fails, and there is none.
+    // Only a second call could fail, and this is called once.
     let _ = FIND_NAMES.set(find);
 }
 
@@ -23,22 +24,18 @@ pub fn targets() -> ArgValueCompleter {
     names(None)
 }
 
-/// Completes CVLANs.
 pub fn cvlans() -> ArgValueCompleter {
     names(Some("cvlan"))
 }
 
-/// Completes nodes.
 pub fn nodes() -> ArgValueCompleter {
     names(Some("node"))
 }
 
-/// Completes vrouters.
 pub fn vrouters() -> ArgValueCompleter {
     names(Some("vrouter"))
 }
 
-/// Completes tenants.
 pub fn tenants() -> ArgValueCompleter {
     names(Some("tenant"))
 }

@@ -1,4 +1,5 @@
-//! Displays the controller's list of what a deletion affects. A command shows it before it asks.
+//! Displays the controller's list of what a deletion affects, before a command asks for
+//! confirmation.
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -39,12 +40,12 @@ impl Consequences {
         Self(list.unwrap_or_default())
     }
 
-    /// Of deleting the resource at `path`.
+    /// Fetches the consequences of deleting the resource at `path`.
     pub async fn of(client: &mut Client, path: &str) -> Result<Self, Failure> {
         fetch(client, path).await.map(Self::or_warn)
     }
 
-    /// Of deleting the nodes, or of disabling them.
+    /// Fetches the consequences of deleting or disabling the nodes.
     pub async fn of_nodes(
         client: &mut Client,
         home: &str,
@@ -106,16 +107,17 @@ impl Consequences {
         };
         add("this also deletes", self.resources("deleted"), "");
         add("this takes out of service", self.resources("suspended"), "");
-        add("no machine can enrol any more with", self.resources("unusable"), "");
+        add("machines can no longer enrol with", self.resources("unusable"), "");
         add(
             "these devices lose their only path into the CVLAN:",
             names(self.with("loses_gateway")),
-            ". `cvlanctl node update NAME --through-gateway=false`, then `cvlanctl node config NAME` restores one",
+            ". `cvlanctl node update NAME --through-gateway=false`, then `cvlanctl node config \
+             NAME` restores access",
         );
         add(
-            "these devices lose their exit to the internet:",
+            "these devices lose their exit node:",
             names(self.with("loses_exit")),
-            ". `cvlanctl node update NAME --exit NODE` chooses another one",
+            ". `cvlanctl node update NAME --exit NODE` selects another one",
         );
         for effect in ["unmatched", "loses_member", "enrols_again"] {
             lines.extend(self.with(effect).take(NAMED_MAX).map(sentence));
@@ -152,7 +154,7 @@ fn sentence(item: &Consequence) -> String {
     }
 }
 
-/// When a token or an API key expires, as tables show times.
+/// Formats the expiry of a token or API key as tables do.
 pub fn expiry(item: &Consequence) -> String {
     time(&json!({"expiresAt": item.expires_at}), "expiresAt")
 }

@@ -1,4 +1,4 @@
-//! `cvlanctl context …`
+//! `cvlanctl context …`: lists, selects and deletes saved contexts.
 
 use crate::Global;
 use crate::client::Client;
@@ -10,30 +10,30 @@ use crate::tenant;
 use clap::Subcommand;
 use serde_json::json;
 
-/// What can be done with contexts.
+/// Context subcommands.
 #[derive(Subcommand)]
 pub enum Verb {
     /// List the contexts; * marks the current one
     List,
-    /// Make a context the current one
+    /// Switch to a context
     Use {
         /// Name of the context
         name: String,
     },
-    /// Forget a context, with its session and its pin
+    /// Delete a context, including its session and CA pin
     Delete {
         /// Name of the context
         name: String,
     },
-    /// Make a tenant the default for commands without -t
+    /// Set the default tenant for commands without -t
     Tenant {
-        /// Name or id of the tenant; without it, there is no default any more
+        /// Name or id of the tenant; omit it to clear the default
         #[arg(add = crate::complete::tenants())]
         slug: Option<String>,
     },
 }
 
-/// How a context is shown; its tokens never are.
+/// Table layout of contexts. Tokens are never shown.
 const NOUN: Noun = Noun {
     name: "context",
     path: "contexts",
@@ -56,7 +56,6 @@ const NOUN: Noun = Noun {
 };
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let store = Store::of_environment()?;
         match self {
@@ -79,7 +78,7 @@ impl Verb {
                     c.current.clone_from(&name);
                     Ok(())
                 })?;
-                talk(&format!("context {name:?} is the current one"));
+                talk(&format!("current context is {name:?}"));
                 Ok(())
             }
             Self::Delete { name } => {
@@ -92,7 +91,7 @@ impl Verb {
                     }
                     Ok(())
                 })?;
-                talk(&format!("context {name:?} is forgotten"));
+                talk(&format!("deleted context {name:?}"));
                 Ok(())
             }
             Self::Tenant { slug } => tenant_default(global, slug).await,
@@ -108,8 +107,8 @@ async fn tenant_default(global: &Global, slug: Option<String>) -> Result<(), Fai
     };
     client.remember(|c| c.tenant.clone_from(&slug))?;
     talk(&match slug.as_str() {
-        "" => "commands have no default tenant now".to_owned(),
-        slug => format!("commands are about tenant {slug} now, where -t does not say otherwise"),
+        "" => "cleared the default tenant".to_owned(),
+        slug => format!("the default tenant is now {slug}; -t overrides it"),
     });
     Ok(())
 }

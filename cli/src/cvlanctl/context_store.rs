@@ -1,9 +1,8 @@
-//! Contexts: which controller, by which pin, as whom, and the session there. `contexts.json`, 0600,
-//! written whole.
+//! Stores contexts (controller, CA pin, user and session) in `contexts.json`, with mode 0600.
 //!
-//! Invariants: a file is replaced by rename, never written in place; a change is made under a lock
-//! to what the file says then, so that commands that run side by side do not undo each other; a
-//! checkpoint only moves forward in its epoch.
+//! Invariants: the file is replaced by rename, never written in place. Each change re-reads the
+//! file under a lock, so concurrent commands do not undo each other. A checkpoint only moves
+//! forward within its epoch.
 
 use crate::failure::Failure;
 use crate::similar_name::nearest;
@@ -16,41 +15,41 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The longest file that is read.
+/// Maximum file size, in bytes.
 const FILE_MAX: u64 = 1 << 20;
 
-/// Other controllers that a context remembers.
+/// Maximum number of fallback controller URLs in a context.
 const URLS_MAX: usize = 64;
 
-/// A cluster, and the session of a user there.
+/// A cluster and a user's session with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Context {
     /// https://HOST:PORT
     pub url: String,
-    /// Other controllers of the same cluster: asked where that one does not answer.
+    /// Other controllers of the same cluster, tried if `url` does not respond.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,
-    /// sha256:HEX of the CA's SubjectPublicKeyInfo: the only thing that is trusted there.
+    /// sha256:HEX of the CA's SubjectPublicKeyInfo, the only trust anchor.
     pub ca_pin: String,
     /// Login name.
     pub user: String,
-    /// Where that user logs in; empty = a global user.
+    /// The user's tenant; empty for a global user.
     pub home: String,
-    /// The tenant that commands are about without -t.
+    /// The default tenant for commands without -t.
     pub tenant: String,
-    /// Good for days; empty = logged out.
+    /// Valid for days; empty if logged out.
     pub refresh_token: String,
-    /// Good for minutes.
+    /// Valid for minutes.
     pub access_token: String,
-    /// Its end, seconds since 1970.
+    /// Expiry of the access token, in seconds since the Unix epoch.
     pub access_expires_s: u64,
-    /// Up to where this context has seen the log; reads see at least that.
+    /// The latest log position that this context has seen. Reads are at least this recent.
     pub checkpoint: String,
 }
 
 impl Context {
-    /// Remembers the checkpoint of an answer. It only moves forward, except into another epoch.
+    /// Records the checkpoint of a response. It only moves forward, unless the epoch changes.
     pub fn seen(&mut self, checkpoint: &str) {
         let Ok(new) = checkpoint.parse::<Checkpoint>() else { return };
         match self.checkpoint.parse::<Checkpoint>() {
@@ -59,7 +58,7 @@ impl Context {
         }
     }
 
-    /// Puts the next controller in the place of one that does not answer. False if there is none.
+    /// Fails over to the next controller. Returns false if there is none.
     pub fn next_controller(&mut self) -> bool {
         if self.urls.is_empty() {
             return false;
@@ -69,7 +68,7 @@ impl Context {
         true
     }
 
-    /// Takes note of all controllers of the cluster; the one in use stays.
+    /// Records the URLs of all controllers in the cluster. The current one stays selected.
     pub fn learn(&mut self, urls: &[String]) {
         let mut others: Vec<String> = Vec::new();
         for url in urls.iter().filter(|url| **url != self.url && url.starts_with("https://")) {
@@ -77,13 +76,13 @@ impl Context {
                 others.push(url.clone());
             }
         }
-        // In another order it would be written anew each time.
+        // Ignore the order, or the file would be rewritten every time.
         if others.len() != self.urls.len() || !others.iter().all(|url| self.urls.contains(url)) {
             self.urls = others;
         }
     }
 
-    /// No session any more; where, as whom and by which pin stays.
+    /// Clears the session, but keeps the URL, user and pin.
     pub fn forget_session(&mut self) {
         self.refresh_token.clear();
         self.access_token.clear();
@@ -91,27 +90,27 @@ impl Context {
     }
 }
 
-/// The file.
+/// The contents of `contexts.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Contexts {
-    /// The one that commands use.
+    /// Name of the context that commands use by default.
     pub current: String,
-    /// By name.
+    /// Keyed by name.
     pub contexts: BTreeMap<String, Context>,
 }
 
 impl Contexts {
-    /// There is no context of this name.
+    /// Returns the error for an unknown context name.
     pub fn unknown(&self, name: &str) -> Failure {
         let names: Vec<_> = self.contexts.keys().cloned().collect();
         let guess = nearest(name, &names).map(|name| format!("; did you mean {name}?"));
-        let detail = format!("there is no context {name:?}{}", guess.unwrap_or_default());
-        Failure::new("context_not_found", detail).hint("`cvlanctl context list` shows them")
+        let detail = format!("context {name:?} not found{}", guess.unwrap_or_default());
+        Failure::new("context_not_found", detail).hint("list contexts with `cvlanctl context list`")
     }
 }
 
-/// Where the file is.
+/// The directory that holds the contexts file.
 #[derive(Clone, Debug)]
 pub struct Store {
     dir: PathBuf,
@@ -133,7 +132,7 @@ impl Store {
             Some(dir) => Ok(Self { dir }),
             None => Err(Failure::new(
                 "no_home",
-                "neither CVLAN_CONTEXT_DIR nor HOME says where contexts are kept",
+                "cannot locate the contexts directory: set CVLAN_CONTEXT_DIR or HOME",
             )),
         }
     }
@@ -142,11 +141,11 @@ impl Store {
         self.dir.join("contexts.json")
     }
 
-    /// The content of the file; empty if there is none.
+    /// Reads the file. A missing file yields no contexts.
     pub fn read(&self) -> Result<Contexts, Failure> {
         let path = self.file();
         let text = match fs::metadata(&path) {
-            Ok(meta) if meta.len() > FILE_MAX => return Err(damaged(&path, "it is too long")),
+            Ok(meta) if meta.len() > FILE_MAX => return Err(damaged(&path, "the file is too large")),
             Ok(_) => fs::read_to_string(&path).map_err(|e| unusable(&path, &e))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
             Err(e) => return Err(unusable(&path, &e)),
@@ -174,7 +173,7 @@ impl Store {
 
     fn write(&self, contexts: &Contexts) -> io::Result<()> {
         let aside = self.dir.join("contexts.json.new");
-        // A file that a crash left may have other rights.
+        // A file left by a crash may have different permissions.
         match fs::remove_file(&aside) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             Ok(()) | Err(_) => {}
@@ -192,12 +191,12 @@ fn private(path: &Path) -> io::Result<File> {
 
 fn unusable(path: &Path, error: &io::Error) -> Failure {
     Failure::new("context_unusable", format!("{}: {error}", path.display()))
-        .hint("CVLAN_CONTEXT_DIR names another folder for contexts")
+        .hint("set CVLAN_CONTEXT_DIR to store contexts in another directory")
 }
 
 fn damaged(path: &Path, why: &str) -> Failure {
-    Failure::new("context_damaged", format!("{} cannot be read: {why}", path.display()))
-        .hint("move it away and log in again: cvlanctl login URL --ca-pin sha256:…")
+    Failure::new("context_damaged", format!("cannot read {}: {why}", path.display()))
+        .hint("move the file aside and log in again: cvlanctl login URL --ca-pin sha256:…")
 }
 
 #[cfg(test)]

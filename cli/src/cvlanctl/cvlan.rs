@@ -15,10 +15,9 @@ use cvlan_core::name::plural;
 use cvlan_core::reach::Reach;
 use serde_json::{Value, json};
 
-/// How often the nodes of a CVLAN are deleted before it: machines may join meanwhile.
+/// Maximum number of passes that delete a CVLAN's nodes. Machines may enrol during a pass.
 const ROUNDS_MAX: usize = 3;
 
-/// What can be done with CVLANs.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a CVLAN: cvlanctl cvlan create office --ipv4 10.20.0.0/24 --ipv6 auto
@@ -34,26 +33,26 @@ pub enum Verb {
     },
     /// List the CVLANs of a tenant
     List(Filter),
-    /// Show all fields of one CVLAN
+    /// Show the details of a CVLAN
     Get(Target),
-    /// Give a CVLAN another name
+    /// Rename a CVLAN
     Rename {
         #[command(flatten)]
         target: Target,
         /// New name of the CVLAN
         name: String,
     },
-    /// Delete a CVLAN that has no nodes, or the nodes with it
+    /// Delete a CVLAN; it must be empty unless you pass --with-nodes
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
-        /// Delete the nodes of the CVLAN as well
+        /// Also delete the nodes of the CVLAN
         #[arg(long)]
         with_nodes: bool,
     },
 }
 
-/// A CVLAN, as people see it.
+/// Table columns of a CVLAN.
 pub const NOUN: Noun = Noun {
     name: "cvlan",
     path: "cvlans",
@@ -70,7 +69,7 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// The names of the tenant's CVLANs, if the output has them.
+/// Fetches the names of the tenant's CVLANs, if the output format shows them.
 pub async fn names(client: &mut Client, global: &Global, home: &str) -> Result<Names, Failure> {
     if global.output == Format::Name {
         return Ok(Names::default());
@@ -78,7 +77,7 @@ pub async fn names(client: &mut Client, global: &Global, home: &str) -> Result<N
     Ok(Names::of(&client.list(&format!("{home}/cvlans"), LIST_MAX).await?))
 }
 
-/// The CVLAN of `item` under the name that the command gave, unless that was an id.
+/// Maps the CVLAN id of `item` to the name given on the command line, unless that was an id.
 pub fn one_name(item: &Value, given: &str) -> Names {
     let id = text(item, "cvlanId");
     if given == id { Names::default() } else { Names::one(id, given.to_owned()) }
@@ -89,8 +88,8 @@ pub fn named(items: Vec<Value>, names: &Names) -> Vec<Value> {
     items.into_iter().map(|item| named_one(item, names)).collect()
 }
 
-/// Adds the name of its CVLAN: `cvlan`, as routes, gateways and sites have it, and `cvlanName`, which the first
-/// version had.
+/// Adds the CVLAN's name as `cvlan`, like routes, gateways and sites, and as `cvlanName` for
+/// compatibility with the first release.
 pub fn named_one(mut item: Value, names: &Names) -> Value {
     let name = names.known(&text(&item, "cvlanId")).map(str::to_owned);
     if let (Value::Object(fields), Some(name)) = (&mut item, name) {
@@ -101,7 +100,7 @@ pub fn named_one(mut item: Value, names: &Names) -> Value {
     item
 }
 
-/// The id of the CVLAN that a filter names.
+/// Resolves the CVLAN of a filter to its id.
 pub async fn id(
     client: &mut Client,
     home: &str,
@@ -113,7 +112,7 @@ pub async fn id(
     }
 }
 
-/// A refusal that says which CVLAN is not there, if that is its cause.
+/// Replaces a failed CVLAN lookup with an error that names the missing CVLAN.
 pub async fn explained(client: &mut Client, home: &str, cvlan: &str, failure: Failure) -> Failure {
     if !failure.is_unresolved(&NOUN.code()) {
         return failure;
@@ -121,14 +120,15 @@ pub async fn explained(client: &mut Client, home: &str, cvlan: &str, failure: Fa
     find_whole(client, &NOUN, home, cvlan).await.err().unwrap_or(failure)
 }
 
-/// Warns of a range whose addresses belong to machines on the internet.
+/// Warns if the range is public address space.
 fn warn_if_public(cidr: &str) {
     let is_public =
         network_parse(cidr).is_some_and(|range| Reach::of_range(&range) == Reach::Internet);
     if is_public {
         talk(&format!(
-            "warning: {cidr} is a public range: machines in this CVLAN cannot reach the internet's \
-             machines there. Private ranges are 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 and fd00::/8"
+            "warning: {cidr} is a public range: machines in this CVLAN cannot reach internet \
+             hosts in that range. Private ranges are 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 \
+             and fd00::/8"
         ));
     }
 }
@@ -169,7 +169,7 @@ async fn delete(
                     if ["node_not_found", "gateway_not_found"].contains(&&*failure.code) => {}
                 Err(failure) => {
                     return Err(
-                        failure.hint(format!("{name} has lost {}", plural(deleted, "node")))
+                        failure.hint(format!("{name} still exists; {} already deleted", plural(deleted, "node")))
                     );
                 }
             }
@@ -178,21 +178,20 @@ async fn delete(
             Ok(()) => break,
             Err(failure) if failure.code != "cvlan_not_empty" => return Err(failure),
             Err(failure) if !with_nodes => {
-                return Err(failure.hint("--with-nodes deletes them as well"));
+                return Err(failure.hint("add --with-nodes to delete them as well"));
             }
             Err(failure) if round == ROUNDS_MAX => return Err(failure),
             Err(_) => nodes = client.list(&nodes_path, LIST_MAX).await?,
         }
     }
     let nodes = if with_nodes { plural(deleted, "node") } else { String::new() };
-    talk(&format!("CVLAN {name} is deleted{}", consequences.ending(&nodes)));
+    talk(&format!("deleted CVLAN {name}{}", consequences.ending(&nodes)));
     Ok(())
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let home = client.tenant_path(global).await?;
@@ -226,7 +225,7 @@ impl Verb {
             Self::Delete { delete: args, with_nodes } => {
                 if with_nodes && global.if_revision.is_some() {
                     return Err(Failure::usage(
-                        "--with-nodes and --if-revision exclude each other",
+                        "--with-nodes and --if-revision cannot be used together",
                     ));
                 }
                 delete(client, &home, args, with_nodes).await

@@ -1,10 +1,10 @@
-//! The routes of a CVLAN, as other commands need them.
+//! Fetches the routes of a CVLAN for other commands.
 
 use crate::client::{Client, LIST_MAX, encoded};
 use crate::failure::Failure;
 use serde_json::Value;
 
-/// The routes of a CVLAN. A controller of the released version has none.
+/// Fetches the routes of a CVLAN. Returns none if the controller predates routes.
 pub async fn fetch(client: &mut Client, home: &str, cvlan: &str) -> Result<Vec<Value>, Failure> {
     let path = format!("{home}/routes?cvlan={}", encoded(cvlan));
     match client.list(&path, LIST_MAX).await {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Rewrites the selectors in `rows`. `policy` is the path of the tenant's policy.
 pub async fn annotate(client: &mut Client, policy: &str, mut rows: Vec<Value>) -> Vec<Value> {
     let list = match client.get(&format!("{policy}/deleted")).await {
-        // The controller is older than this route.
+        // The controller predates this API endpoint.
         Err(failure) if failure.code == "route_not_found" => return rows,
         // The rules matter more than the names.
         Err(failure) => {

@@ -27,25 +27,26 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 /// How long a vrouter may take to start a new gateway.
 const GATEWAY_TIME: Duration = Duration::from_secs(30);
-/// How often it is looked whether it has.
+/// Interval between checks that the gateway has started.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// What a device's settings are written for.
+/// Options for rendering a device's configuration.
 #[derive(Args, Clone, Default)]
 pub struct Form {
-    /// Leave out the DNS server: wg-quick needs the program resolvconf for it
+    /// Omit the DNS server, for which wg-quick requires resolvconf
     #[arg(long)]
     no_dns: bool,
-    /// Leave out IPv6 addresses, for a device on which IPv6 is off
+    /// Omit IPv6 addresses, for a device with IPv6 disabled
     #[arg(long)]
     ipv4_only: bool,
-    /// Write the QR code into this new picture file (PNG)
+    /// Write the QR code to this new PNG file
     #[arg(long, value_name = "FILE")]
     qr_file: Option<PathBuf>,
 }
 
 impl Form {
-    /// Records a file of this form, and returns the device. The file also works without a record, so errors only warn.
+    /// Records that a file with these options was issued, and returns the device. The file also
+    /// works without a record, so errors only warn.
     async fn record(&self, client: &mut Client, home: &str, node: Value) -> Value {
         match record(client, home, &node, self.request(None)).await {
             Ok(recorded) => return recorded,
@@ -66,12 +67,12 @@ impl Form {
         let Some(path) = &self.qr_file else { return Ok(()) };
         let code = code.ok_or_else(|| too_long(name))?;
         private_new(path)?.write_all(&code.png()).map_err(io(path))?;
-        talk(&format!("{} has the QR code, with the private key", path.display()));
+        talk(&format!("wrote the QR code to {}; it contains the private key", path.display()));
         Ok(())
     }
 }
 
-/// Says so if WireGuard would refuse a file for its name.
+/// Warns if WireGuard would reject the file name.
 fn file_name_check(path: &Path, device: &str) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let fits = |c: char| c.is_ascii_alphanumeric() || "_=+.-".contains(c);
@@ -79,20 +80,20 @@ fn file_name_check(path: &Path, device: &str) {
     if !is_good || path.extension().is_none_or(|end| end != "conf") {
         let name = tunnel_name(device);
         talk(&format!(
-            "warning: WireGuard refuses a file of this name; on {device}, call it {name}.conf"
+            "warning: WireGuard rejects this file name; on {device}, name the file {name}.conf"
         ));
     }
 }
 
-/// Who makes the key of a new device.
+/// The source of a new device's key.
 pub enum Key {
-    /// The device has its private key already; this is the public one.
+    /// The device already has a private key; this is its public key.
     OfDevice(String),
-    /// This command makes it, and writes the settings to the file, or prints them.
+    /// This command generates the key, and writes the configuration to the file or prints it.
     New(Option<PathBuf>),
 }
 
-/// Creates a device. `body` has its fields, without a CVLAN and a key.
+/// Creates a device. `body` holds its fields, except for the CVLAN and the key.
 pub async fn create(
     mut client: Client,
     global: &Global,
@@ -102,7 +103,7 @@ pub async fn create(
 ) -> Result<(), Failure> {
     if matches!(key, Key::New(None)) && global.output == Format::Name {
         return Err(Failure::usage("-o name does not print the new private key")
-            .hint("say --config-file FILE as well, or --wg-public-key KEY"));
+            .hint("add --config-file FILE or --wg-public-key KEY"));
     }
     let cvlan = match cvlan {
         Some(cvlan) => cvlan,
@@ -119,7 +120,7 @@ pub async fn create(
         && let Err(failure) = gateway_started(&mut client, home, &cvlan).await
         && failure.code == "gateway_not_ready"
     {
-        // Before anything is made.
+        // Fail before anything is created.
         return Err(failure);
     }
     let file = KeyFile::create(path)?;
@@ -144,7 +145,8 @@ pub async fn create(
     deliver(client, global, home, (node, &names), (&secret, file, &form)).await
 }
 
-/// The file for settings with a new private key. It is created first, so that a key that cannot be saved is never used.
+/// The configuration file for a new private key. It is created first, so that a key that cannot be
+/// saved is never used.
 struct KeyFile {
     file: File,
     path: PathBuf,
@@ -168,7 +170,7 @@ fn rescue_key(name: &str, secret: &str, failure: Failure) -> Result<(), Failure>
     )))
 }
 
-/// Writes or prints the settings of a device whose key the controller has just accepted.
+/// Writes or prints the configuration of a device whose key the controller has just accepted.
 async fn deliver(
     mut client: Client,
     global: &Global,
@@ -187,7 +189,7 @@ async fn deliver(
             if let Err(error) = file.write_all(settings.as_bytes()).and_then(|()| file.sync_all()) {
                 return rescue_key(&name, secret, io(&path)(error));
             }
-            talk(&format!("{} has the settings, with the private key", path.display()));
+            talk(&format!("wrote the configuration to {}; it contains the private key", path.display()));
             file_name_check(&path, &name);
             form.qr_write(&name, SettingsCode::new(&settings).as_ref())?;
             NOUN.row(global, &node, names)?;
@@ -208,7 +210,8 @@ fn warn_if_unusable(name: &str, settings: &str) {
     }
 }
 
-/// The gateway of a CVLAN, once its vrouter has started it: before, there are no settings to print.
+/// Waits until the vrouter has started the CVLAN's gateway. No configuration can be rendered before
+/// that.
 async fn gateway_started(client: &mut Client, home: &str, cvlan: &str) -> Result<Value, Failure> {
     let path = format!("{home}/cvlans/{}/gateway", segment(cvlan)?);
     let end = Instant::now() + GATEWAY_TIME;
@@ -223,11 +226,11 @@ async fn gateway_started(client: &mut Client, home: &str, cvlan: &str) -> Result
             let detail =
                 format!("vrouter {vrouter} has not started the gateway of CVLAN {cvlan} yet");
             return Err(Failure::new("gateway_not_ready", detail).hint(format!(
-                "does vrouterd run on {vrouter}? `cvlanctl vrouter get {vrouter}`"
+                "check that vrouterd is running on {vrouter}: `cvlanctl vrouter get {vrouter}`"
             )));
         }
         if !told {
-            talk(&format!("waiting until vrouter {vrouter} has started the gateway of {cvlan}"));
+            talk(&format!("waiting for vrouter {vrouter} to start the gateway of {cvlan}"));
             told = true;
         }
         sleep(LOOK).await;
@@ -235,8 +238,8 @@ async fn gateway_started(client: &mut Client, home: &str, cvlan: &str) -> Result
 }
 
 fn too_long(name: &str) -> Failure {
-    Failure::new("too_long", "the settings are too long for a QR code").hint(format!(
-        "import them as a file, or set up a gateway and run `cvlanctl node update {name} --through-gateway`"
+    Failure::new("too_long", "the configuration is too long for a QR code").hint(format!(
+        "import it as a file, or set up a gateway and run `cvlanctl node update {name} --through-gateway`"
     ))
 }
 
@@ -250,19 +253,20 @@ fn print(global: &Global, mut node: Value, settings: &str, form: &Form) -> Resul
         return form.qr_write(&name, code.as_ref());
     }
     lines([settings.trim_end().to_owned()])?;
-    talk("\nThe private key is shown this once.");
+    talk("\nThe private key is shown only once.");
     if form.qr_file.is_some() {
         return form.qr_write(&name, code.as_ref());
     }
     let file = tunnel_name(&name);
     let is_shown = match &code {
         Some(code) => code.show(&format!(
-            "save the settings as {file}.conf, then\n\
-             `cvlanctl node config {name} --private-key {file}.conf --qr-file {file}.png`"
+            "save the configuration as {file}.conf, then\n`cvlanctl node config {name} \
+             --private-key {file}.conf --qr-file {file}.png`"
         )),
         None => {
             talk(&format!(
-                "The settings are too long for a QR code: save them as {file}.conf, and import that file."
+                "The configuration is too long for a QR code. Save it as {file}.conf and import \
+                 that file."
             ));
             false
         }
@@ -273,22 +277,23 @@ fn print(global: &Global, mut node: Value, settings: &str, form: &Form) -> Resul
     Ok(())
 }
 
-/// A new file that only this user reads. An existing file may have another device's key.
+/// Creates a file that only this user can read. Never overwrites: an existing file may hold another
+/// device's key.
 fn private_new(path: &Path) -> Result<File, Failure> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     opened.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
-            Failure::usage(format!("{} exists already; name a new file", path.display()))
+            Failure::usage(format!("{} already exists; choose a new file name", path.display()))
         }
         _ => io(path)(error),
     })
 }
 
-/// A private key and its public half, as `wg genkey` and `wg pubkey` print them.
+/// Generates a key pair, encoded like the output of `wg genkey` and `wg pubkey`.
 fn key_new() -> Result<(String, String), Failure> {
     let mut key = [0; 32];
     getrandom::fill(&mut key)
-        .map_err(|e| Failure::new("random", format!("the system gives no random bytes: {e}")))?;
+        .map_err(|e| Failure::new("random", format!("cannot get random bytes from the operating system: {e}")))?;
     // Clamped (RFC 7748, section 5), as other programs expect it in a file.
     key[0] &= 248;
     key[31] = key[31] & 127 | 64;
@@ -301,19 +306,21 @@ fn key_new() -> Result<(String, String), Failure> {
 pub struct Reissue {
     #[command(flatten)]
     target: Target,
-    /// File with the private key, or with the old settings of the device; the new ones contain it
+    /// File with the device's private key or its previous configuration; the key is included in the
+    /// new configuration
     #[arg(long, value_name = "FILE", group = "key")]
     private_key: Option<PathBuf>,
-    /// Generate a new key pair; the device is disconnected until it imports the new settings
+    /// Generate a new key pair; the device is disconnected until it imports the new configuration
     #[arg(long, group = "key")]
     new_key: bool,
-    /// Write the settings, with the new private key, into this new file
+    /// Write the configuration, including the new private key, to this new file
     #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
     config_file: Option<PathBuf>,
-    /// Record that the device gets these settings, if you insert its private key yourself
+    /// Record this configuration as issued to the device; use it if you insert the private key
+    /// yourself
     #[arg(long, conflicts_with = "key")]
     mark_current: bool,
-    /// Print a QR code for WireGuard's app as well
+    /// Also print a QR code for the WireGuard app
     #[arg(long, requires = "key", conflicts_with = "mark_current")]
     qr: bool,
     #[command(flatten)]
@@ -321,7 +328,7 @@ pub struct Reissue {
 }
 
 impl Reissue {
-    /// Prints the settings of an existing device.
+    /// Prints the configuration of an existing device.
     pub async fn run(self, mut client: Client, global: &Global, home: &str) -> Result<(), Failure> {
         if self.new_key {
             return self.rotate_key(client, global, home).await;
@@ -330,7 +337,7 @@ impl Reissue {
         let (name, form) = (NOUN.name_of(&node), &self.form);
         let has_agent = !text(&node, "tokenId").is_empty();
         if has_agent {
-            talk(&format!("warning: {name} runs cvlan-ctrl, which needs no such file"));
+            talk(&format!("warning: {name} runs cvlan-ctrl and does not need a WireGuard file"));
         }
         let key =
             self.private_key.as_ref().map(|path| read_private_key(path, &node)).transpose()?;
@@ -378,7 +385,7 @@ impl Reissue {
         {
             Ok(node) => {
                 talk(&format!(
-                    "{name} has a new key, and is disconnected until it imports these settings"
+                    "{name} has a new key, and is disconnected until it imports this configuration"
                 ));
                 return deliver(client, global, home, (node, &names), (&secret, file, &self.form))
                     .await;
@@ -396,14 +403,14 @@ impl Reissue {
     }
 }
 
-/// The private key in this file, if it belongs to the device.
+/// Reads the private key from a file, and checks that it belongs to the device.
 fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
     let key = std::fs::read(path).map_err(io(path))?;
     let key = private_key(&cvlan_link::text::decode(&key));
     let (name, public) = (NOUN.name_of(node), text(node, "wgPublicKey"));
     if public_of(&key).as_ref() != Some(&public) {
         let detail = format!(
-            "{} has no private key whose public half is {name}'s: {public}",
+            "{} does not contain the private key for {name}'s public key {public}",
             path.display()
         );
         return Err(Failure::usage(detail));
@@ -411,17 +418,18 @@ fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
     Ok(key)
 }
 
-/// Fails if the node has no settings. Waits for a gateway that is starting.
+/// Fails if the node has no configuration to print. Waits for a gateway that is starting.
 async fn check_printable(client: &mut Client, home: &str, node: &Value) -> Result<(), Failure> {
     let name = NOUN.name_of(node);
     if is(node, "gateway") {
         return Err(Failure::usage(format!(
-            "{name} is a gateway: its vrouter has its key and settings"
+            "{name} is a gateway; its vrouter manages its key and configuration"
         )));
     }
     if !text(node, "exitId").is_empty() && text(node, "exit").is_empty() {
-        return Err(Failure::usage(format!("the exit of {name} is deleted")).hint(format!(
-            "`cvlanctl node update {name} --exit NODE` chooses another one, --exit \"\" none"
+        return Err(Failure::usage(format!("the exit node of {name} has been deleted")).hint(format!(
+            "select another with `cvlanctl node update {name} --exit NODE`, or none with --exit \
+             \"\""
         )));
     }
     if is(node, "throughGateway") {
@@ -435,7 +443,8 @@ async fn gateway_of(client: &mut Client, home: &str, node: &Value) -> Result<Val
     let gateway = gateway_started(client, home, &text(node, "cvlanId")).await;
     gateway.map_err(|failure| match failure.code.as_str() {
         "gateway_not_found" => failure.hint(format!(
-            "`cvlanctl node update {name} --through-gateway=false` lets {name} reach the machines itself"
+            "`cvlanctl node update {name} --through-gateway=false` lets {name} connect to the \
+             machines directly"
         )),
         _ => failure,
     })
@@ -447,7 +456,7 @@ fn warn_if_failed_over(gateway: &Value) {
         ["active", "activeEndpoint", "endpoint"].map(|it| text(gateway, it));
     if !at.is_empty() && at != endpoint {
         talk(&format!(
-            "warning: vrouter {active} plays the gateway, at {at}. The settings have {endpoint}, the address that the gateway goes back to"
+            "warning: the active vrouter {active} is at {at}. The configuration has {endpoint}, the address that the gateway fails back to"
         ));
     }
 }
@@ -469,7 +478,7 @@ async fn settings(
     Ok([&file.before_key, key.unwrap_or(&file.key_placeholder), &file.after_key].concat())
 }
 
-/// The private key in a file that has it alone, or in a device's settings.
+/// Extracts the private key from a bare key file or from a device's configuration.
 fn private_key(text: &str) -> String {
     let value = |line: &str| {
         let (name, value) = line.split_once('=')?;
@@ -478,7 +487,7 @@ fn private_key(text: &str) -> String {
     secret_pasted(&text.lines().find_map(value).unwrap_or_else(|| text.to_owned()))
 }
 
-/// As `wg pubkey` says it.
+/// Derives the public key, like `wg pubkey`.
 fn public_of(key: &str) -> Option<String> {
     let key: [u8; 32] = BASE64.decode(key).ok()?.try_into().ok()?;
     Some(BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes()))

@@ -51,7 +51,7 @@ pub async fn fetch(
     Ok(FileSource { tenant, cvlan, device, peers }.render(options))
 }
 
-/// Tells the controller that this device gets a new file. Returns the device.
+/// Records with the controller that this device gets a new file. Returns the device.
 pub async fn record(
     client: &mut Client,
     home: &str,
@@ -61,7 +61,8 @@ pub async fn record(
     client.put(&format!("{home}/nodes/{}/config", segment(&text(node, "id"))?), request).await
 }
 
-/// Names the devices that need a new file after a change of this route. The change stands if the lookup fails.
+/// Names the devices that need a new file after a change of this route. A failed lookup does not
+/// affect the change.
 pub async fn warn_after_route_change(client: &mut Client, home: &str, route: &Value) {
     // A default route changes no file until a device selects the exit node.
     if text(route, "prefix").ends_with("/0") {

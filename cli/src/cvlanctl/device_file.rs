@@ -1,11 +1,10 @@
-//! Devices from a file, as people, spreadsheets, Notepad and PowerShell write it: JSON or a table.
+//! Parses device lists in JSON or CSV, as written by hand, spreadsheets, Notepad and PowerShell.
 //!
 //! ```text
 //!  bytes ─► text (UTF-8, UTF-16) ─┬─ begins with [ or { ─► JSON objects ─┐
 //!                                 └─ else ─► rows below a header ────────┴─► fields by their names ─► checked devices
 //! ```
-//! Nothing is guessed: where a file can mean two things, reading stops, and the error names the
-//! line, the value and what to change.
+//! Ambiguous input is rejected with an error that names the line, the value and the fix.
 
 use crate::similar_name::nearest;
 use base64::Engine as _;
@@ -19,8 +18,8 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Columns of a table, fields of an object, and other spellings of them: small letters and digits
-/// only, since upper case, blanks, - and _ do not count.
+/// Column and field names with their aliases. Aliases are lower-case alphanumeric, because case,
+/// spaces, - and _ are ignored.
 const FIELDS: [(&str, &[&str]); 7] = [
     ("name", &["name", "device", "devicename", "node", "nodename"]),
     ("wgPublicKey", &["wgpublickey", "publickey", "wgkey", "wireguardkey", "wireguardpublickey"]),
@@ -34,19 +33,19 @@ const FIELDS: [(&str, &[&str]); 7] = [
 const LISTS: [&str; 2] = ["tags", "endpoints"];
 /// Separators of the cells in a row.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
-/// Rows in which the header is looked for: titles and empty rows may stand above it.
+/// Maximum number of rows searched for the header. Titles and empty rows may precede it.
 const HEADER_ROWS_MAX: usize = 20;
-/// Stands behind the last row of a table. A cell that is still open there takes it in.
+/// Sentinel appended after the last row. An unterminated quoted cell swallows it.
 const END: char = '\u{3}';
-/// The longest value that an error repeats.
+/// Maximum length of a value quoted in an error.
 const SHOWN_MAX: usize = 60;
 
-/// A device of a file.
+/// A device read from a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Device {
-    /// Line of the file; 0 = not known.
+    /// Line number in the file; 0 if unknown.
     pub line: usize,
-    /// As `POST nodes` takes them.
+    /// In the format that `POST nodes` accepts.
     pub fields: Map<String, Value>,
 }
 
@@ -61,7 +60,7 @@ impl Device {
         }
     }
 
-    /// A field with a single value.
+    /// Returns a single-valued field.
     pub fn text(&self, field: &str) -> Option<&str> {
         self.fields.get(field)?.as_str()
     }
@@ -71,7 +70,7 @@ impl Device {
         items.filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
-    /// Finds faults that the controller would refuse, and names their line.
+    /// Applies the controller's validation locally, so that errors can name the line.
     fn check(&self) -> Result<(), String> {
         let at = |why: String| format!("{}: {why}", self.place());
         for (field, value) in &self.fields {
@@ -79,12 +78,12 @@ impl Device {
             if let Some((_, hidden)) = hidden_characters(&text).next() {
                 let code = u32::from(hidden);
                 return Err(at(format!(
-                    "{field} has a character that does not show, U+{code:04X}; type {text} anew"
+                    "{field} contains the invisible character U+{code:04X}; retype {text}"
                 )));
             }
             if text.contains('\u{fffd}') {
                 return Err(at(format!(
-                    "{field} {text} has characters that are not UTF-8; save the file as \"CSV UTF-8\""
+                    "{field} {text} is not valid UTF-8; save the file as \"CSV UTF-8\""
                 )));
             }
         }
@@ -113,16 +112,15 @@ fn shown(text: &str) -> String {
     text.chars().take(SHOWN_MAX).collect()
 }
 
-/// The content of a file.
 #[derive(Debug, Default)]
 pub struct Devices {
-    /// In the order of the file.
+    /// In file order.
     pub devices: Vec<Device>,
-    /// Columns of a table that are for people only.
+    /// Names of the ignored columns.
     pub unused: Vec<String>,
 }
 
-/// Reads all devices; the error says where the first fault is.
+/// Parses all devices. The error locates the first problem.
 pub fn read(text: &str) -> Result<Devices, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let is_json = text.trim_start_matches(is_blank).starts_with(['[', '{']);
@@ -132,7 +130,7 @@ pub fn read(text: &str) -> Result<Devices, String> {
         false => rows(&text)?,
     };
     if read.devices.is_empty() {
-        return Err("it has no devices".to_owned());
+        return Err("it contains no devices".to_owned());
     }
     read.devices.iter().try_for_each(Device::check)?;
     check_distinct(&read.devices)?;
@@ -154,7 +152,7 @@ fn check_distinct(devices: &[Device]) -> Result<(), String> {
         ] {
             if let Some(before) = before {
                 return Err(format!(
-                    "{}: {} has the same {what}; every device needs one of its own",
+                    "{}: {} has the same {what}; it must be unique to each device",
                     device.place(),
                     before.place()
                 ));
@@ -164,7 +162,7 @@ fn check_distinct(devices: &[Device]) -> Result<(), String> {
     Ok(())
 }
 
-/// The field that a header or a key means.
+/// Maps a column header or JSON key to its field.
 fn field_of(header: &str) -> Option<&'static str> {
     let plain: String =
         header.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase();
@@ -175,7 +173,7 @@ fn known_fields() -> String {
     FIELDS.map(|(name, _)| name).join(", ")
 }
 
-/// A value of a table or an object, as the API takes it.
+/// Converts a cell or JSON string to the value that the API accepts.
 fn value_of(field: &str, text: &str) -> Value {
     let separators = |c: char| c.is_whitespace() || [',', ';', '|'].contains(&c);
     match field {
@@ -187,7 +185,7 @@ fn value_of(field: &str, text: &str) -> Value {
     }
 }
 
-/// A table: a header that names the columns, and a device a row.
+/// Parses a table: a header row, then one device per row.
 fn rows(text: &str) -> Result<Devices, String> {
     let mut tables = DELIMITERS.iter().filter_map(|delimiter| {
         let rows = rows_read(text, *delimiter);
@@ -198,15 +196,15 @@ fn rows(text: &str) -> Result<Devices, String> {
         Some((rows, at, char::from(*delimiter)))
     });
     let Some((mut rows, at, delimiter)) = tables.next() else {
-        // The header may be inside of the cell.
+        // An unterminated quoted cell may have swallowed the header.
         let mut rows = DELIMITERS.iter().flat_map(|delimiter| rows_read(text, *delimiter));
         if let Some(open) = rows.find(|row| row.has_rows) {
             return Err(open.stray_mark());
         }
         let first = text.lines().find(|line| !line.trim_matches(is_blank).is_empty());
         return Err(format!(
-            "no row names the columns name and wgPublicKey; put a header above the devices, as in \
-             \"name,wgPublicKey,cvlan,tags\". The file begins with {:?}",
+            "no header row with the columns name and wgPublicKey found; add one above the \
+             devices, such as \"name,wgPublicKey,cvlan,tags\". The file begins with {:?}",
             shown(first.unwrap_or_default())
         ));
     };
@@ -225,21 +223,22 @@ fn rows(text: &str) -> Result<Devices, String> {
     Ok(Devices { devices: devices.collect::<Result<_, _>>()?, unused: unused.collect() })
 }
 
-/// A row that has something in it.
+/// A non-empty row.
 #[derive(Default)]
 struct Row {
     line: usize,
     cells: Vec<String>,
-    /// A quotation mark begins a cell that has other rows in it.
+    /// A quoted cell has swallowed other rows.
     has_rows: bool,
 }
 
 impl Row {
-    /// Refuses a quotation mark that stands for itself, as people write it for "the same as above". For the
-    /// format it begins a cell, which takes in what follows: other cells, or rows with their devices.
+    /// Rejects a lone quotation mark, often written as a ditto mark. In CSV it opens a quoted cell
+    /// that swallows the following cells or rows.
     fn check(&self, delimiter: char, width: usize) -> Result<(), String> {
         let has_cells = |cell: &String| self.cells.len() < width && cell.starts_with(delimiter);
-        // Behind a blank it begins no cell, and the delimiters up to the next one count.
+        // After a space, a quotation mark does not open a quoted cell, so delimiters before the
+        // closing mark split the cell.
         let is_half = |cell: &String| {
             cell.len() > 1 && cell.starts_with('"') && !cell.contains(char::is_whitespace)
         };
@@ -251,14 +250,14 @@ impl Row {
 
     fn stray_mark(&self) -> String {
         format!(
-            "line {}: a quotation mark begins a cell there and takes in the cells or rows behind it; delete the \
-             mark, or write \"\"\"\" for a cell that is a quotation mark",
+            "line {}: a stray quotation mark merges the following cells or rows into one cell; \
+             delete it, or write \"\"\"\" for a cell that is a quotation mark",
             self.line
         )
     }
 }
 
-/// Does a cell have devices, or the end of the file?
+/// Returns true if the cell has swallowed device rows or the end of the file.
 fn has_rows(cell: &str, delimiter: char) -> bool {
     let is_blank_or_mark = |c: char| is_blank(c) || c == '"';
     let has_key =
@@ -267,7 +266,7 @@ fn has_rows(cell: &str, delimiter: char) -> bool {
     is_several && (cell.ends_with(END) || cell.lines().any(has_key))
 }
 
-/// Rows that have something in them, with their lines.
+/// Reads the non-empty rows, with their line numbers.
 fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
     let end = format!("\n{END}");
     let mut reader = csv::ReaderBuilder::new()
@@ -276,7 +275,7 @@ fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
         .delimiter(delimiter)
         .from_reader(text.as_bytes().chain(end.as_bytes()));
     let rows = reader.records().filter_map(Result::ok).map(|record| {
-        // A record begins with the empty lines before it.
+        // A record's position includes the empty lines before it.
         let line = record.position().map_or(0, |at| {
             let rest = text.get(at.byte() as usize..).unwrap_or_default();
             at.line() as usize + rest.chars().take_while(|c| *c == '\n').count()
@@ -284,7 +283,8 @@ fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
         let has_rows = record.iter().any(|cell| has_rows(cell, char::from(delimiter)));
         let cells = record.iter().map(|cell| {
             let cell = cell.trim_matches(is_blank);
-            // Quotation marks after a blank belong to the cell for the reader, not for people.
+            // The CSV reader keeps quotation marks that follow a space, but users mean them as
+            // quoting.
             let inner = cell.strip_prefix('"').and_then(|cell| cell.strip_suffix('"'));
             inner.unwrap_or(cell).to_owned()
         });
@@ -297,7 +297,7 @@ fn rows_read(text: &str, delimiter: u8) -> Vec<Row> {
 #[derive(PartialEq)]
 enum Column {
     Field(&'static str),
-    /// A remark or a serial number, say.
+    /// An ignored column, such as a remark or a serial number.
     Unused(String),
     /// Its header is empty.
     Unnamed,
@@ -316,22 +316,22 @@ fn columns(line: usize, header: &[String]) -> Result<Vec<Column>, String> {
         {
             let cell = shown(cell);
             return Err(format!(
-                "line {line}: {cell:?} is the second column for {field}; delete one of the two"
+                "line {line}: {cell:?} is a duplicate column for {field}; delete one of the two"
             ));
         }
         columns.push(column);
     }
-    // A slip in a name must not drop the values below it.
+    // A typo in a header must not silently drop the column's values.
     for column in &columns {
         let Column::Unused(name) = column else { continue };
         let missing = FIELDS.iter().filter(|(field, _)| !columns.contains(&Column::Field(field)));
-        // Too many other words are like `exit`.
+        // Too many unrelated words resemble `exit`.
         let missing = missing.filter(|(field, _)| *field != "exit");
         let missing: Vec<String> = missing.map(|(field, _)| (*field).to_owned()).collect();
         if let Some(meant) = nearest(name, &missing) {
             let name = shown(name);
             return Err(format!(
-                "line {line}: there is no column {name:?}; name it {meant} if that is meant, else delete it"
+                "line {line}: unknown column {name:?}; rename it to {meant} if you meant that, or delete it"
             ));
         }
     }
@@ -359,8 +359,8 @@ fn device(line: usize, cells: &[String], columns: &[Column]) -> Result<Device, S
     Ok(Device { line, fields })
 }
 
-/// JSON: an array of objects, objects one after the other, or an object around the array, as
-/// PowerShell and `cvlanctl -o json` write it.
+/// Parses JSON: an array of objects, a stream of objects, or an object wrapping the array, as
+/// PowerShell and `cvlanctl -o json` write.
 fn objects(text: &str) -> Result<Vec<Device>, String> {
     let (mut devices, mut at, mut line, mut open) = (Vec::new(), 0, 1, 0i64);
     loop {
@@ -394,11 +394,11 @@ fn objects(text: &str) -> Result<Vec<Device>, String> {
     }
     match open {
         0 => Ok(devices),
-        _ => Err(format!("line {line}: a [ or ] is missing; was the end of the file cut off?")),
+        _ => Err(format!("line {line}: a [ or ] is missing; the file may be truncated")),
     }
 }
 
-/// The array of an object that is only its frame.
+/// Returns the array inside a wrapper object.
 fn wrapped(object: &mut Map<String, Value>) -> Option<Vec<Value>> {
     let key =
         ["items", "value"].into_iter().find(|key| object.get(*key).is_some_and(Value::is_array));
@@ -410,10 +410,10 @@ fn wrapped(object: &mut Map<String, Value>) -> Option<Vec<Value>> {
 
 fn object_read(line: usize, value: Value) -> Result<Device, String> {
     let Value::Object(object) = value else {
-        return Err(format!("line {line}: {} is no JSON object", shown(&value.to_string())));
+        return Err(format!("line {line}: {} is not a JSON object", shown(&value.to_string())));
     };
     let mut device = Device { line, fields: Map::new() };
-    // The name first, so that an error can say it.
+    // Read the name first, so that errors can include it.
     if let Some(Value::String(name)) =
         object.iter().find(|(key, _)| field_of(key) == Some("name")).map(|(_, name)| name)
     {
@@ -423,13 +423,13 @@ fn object_read(line: usize, value: Value) -> Result<Device, String> {
     for (key, value) in object {
         let Some(field) = field_of(&key) else {
             return Err(format!(
-                "{}: there is no field {key:?}; the fields are {}",
+                "{}: unknown field {key:?}; valid fields are {}",
                 device.place(),
                 known_fields()
             ));
         };
         if seen.contains(&field) {
-            return Err(format!("{}: {field} is there twice, once as {key:?}", device.place()));
+            return Err(format!("{}: {field} appears twice, once as {key:?}", device.place()));
         }
         seen.push(field);
         let value = match value {
@@ -439,7 +439,7 @@ fn object_read(line: usize, value: Value) -> Result<Device, String> {
                 Value::Array(items)
             }
             other => {
-                let wanted = if LISTS.contains(&field) { "a list of texts" } else { "a text" };
+                let wanted = if LISTS.contains(&field) { "a list of strings" } else { "a string" };
                 let other = shown(&other.to_string());
                 return Err(format!("{}: its {field} is {other}, not {wanted}", device.place()));
             }
@@ -456,7 +456,7 @@ mod tests {
     const A: &str = "hSDwCYkwp1R0i33ctD73Wg2/Og0mOBr066SpjqqbTmo=";
     const B: &str = "3p7bfXt9wbTTW2HC7OQ1Nz+DQ8hbeGdNrfx+FG+IK08=";
 
-    /// KEY1 and KEY2 stand for keys.
+    /// KEY1 and KEY2 are placeholders for keys.
     fn read_keyed(text: &str) -> Result<Vec<Device>, String> {
         Ok(read(&text.replace("KEY1", A).replace("KEY2", B))?.devices)
     }
@@ -528,7 +528,7 @@ mod tests {
     #[test]
     fn an_error_names_line_value_and_fix() {
         for (text, words) in [
-            ("", &["it has no devices"][..]),
+            ("", &["it contains no devices"][..]),
             (
                 "name,wgPublicKey,room\na,KEY1,\"\nb,KEY2,2\n",
                 &["line 2: a quotation mark", "delete"],
@@ -539,7 +539,7 @@ mod tests {
             ("\"Devices\nname,wgPublicKey\na,KEY1\n", &["line 1: a quotation mark"]),
             ("name,wgPublicKey,room,floor,tags\na,KEY1,\",\",iot\n", &["line 2: a quotation mark"]),
             ("name,wgPublicKey,tags,room\na,KEY1, \"iot,b\"\n", &["line 2: a quotation mark"]),
-            ("[]", &["it has no devices"]),
+            ("[]", &["it contains no devices"]),
             ("printer,KEY1\n", &["begins with \"printer,hSDw", "name,wgPublicKey"]),
             ("name,wgPublicKey,Tgas\na,KEY1,iot\n", &["line 1", "\"Tgas\"", "name it tags"]),
             ("name,Name,wgPublicKey\na,b,KEY1\n", &["line 1", "second column for name"]),

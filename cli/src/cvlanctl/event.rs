@@ -1,4 +1,4 @@
-//! `cvlanctl events`: the log as a timeline; a page, or live.
+//! `cvlanctl events`: lists or follows the event log.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
@@ -16,15 +16,15 @@ use reqwest::Response;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Events shown where nothing else is asked for.
+/// Number of events shown by default.
 const LAST: usize = 100;
-/// How far back in the log those are looked for.
+/// Maximum number of log entries searched backwards for the latest events.
 const SPAN_MAX: u64 = 100_000;
-/// The controller says something every 15 s: after so much silence the connection is dead.
+/// The controller sends a keepalive every 15 s. A connection that is idle for this long is dead.
 const SILENCE: Duration = Duration::from_secs(45);
-/// The longest line of a stream.
+/// Maximum length of a line in the event stream.
 const LINE_MAX: usize = 4 << 20;
-/// How long to wait before connecting again.
+/// Delay before reconnecting.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// `cvlanctl events`
@@ -32,28 +32,29 @@ const AGAIN: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   cvlanctl events                                 the last 100
-  cvlanctl -t acme events --from 1                all of acme's
-  cvlanctl events --since 2h                      of the last two hours
-  cvlanctl events --since \"2026-01-31 09:15:00Z\"  from a time on
-  cvlanctl events --follow                        from now on, until Ctrl-C
-  cvlanctl events --follow --from 500 -o json     one JSON object a line
-The context's default tenant does not narrow it, -t does.")]
+  cvlanctl -t acme events --from 1                all events of acme
+  cvlanctl events --since 2h                      the last two hours
+  cvlanctl events --since \"2026-01-31 09:15:00Z\"  since a given time
+  cvlanctl events --follow                        new events, until Ctrl-C
+  cvlanctl events --follow --from 500 -o json     one JSON object per line
+Only -t filters by tenant; the context's default tenant does not.")]
 pub struct Events {
-    /// Go on with what happens; --limit ends it after so many
+    /// Stream new events as they occur; with --limit, exit after that many
     #[arg(short, long)]
     follow: bool,
-    /// The first event
+    /// Start at this sequence number
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
-    /// From so long ago on: 30m, 2h, 1d; or from a date and time on, which is UTC unless it names a zone
+    /// Start this long ago (30m, 2h, 1d), or at this date and time (UTC unless it includes a time
+    /// zone)
     #[arg(long, value_name = "TIME", value_parser = since_parse, conflicts_with = "from")]
     since: Option<String>,
-    /// At most so many [default: the last 100; all with --from and --since]
+    /// Maximum number of events [default: the last 100; all with --from and --since]
     #[arg(long, value_name = "N", value_parser = limit_range())]
     limit: Option<usize>,
 }
 
-/// An event, as people see it: made by [`Rows::row`].
+/// An event as a table row, built by [`Rows::row`].
 pub const NOUN: Noun = Noun {
     name: "event",
     path: "events",
@@ -71,10 +72,9 @@ pub const NOUN: Noun = Noun {
 };
 
 impl Events {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut client = Client::open(global)?;
-        // Also tells where the log is: the answer's checkpoint.
+        // The response's checkpoint also gives the head of the log.
         client.get("/me").await?;
         let head = client
             .context
@@ -82,7 +82,7 @@ impl Events {
             .rsplit_once('.')
             .and_then(|(_, s)| s.parse().ok())
             .unwrap_or(0u64);
-        // The default tenant does not narrow the view; -t does.
+        // Only -t filters by tenant; the default tenant does not.
         let tenant = match &global.tenant {
             Some(name) => {
                 Some(text(&client.get(&format!("/tenants/{}", segment(name)?)).await?, "id"))
@@ -123,11 +123,11 @@ fn since_parse(text: &str) -> Result<String, String> {
     let times = forms.into_iter().filter_map(|form| serde_json::from_value(form.into()).ok());
     let time = times.map(|time: Timestamp| rfc_3339(time)).next();
     time.ok_or_else(|| {
-        format!("{text:?} is no time; say 2h or 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\"")
+        format!("{text:?} is not a valid time; use 2h, 1d12h, 2026-01-31 or \"2026-01-31 09:15:00Z\"")
     })
 }
 
-/// The last ones that the caller may see, looked for further and further back.
+/// Fetches the latest events visible to the caller, searching a growing window back from the head.
 async fn last(
     client: &mut Client,
     head: u64,
@@ -162,7 +162,7 @@ pub async fn pages(
 ) -> Result<(Vec<Value>, u64), Failure> {
     let (mut events, mut next, mut complete_from) = (Vec::new(), 0, 1);
     loop {
-        // A later page names where it starts, instead of where the first one did.
+        // Later pages replace the first page's start parameter with their own.
         let at = match next {
             0 => path.to_owned(),
             next => format!("{}&from={next}", without_from(path)),
@@ -183,7 +183,8 @@ pub async fn pages(
             if more && limit == LIST_MAX {
                 let last = events.last().map_or(0, |event| number(event, "seq"));
                 talk(&format!(
-                    "warning: these are the first {LIST_MAX}, there are more; `events --from {}`",
+                    "warning: showing only the first {LIST_MAX} events; continue with `events \
+                     --from {}`",
                     last + 1
                 ));
             }
@@ -208,7 +209,7 @@ fn without_from(path: &str) -> String {
     format!("{path}?{}", kept.join("&"))
 }
 
-/// Prints events: as they are, or as a table of lines.
+/// Prints events, either raw or as a table.
 pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> Result<(), Failure> {
     match global.output {
         Format::Json | Format::Yaml => document(global.output, &json!({ "items": events })),
@@ -223,7 +224,7 @@ pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> R
     }
 }
 
-/// A timeline that goes on.
+/// State of `events --follow`.
 struct Follow<'a> {
     global: &'a Global,
     columns: Vec<&'static Column>,
@@ -257,15 +258,15 @@ impl<'a> Follow<'a> {
             if self.left == 0 {
                 break;
             }
-            // It ended: a session's time was over, the controller stopped, or the network did.
-            // Nothing is left out.
+            // The stream ended: the session expired, the controller stopped, or the network failed.
+            // Resume at the next event, so that none is missed.
             stream = match self.connect(&mut client).await {
                 Ok(live) => Some(live),
                 Err(failure)
                     if matches!(failure.code.as_str(), "unreachable" | "timeout")
                         || failure.retry_after.is_some() =>
                 {
-                    talk(&format!("cvlanctl: {failure}; trying again"));
+                    talk(&format!("cvlanctl: {failure}; retrying"));
                     None
                 }
                 Err(failure) => return Err(failure),
@@ -283,7 +284,7 @@ impl<'a> Follow<'a> {
         }
     }
 
-    /// Until the stream ends.
+    /// Prints events until the stream ends.
     async fn read(
         &mut self,
         client: &mut Client,
@@ -345,8 +346,8 @@ fn padded(cells: &[(&str, String)]) -> String {
     line.trim_end().to_owned()
 }
 
-/// Server-sent events (WHATWG HTML §9.2), as far as the controller writes them: `event: event` with
-/// one line of data.
+/// Parses the subset of server-sent events (WHATWG HTML §9.2) that the controller sends:
+/// `event: event` with one data line.
 #[derive(Default)]
 struct Lines {
     rest: Vec<u8>,
@@ -355,7 +356,7 @@ struct Lines {
 }
 
 impl Lines {
-    /// Data of the log's events that this piece completes.
+    /// Returns the data of the log events that this chunk completes.
     fn events(&mut self, piece: &[u8]) -> Result<Vec<String>, Failure> {
         let mut complete = Vec::new();
         self.rest.extend_from_slice(piece);
@@ -369,7 +370,8 @@ impl Lines {
             {
                 Some(("event", kind)) => kind.clone_into(&mut self.kind),
                 Some(("data", data)) => data.clone_into(&mut self.data),
-                // Comments keep the line alive; the data has its number itself.
+                // Comments are keepalives. The id is ignored, because the data includes the
+                // sequence number.
                 Some(_) => {}
                 None => {
                     let (kind, data) =
@@ -383,7 +385,7 @@ impl Lines {
         match self.rest.len() > LINE_MAX {
             true => Err(Failure::new(
                 "answer_too_large",
-                format!("a line of the stream is longer than {LINE_MAX} bytes"),
+                format!("a line of the event stream exceeds {LINE_MAX} bytes"),
             )),
             false => Ok(complete),
         }

@@ -1,4 +1,4 @@
-//! What goes wrong, as one line with a stable code, and a hint what to do.
+//! The CLI's error type: a one-line message with a stable code and an optional hint.
 
 use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::parse_location;
@@ -9,25 +9,25 @@ use serde::Deserialize;
 use std::fmt;
 use std::io;
 
-/// Exit status of a command that could not do it.
+/// Exit status of a failed command.
 pub const FAILED: u8 = 1;
-/// Exit status of a command that was asked the wrong way.
+/// Exit status of a usage error.
 pub const USAGE: u8 = 2;
-/// Exit status after Ctrl-C at a question, as shells have it.
+/// Exit status after Ctrl-C at a prompt, following the shell convention.
 pub const INTERRUPTED: u8 = 130;
 
-/// Why a command did not do what it was asked.
+/// The error of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Stable, snake_case: the controller's, or one of ours.
+    /// Stable snake_case code, from the controller or the CLI.
     pub code: String,
     /// What happened.
     pub detail: String,
-    /// What to do; empty = the detail says it.
+    /// Suggested remedy; empty if the detail includes it.
     pub hint: String,
     /// [`FAILED`], [`USAGE`] or [`INTERRUPTED`].
     pub exit: u8,
-    /// Seconds after which the controller wants to be asked again.
+    /// Seconds to wait before retrying, as requested by the controller.
     pub retry_after: Option<u64>,
     /// The part of the request that the controller does not know.
     pub cause: Option<Unknown>,
@@ -38,7 +38,6 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// It failed.
     pub fn new(code: &str, detail: impl Into<String>) -> Self {
         Self {
             code: code.to_owned(),
@@ -59,27 +58,25 @@ impl Failure {
         Self { cause, location, ..Self::new(code, detail) }
     }
 
-    /// It was asked the wrong way.
     pub fn usage(detail: impl Into<String>) -> Self {
         Self { exit: USAGE, ..Self::new("usage", detail) }
     }
 
-    /// With what to do.
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: hint.into(), ..self }
     }
 
-    /// Whoever reads our output has gone: no failure worth a word.
+    /// Returns true if the reader of our output has exited, which is not reported as an error.
     pub fn is_broken_pipe(&self) -> bool {
         self.code == "broken_pipe"
     }
 
-    /// It may have been done all the same.
+    /// Returns true if the request may have succeeded despite the error.
     pub fn is_uncertain(&self) -> bool {
         ["outcome_unknown", "unreachable", "timeout"].contains(&self.code.as_str())
     }
 
-    /// A controller understood the request and refused it.
+    /// Returns true if a controller received the request and rejected it.
     pub fn is_refusal(&self) -> bool {
         let own = [
             "not_a_controller",
@@ -92,13 +89,14 @@ impl Failure {
         !own.contains(&self.code.as_str())
     }
 
-    /// The controller knows no thing of this noun by the name alone: none, or several. `noun` is as in
+    /// Returns true if the name matched no resource or several. `noun` is spelled as in error
     /// codes: node, api_key.
     pub fn is_unresolved(&self, noun: &str) -> bool {
         self.code == "name_ambiguous" || self.code == format!("{noun}_not_found")
     }
 
-    /// The controller's `application/problem+json` (RFC 9457), or what else it answered.
+    /// Builds a failure from an error response, normally the controller's
+    /// `application/problem+json` (RFC 9457).
     pub fn answered(url: &str, status: StatusCode, body: &[u8], retry_after: Option<u64>) -> Self {
         #[derive(Deserialize)]
         struct Problem {
@@ -114,20 +112,21 @@ impl Failure {
                 location: location.map(Box::new),
                 ..Self::new(&code, detail)
             },
-            Err(_) => Self::new("not_a_controller", format!("{url} answered {status}, not as a CVLAN controller does"))
-                .hint("give the URL of the controller's UI and API, port 8443 where nothing else was chosen"),
+            Err(_) => Self::new("not_a_controller", format!("{url} returned {status} and does not appear to be a CVLAN controller"))
+                .hint("use the URL of the controller's web UI and API, by default on port 8443"),
         };
         let hint = match failure.code.as_str() {
             "session_invalid" | "session_missing" | "not_logged_in" => "cvlanctl login",
             "api_key_invalid" | "api_key_expired" | "api_key_malformed" => {
-                "this is the key in CVLAN_API_KEY; without the variable, the session of the context counts"
+                "this key comes from CVLAN_API_KEY; unset the variable to use the context's session"
             }
             "checkpoint_beyond" => {
-                "this controller has lost what it told you; look why, then `cvlanctl login` forgets what you knew"
+                "this controller has lost data that it returned earlier; find the cause, then \
+                 run `cvlanctl login` to reset the saved checkpoint"
             }
             // The web UI shows the same details, so the flags are named here.
-            "login_failed" => "a user of a tenant logs in with -t TENANT",
-            "role_place" => "-t TENANT names a tenant, and --global the whole cluster",
+            "login_failed" => "tenant users must log in with -t TENANT",
+            "role_place" => "use -t TENANT for a tenant, or --global for the whole cluster",
             "policy_loses_access" => "--dry-run lists all losses, and --force accepts them",
             "policy_on_trial" => {
                 "`cvlanctl policy confirm`, `cvlanctl policy confirm --rollback`, or add --confirm-within 5m"
@@ -137,8 +136,8 @@ impl Failure {
             "gateway_key_missing" => "`cvlanctl gateway list` shows when it is ready",
             "node_is_gateway" => "cvlanctl gateway unset --cvlan CVLAN",
             "node_no_exit" => "cvlanctl route add 0.0.0.0/0 --via NODE",
-            "inbound_invalid" => "leave out --inbound",
-            "masquerade_invalid" => "leave out --masquerade",
+            "inbound_invalid" => "omit --inbound",
+            "masquerade_invalid" => "omit --masquerade",
             "vrouter_draining" => "cvlanctl vrouter drain VROUTER --off",
             _ => failure.hint.as_str(),
         }
@@ -146,32 +145,35 @@ impl Failure {
         Self { retry_after, hint, ..failure }
     }
 
-    /// No answer came.
+    /// Builds a failure from a request that got no response.
     pub fn unanswered(url: &str, error: &RequestError) -> Self {
         match error {
             RequestError::UnknownCa => {
-                Self::new("ca_pin_mismatch", format!("{url} does not show a certificate of the pinned CA")).hint(
-                    "someone else answers there, the controller began anew, or it has another certificate authority \
-                     now; compare with the --ca-pin that cvlan-api prints, then `cvlanctl login URL --ca-pin sha256:…`",
+                Self::new("ca_pin_mismatch", format!("{url} did not present a certificate signed by the pinned CA")).hint(
+                    "another server may be at this address, or the controller was reinitialised \
+                     or has a new certificate authority; check the --ca-pin that cvlan-api \
+                     prints, then run `cvlanctl login URL --ca-pin sha256:…`",
                 )
             }
             RequestError::OtherName(why) => Self::new(
                 "name_mismatch",
-                format!("the certificate of {url} is not for that name: {why}"),
+                format!("the certificate of {url} is not valid for that name: {why}"),
             )
-            .hint("use a URL that the controller was told about with --advertise-api"),
-            RequestError::Tls(why) => Self::new("tls", format!("no TLS with {url}: {why}")),
+            .hint("use a URL that is configured on the controller with --advertise-api"),
+            RequestError::Tls(why) => Self::new("tls", format!("TLS connection to {url} failed: {why}")),
             RequestError::Timeout { .. } => {
-                Self::new("timeout", format!("{url} did not answer in time"))
-                    .hint("is the controller under heavy load, or a firewall in between?")
+                Self::new("timeout", format!("{url} did not respond in time"))
+                    .hint("check whether the controller is overloaded or a firewall blocks the \
+                         connection")
             }
             RequestError::Unreachable(why) | RequestError::Broken(why) => {
                 Self::new("unreachable", format!("cannot reach {url}: {why}")).hint(
-                    "does cvlan-api run there? `cvlanctl context list` shows where you are pointed to",
+                    "check that cvlan-api is running there; `cvlanctl context list` shows the \
+                     configured URL",
                 )
             }
             RequestError::TooLong(_) => {
-                Self::new("answer_too_large", error.to_string()).hint("ask for less, with --limit")
+                Self::new("answer_too_large", error.to_string()).hint("request fewer results with --limit")
             }
         }
     }
@@ -237,7 +239,7 @@ mod tests {
         check(
             r#"{"code":"login_failed","detail":"wrong"}"#,
             "wrong (login_failed)",
-            "a user of a tenant logs in with -t TENANT",
+            "tenant users must log in with -t TENANT",
         );
         let not_ours =
             "https://c answered 409 Conflict, not as a CVLAN controller does (not_a_controller)";

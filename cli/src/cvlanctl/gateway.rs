@@ -12,52 +12,51 @@ use crate::target::{find_whole, only};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-/// Devices that a warning names.
+/// Maximum number of devices named in a warning.
 const NAMED_MAX: usize = 20;
 
-/// What can be done with gateways.
 #[derive(Subcommand)]
 #[command(after_help = "\
-A gateway is the only peer in the files of phones, printers and other plain WireGuard devices: \
-their files stay good when machines are added. Machines that run cvlan-ctrl connect to each other \
-as before.
+A gateway is the only peer in the files of phones, printers and other plain WireGuard devices, so \
+their files remain valid when machines are added. Machines that run cvlan-ctrl still connect to \
+each other directly.
 
-With two vrouters, the second takes over within 3 seconds when the first one fails:
-  cvlanctl gateway set --cvlan office edge1 edge2  edge2 is added to edge1
+With two vrouters, the standby takes over within 3 seconds if the active one fails:
+  cvlanctl gateway set --cvlan office edge1 edge2  add edge2 as the standby
   cvlanctl gateway list                            `ready`: both have the key
-  cvlanctl gateway set --cvlan office edge2        edge2 goes on alone")]
+  cvlanctl gateway set --cvlan office edge2        keep only edge2")]
 pub enum Verb {
-    /// Give a CVLAN a gateway: cvlanctl gateway set --cvlan office edge1
+    /// Set the gateway of a CVLAN: cvlanctl gateway set --cvlan office edge1
     Set {
         #[command(flatten)]
         place: Place,
-        /// The vrouters that play it: one, or two of which the second takes over when the first one fails
+        /// The vrouters that host the gateway: one, or two for failover (the second is the standby)
         #[arg(required = true, value_name = "VROUTER", add = vrouters())]
         vrouters: Vec<String>,
     },
-    /// Show the gateway of one CVLAN, and the devices behind it
+    /// Show the gateway of a CVLAN and the devices behind it
     Get(Place),
     /// List the gateways of a tenant
     List,
-    /// Take the gateway of a CVLAN away; names the devices that lose their way
+    /// Remove the gateway of a CVLAN; lists the devices that lose connectivity
     Unset {
         #[command(flatten)]
         place: Place,
-        /// Do it without a question
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
-/// Where a gateway is.
+/// Selects a gateway by its CVLAN.
 #[derive(Args)]
 pub struct Place {
-    /// The CVLAN; not needed if there is only one
+    /// The CVLAN; optional if there is only one
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
 }
 
-/// A gateway, as people see it.
+/// Table columns of a gateway.
 const NOUN: Noun = Noun {
     name: "gateway",
     path: "gateways",
@@ -77,7 +76,7 @@ const NOUN: Noun = Noun {
     ],
 };
 
-/// What `gateway get` shows: the devices behind it too.
+/// Fields of `gateway get`, which also shows the devices behind the gateway.
 const SHEET: Noun = Noun {
     columns: &[
         Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
@@ -107,14 +106,14 @@ fn state(gateway: &Value) -> String {
     }
 }
 
-/// What is wrong, and what to do.
+/// Joins the details of the gateway's faults.
 fn faults(gateway: &Value) -> String {
     let detail = |field| gateway.get(field).map(|fault| text(fault, "detail"));
     let details = ["fault", "standbyFault"].into_iter().filter_map(detail);
     details.filter(|detail| !detail.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
-/// The devices behind a gateway: their names, as far as there is room.
+/// Lists the devices behind a gateway, up to `NAMED_MAX` names.
 fn devices(gateway: &Value) -> String {
     let names = gateway.get("devices").and_then(Value::as_array).into_iter().flatten();
     let mut names: Vec<_> = names.filter_map(Value::as_str).take(NAMED_MAX).collect();
@@ -127,7 +126,7 @@ fn devices(gateway: &Value) -> String {
 }
 
 impl Place {
-    /// The CVLAN's name, and the path of its gateway.
+    /// Returns the CVLAN's name and the API path of its gateway.
     async fn path(self, client: &mut Client, home: &str) -> Result<(String, String), Failure> {
         let cvlan = match self.cvlan {
             Some(cvlan) => find_whole(client, &cvlan::NOUN, home, &cvlan).await?,
@@ -139,9 +138,8 @@ impl Place {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         if matches!(self, Self::Get(_)) { &SHEET } else { &NOUN }.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let home = client.tenant_path(global).await?;
@@ -154,21 +152,23 @@ impl Verb {
                 };
                 let gateway = client.put(&path, json!({ "vrouters": vrouters })).await?;
                 talk(&format!(
-                    "plain devices that are added to {cvlan} from now on have this gateway as their only peer. An older \
-                     one goes through it after `cvlanctl node update NAME --through-gateway`, with a new file"
+                    "new plain WireGuard devices in {cvlan} will use this gateway as their only \
+                     peer. To move an existing device behind it, run `cvlanctl node update NAME \
+                     --through-gateway` and issue a new file"
                 ));
                 let known = if is_new { devices(&client.get(&path).await?) } else { String::new() };
                 if !known.is_empty() {
                     talk(&format!(
-                        "warning: this gateway has another key than the one before. Devices that need new settings: \
-                         {known}. `cvlanctl node config NAME --new-key` issues them"
+                        "warning: this gateway's key differs from the previous gateway's. These \
+                         devices need a new configuration: {known}. Issue it with `cvlanctl node \
+                         config NAME --new-key`"
                     ));
                 }
                 let old = text(&gateway, "oldMachines");
                 if !old.is_empty() {
                     talk(&format!(
-                        "warning: devices behind the gateway do not reach these machines, whose agents are too old: {old}. \
-                         Upgrade CVLAN there"
+                        "warning: devices behind the gateway cannot reach these machines, whose \
+                         agents are too old: {old}. Upgrade CVLAN on them"
                     ));
                 }
                 if vrouters.len() > 1 {
@@ -189,13 +189,14 @@ impl Verb {
     }
 }
 
-/// What has to be there, so that a takeover does not cut devices off.
+/// Explains what is required for devices to stay connected after a failover.
 fn two_vrouters(gateway: &Value) -> String {
     format!(
-        "phone apps and routers of sites send only to {}, which is in their settings. So that a takeover reaches them, \
-         let that address move with the gateway: start both vrouters with the same CVLAN_ENDPOINT, and move it by VRRP, \
-         or with `vrouterd --on-active`. Otherwise devices behind NAT wait for the vrouter that has the address: the \
-         gateway goes back to it once it has been steady for a minute",
+        "phone apps and site routers send only to {}, the endpoint in their configuration. For \
+         failover to work for them, that address must move with the gateway: start both vrouters \
+         with the same CVLAN_ENDPOINT, and move the address with VRRP or `vrouterd --on-active`. \
+         Otherwise devices behind NAT stay offline until the gateway fails back to the vrouter \
+         with that address, once it has been stable for a minute",
         text(gateway, "endpoint")
     )
 }
@@ -204,9 +205,9 @@ async fn unset(mut client: Client, home: &str, place: Place, yes: bool) -> Resul
     let (cvlan, path) = place.path(&mut client, home).await?;
     let consequences = Consequences::of(&mut client, &path).await?;
     consequences.warn();
-    confirm(&format!("take the gateway of CVLAN {cvlan} away"), yes)?;
+    confirm(&format!("remove the gateway of CVLAN {cvlan}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("the gateway of CVLAN {cvlan} is deleted{}", consequences.ending("")));
+    talk(&format!("deleted the gateway of CVLAN {cvlan}{}", consequences.ending("")));
     Ok(())
 }
 

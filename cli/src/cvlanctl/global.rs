@@ -1,26 +1,26 @@
-//! Flags of every command.
+//! Global command-line flags.
 
 use crate::complete::tenants;
 use clap::{Args, ValueEnum};
 use cvlan_link::settings::trimmed;
 
-/// How results are written.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people: one thing a line
+    /// Human-readable, one resource per line
     #[default]
     Table,
     /// All columns
     Wide,
-    /// As the API says it; lists are {"items": […]}
+    /// The API's JSON; lists are {"items": […]}
     Json,
-    /// The same as YAML
+    /// The same data as YAML
     Yaml,
-    /// Names (or ids) alone, one a line
+    /// Only names (or ids), one per line
     Name,
 }
 
-/// Flags of every command.
+/// Flags accepted by every command.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Everywhere")]
 pub struct Global {
@@ -30,29 +30,30 @@ pub struct Global {
     /// Use this context instead of the current one
     #[arg(long, global = true, env = "CVLAN_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// Reach the controller through this HTTP proxy: http://HOST:PORT or http://USER:PASSWORD@HOST:PORT
+    /// Connect to the controller through this HTTP proxy: http://HOST:PORT or
+    /// http://USER:PASSWORD@HOST:PORT
     #[arg(long, global = true, env = "CVLAN_PROXY", hide_env_values = true, value_name = "URL")]
     pub proxy: Option<String>,
-    /// Form of the output: table, wide (all columns), json, yaml, or name (only names or ids)
+    /// Output format: table, wide (all columns), json, yaml, or name (only names or ids)
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     #[arg(hide_default_value = true, hide_possible_values = true)]
     pub output: Format,
     /// Show these columns, in this order
     #[arg(long, global = true, value_delimiter = ',', value_parser = trimmed::<String>, value_name = "A,B")]
     pub columns: Vec<String>,
-    /// Leave out the line with the names of the columns
+    /// Omit the header row
     #[arg(long, global = true)]
     pub no_headers: bool,
-    /// Reason of the change, which the log keeps beside it
+    /// Reason for the change, recorded in the event log
     #[arg(long, global = true, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Change the thing only if its revision is still N
+    /// Apply the change only if the resource's revision is still N
     #[arg(long, global = true, value_name = "N")]
     pub if_revision: Option<u64>,
 }
 
 impl Global {
-    /// A text with the command to log in again, into the context that this command names.
+    /// Adds this command's --context to any `cvlanctl login` in the text.
     pub fn again(&self, text: &str) -> String {
         match &self.context {
             Some(name) if !name.is_empty() => {

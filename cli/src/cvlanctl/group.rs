@@ -12,14 +12,13 @@ use clap::{Args, Subcommand};
 use cvlan_link::settings::trimmed;
 use serde_json::{Map, Value, json};
 
-/// What can be done with groups.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a group: cvlanctl group create printers --node printer-1,printer-2
     Create {
         /// Name of the group, unique in its tenant: a-z, 0-9 and -
         name: String,
-        /// What it is for
+        /// Description of the group
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
         #[command(flatten)]
@@ -34,10 +33,10 @@ pub enum Verb {
     Update {
         #[command(flatten)]
         target: Target,
-        /// Its new name
+        /// New name of the group
         #[arg(long, value_name = "NAME", group = "change")]
         name: Option<String>,
-        /// What it is for; "" removes it
+        /// New description; "" removes it
         #[arg(long, value_name = "TEXT", group = "change")]
         description: Option<String>,
     },
@@ -48,33 +47,33 @@ pub enum Verb {
         #[command(flatten)]
         members: Members,
     },
-    /// Remove nodes and users from a group; they stay in the tenant
+    /// Remove nodes and users from a group; they remain in the tenant
     Remove {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         members: Members,
     },
-    /// Delete a group; its members stay
+    /// Delete a group; its members are not deleted
     Delete(DeleteArgs),
 }
 
 /// Nodes and users, by id or name.
 #[derive(Args)]
 pub struct Members {
-    /// Nodes, with a comma between them
+    /// Comma-separated list of nodes
     #[arg(long = "node", value_name = "NODE", value_delimiter = ',', value_parser = trimmed::<String>)]
     nodes: Vec<String>,
-    /// Users, with a comma between them
+    /// Comma-separated list of users
     #[arg(long = "user", value_name = "USER", value_delimiter = ',', value_parser = trimmed::<String>)]
     users: Vec<String>,
 }
 
 impl Members {
-    /// As the fields of a change.
+    /// Builds the body of an update, using the given field names.
     fn change(self, nodes: &str, users: &str) -> Result<Value, Failure> {
         if self.nodes.is_empty() && self.users.is_empty() {
-            return Err(Failure::usage("name members with --node or --user".to_owned()));
+            return Err(Failure::usage("specify members with --node or --user".to_owned()));
         }
         Ok(Value::Object(Map::from_iter([
             (nodes.to_owned(), json!(self.nodes)),
@@ -83,7 +82,7 @@ impl Members {
     }
 }
 
-/// A group, as people see it.
+/// Table columns of a group.
 pub const NOUN: Noun = Noun {
     name: "group",
     path: "groups",
@@ -100,7 +99,7 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// What `group get` shows: the members' names too.
+/// Fields of `group get`, which also shows the members' names.
 const SHEET: Noun = Noun {
     columns: &[
         Column { name: "name", wide: false, value: |i, _| text(i, "name") },
@@ -122,9 +121,8 @@ fn members_of(group: &Value, kind: &str) -> String {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let home = client.tenant_path(global).await?;
@@ -180,12 +178,12 @@ async fn delete(
     let path = format!("{home}/groups/{}", segment(&text(&item, "id"))?);
     let blockers = Consequences::of(&mut client, &path).await?.blockers();
     if !blockers.is_empty() {
-        let detail = format!("the access rules name group {name}: {blockers}");
-        let hint = "change them first; `cvlanctl policy show` lists them";
+        let detail = format!("group {name} is used in the access rules: {blockers}");
+        let hint = "change those rules first; `cvlanctl policy show` lists them";
         return Err(Failure::new("group_in_use", detail).hint(hint));
     }
     confirm(&format!("delete group {name}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("group {name} is deleted; its members stay"));
+    talk(&format!("deleted group {name}; its members were not deleted"));
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! `cvlanctl history NOUN NAME`: everything that happened to one thing. The log knows it also after
-//! it is gone.
+//! `cvlanctl history NOUN NAME`: shows all events of one resource, even after it has been deleted.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
@@ -26,25 +25,24 @@ Examples:
   cvlanctl history member founder
   cvlanctl -t acme history cvlan office -o json")]
 pub struct History {
-    /// Kind of the thing
+    /// Resource type
     #[arg(value_parser = nouns())]
     noun: &'static Noun,
-    /// Its name, id or the start of one; names of deleted things count too
+    /// Name or id of the resource, or a prefix of either; deleted resources also match
     #[arg(add = crate::complete::targets())]
     target: String,
-    /// The user or API key belongs to the cluster, not to a tenant
+    /// Look up a global user or API key instead of one in a tenant
     #[arg(long)]
     global: bool,
 }
 
-/// The things that have a history, by name.
+/// Parses the name of a resource type that has a history.
 fn nouns() -> impl TypedValueParser<Value = &'static Noun> {
     let names = PossibleValuesParser::new(NOUNS.map(|noun| noun.name));
     names.try_map(|name| NOUNS.into_iter().find(|noun| noun.name == name).ok_or(name))
 }
 
 impl History {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut client = Client::open(global)?;
         let noun = self.noun;
@@ -57,7 +55,8 @@ impl History {
         let exact = client.get(&format!("{home}/{}/{}", noun.path, segment(&self.target)?)).await;
         let id = match exact {
             Ok(item) => text(&item, "id"),
-            // The exact name of what is gone is meant before the start of a name that there is.
+            // An exact match on a deleted resource takes precedence over a prefix match on an
+            // existing one.
             Err(failure) if failure.is_unresolved(&noun.code()) => {
                 match called(&mut client, noun, &home, &self.target).await? {
                     Some(id) => id,
@@ -66,21 +65,22 @@ impl History {
             }
             Err(failure) => return Err(failure),
         };
-        // Without the noun: the cluster's own events have the addresses of a member. Known limit: of
-        // the members that `--force-new-cluster` removed, only the first has that event here.
+        // No noun filter, because cluster events carry a cluster member's addresses. Known limit:
+        // if `--force-new-cluster` removed several members, only the first shows that event.
         let path = format!("/log/events?id={id}");
         let (events, complete_from) =
             pages(&mut client, &path, LIST_MAX, is_table(global), |_| true).await?;
         if complete_from > 1 {
             talk(&format!(
-                "warning: the audit is being rebuilt; events before {complete_from} are not in it yet"
+                "warning: the audit log is being rebuilt; events before {complete_from} are not \
+                 available yet"
             ));
         }
         show(&mut client, global, events).await
     }
 }
 
-/// The id of the only thing that is or was once called so, or else whose id or a name starts so.
+/// Resolves a current or former name to a unique id. Falls back to a prefix match on ids and names.
 async fn called(
     client: &mut Client,
     noun: &Noun,
@@ -118,12 +118,12 @@ async fn called(
     }
     if found.len() > 1 {
         let detail = format!(
-            "{} {} are or were once called {wanted:?}: {}",
+            "{} {} are or were named {wanted:?}: {}",
             found.len(),
             noun.plural(),
             found.join(", ")
         );
-        return Err(Failure::new("name_ambiguous", detail).hint("name one by its id"));
+        return Err(Failure::new("name_ambiguous", detail).hint("specify one by id"));
     }
     Ok(found.pop())
 }

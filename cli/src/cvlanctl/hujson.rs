@@ -1,16 +1,16 @@
-//! HuJSON, in which Tailscale and Headscale keep their policies: JSON with comments and trailing commas. Each value
-//! knows its place in the file, for errors and reports.
+//! Parses HuJSON (JSON with comments and trailing commas), the policy format of Tailscale and
+//! Headscale. Each value records its position, for errors and reports.
 
 use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Lists and objects inside each other.
+/// Maximum nesting depth of lists and objects.
 const DEPTH_MAX: usize = 32;
-/// Characters of the file that an error repeats.
+/// Maximum number of characters quoted in an error.
 const SHOWN_MAX: usize = 30;
 
-/// A character of the file; both numbers begin with 1.
+/// A position in the file. Line and column are 1-based.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub line: u64,
@@ -23,7 +23,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// A value, and where it begins.
+/// A value and its start position.
 #[derive(Debug)]
 pub struct Part {
     pub place: Place,
@@ -39,7 +39,7 @@ enum Value {
     Word(String),
 }
 
-/// The beginning of a line of the file, for an error.
+/// Returns the start of the first line of `text`, for an error message.
 fn excerpt(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default().trim_end();
     match line.char_indices().nth(SHOWN_MAX) {
@@ -49,7 +49,7 @@ fn excerpt(text: &str) -> String {
 }
 
 impl Part {
-    /// Reads an object, with whatever line ends. An error names the place.
+    /// Parses a top-level object, accepting any line endings. Errors include the position.
     pub fn read(text: &str) -> Result<Self, String> {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut reader = Reader { rest: &text, place: Place { line: 1, column: 1 } };
@@ -58,7 +58,7 @@ impl Part {
             return Err("the file is empty".to_owned());
         }
         if !reader.rest.starts_with('{') {
-            return Err(reader.missing("the { with which HuJSON begins"));
+            return Err(reader.missing("the opening { of a HuJSON document"));
         }
         let part = reader.value(0)?;
         reader.skip_blanks()?;
@@ -68,7 +68,7 @@ impl Part {
         }
     }
 
-    /// An error about this value.
+    /// Formats an error at this value's position.
     pub fn fault(&self, what: &str) -> String {
         format!("{}: {what}", self.place)
     }
@@ -80,18 +80,16 @@ impl Part {
             Value::Object(_) => "an object".to_owned(),
             Value::Word(word) => excerpt(word),
         };
-        self.fault(&format!("{found} stands here; write {wanted}"))
+        self.fault(&format!("found {found}; expected {wanted}"))
     }
 
-    /// The text that this is.
     pub fn text(&self) -> Result<&str, String> {
         match &self.value {
             Value::Text(text) => Ok(text),
-            _ => Err(self.unfit("a text in quotation marks")),
+            _ => Err(self.unfit("a quoted string")),
         }
     }
 
-    /// The items of the list that this is.
     pub fn list(&self) -> Result<&[Self], String> {
         match &self.value {
             Value::List(items) => Ok(items),
@@ -99,7 +97,6 @@ impl Part {
         }
     }
 
-    /// The fields of the object that this is.
     pub fn fields(&self) -> Result<&[(String, Self)], String> {
         match &self.value {
             Value::Object(fields) => Ok(fields),
@@ -107,14 +104,14 @@ impl Part {
         }
     }
 
-    /// A field, in upper or lower case, as programs in Go read it. One that is null is as good as absent.
+    /// Looks up a field case-insensitively, like Go's JSON decoder. A null field counts as absent.
     pub fn field(&self, name: &str) -> Option<&Self> {
         let Value::Object(fields) = &self.value else { return None };
         let found = fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
         Some(&found.1).filter(|part| !matches!(&part.value, Value::Word(word) if word == "null"))
     }
 
-    /// True if this says nothing: `null`, `false`, or without content.
+    /// Returns true if the value is `null`, `false` or empty.
     pub fn is_empty(&self) -> bool {
         match &self.value {
             Value::Text(text) => text.is_empty(),
@@ -125,19 +122,19 @@ impl Part {
     }
 }
 
-/// What is still to be read.
+/// The remaining input and its position.
 struct Reader<'t> {
     rest: &'t str,
     place: Place,
 }
 
 impl<'t> Reader<'t> {
-    /// An error about what comes next.
+    /// Formats an error about what was expected next.
     fn missing(&self, wanted: &str) -> String {
         let place = self.place;
         match self.rest.is_empty() {
-            true => format!("{place}: the file ends, but {wanted} is missing"),
-            false => format!("{place}: {wanted} is missing before {}", excerpt(self.rest)),
+            true => format!("{place}: expected {wanted}, but the file ends"),
+            false => format!("{place}: expected {wanted} before {}", excerpt(self.rest)),
         }
     }
 
@@ -170,7 +167,7 @@ impl<'t> Reader<'t> {
                 self.skip(self.rest.find('\n').unwrap_or(self.rest.len()));
             } else if let Some(comment) = self.rest.strip_prefix("/*") {
                 let Some(length) = comment.find("*/") else {
-                    return Err(format!("{}: this comment does not end; add */", self.place));
+                    return Err(format!("{}: unterminated comment; add */", self.place));
                 };
                 self.skip(length + 4);
             } else {
@@ -183,7 +180,7 @@ impl<'t> Reader<'t> {
         self.skip_blanks()?;
         let place = self.place;
         if depth > DEPTH_MAX {
-            return Err(format!("{place}: over {DEPTH_MAX} lists and objects inside each other"));
+            return Err(format!("{place}: lists and objects are nested more than {DEPTH_MAX} levels deep"));
         }
         let value = if self.skip_if('[') {
             Value::List(self.items(']', |reader| reader.value(depth + 1))?)
@@ -193,7 +190,7 @@ impl<'t> Reader<'t> {
             let second = fields.iter().find(|(name, _)| !names.insert(name.to_lowercase()));
             if let Some((name, part)) = second {
                 let fault =
-                    format!("{name:?} is there twice in this object; delete one of the two");
+                    format!("duplicate key {name:?} in this object; delete one of the two");
                 return Err(part.fault(&fault));
             }
             Value::Object(fields)
@@ -227,7 +224,7 @@ impl<'t> Reader<'t> {
 
     fn field(&mut self, depth: usize) -> Result<(String, Part), String> {
         if !self.rest.starts_with('"') {
-            return Err(self.missing("the name of a field, in quotation marks,"));
+            return Err(self.missing("a quoted field name"));
         }
         let name = self.text()?;
         self.skip_blanks()?;
@@ -247,15 +244,15 @@ impl<'t> Reader<'t> {
         });
         let Some((end, '"')) = end else {
             return Err(format!(
-                "{place}: this text does not end in its line; add a quotation mark"
+                "{place}: unterminated string; add a closing quotation mark on the same line"
             ));
         };
         let quoted = self.skip(end + 1);
         let shown = excerpt(quoted);
         let text: String = serde_json::from_str(quoted)
-            .map_err(|_| format!("{place}: {shown} has a \\ or a character that JSON forbids"))?;
+            .map_err(|_| format!("{place}: {shown} contains an invalid \\ escape or a character that JSON forbids"))?;
         match text.contains(char::REPLACEMENT_CHARACTER) {
-            true => Err(format!("{place}: {shown} is not UTF-8; save the file as UTF-8")),
+            true => Err(format!("{place}: {shown} is not valid UTF-8; save the file as UTF-8")),
             false => Ok(text),
         }
     }
@@ -267,10 +264,10 @@ impl<'t> Reader<'t> {
         if word.is_empty() {
             return Err(self.missing("a value"));
         }
-        // Any number is read, however large: no rule has one.
+        // Numbers of any size are accepted, because no rule uses one.
         if serde_json::from_str::<IgnoredAny>(word).is_err() {
             let (place, word) = (self.place, excerpt(word));
-            return Err(format!("{place}: {word} is no value; a text needs quotation marks"));
+            return Err(format!("{place}: {word} is not a valid value; strings must be quoted"));
         }
         Ok(self.skip(word.len()).to_owned())
     }
@@ -280,7 +277,7 @@ impl<'t> Reader<'t> {
 mod tests {
     use super::*;
 
-    /// As JSON, in the order of the file.
+    /// Renders the value as JSON, in file order.
     fn shown(part: &Part) -> String {
         match &part.value {
             Value::Text(text) => format!("{text:?}"),

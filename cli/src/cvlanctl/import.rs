@@ -1,4 +1,4 @@
-//! `cvlanctl node import`: plain WireGuard devices from a file, in requests of many.
+//! `cvlanctl node import`: creates plain WireGuard devices from a file, in batches.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX};
@@ -17,19 +17,19 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Devices in one request: the controller takes 1000.
+/// Maximum number of devices per request. The controller accepts 1000.
 const LOT: usize = 500;
-/// Bytes of one request's devices: the controller takes a body of 1 MiB.
+/// Maximum size of the devices in one request. The controller accepts a body of 1 MiB.
 const LOT_BYTES: usize = 512 << 10;
-/// Bytes of the devices in a dry run of several batches: the controller takes a body of 8 MiB.
+/// Maximum size of the devices in a multi-batch dry run. The controller accepts a body of 8 MiB.
 const DRY_RUN_BYTES: usize = 7 << 20;
-/// The largest file.
+/// Maximum file size.
 const FILE_MAX: u64 = 256 << 20;
 
 /// `cvlanctl node import`
 #[derive(Args)]
 #[command(after_help = "\
-The file is a table (CSV, from any spreadsheet) or JSON. Both have the fields of POST nodes:
+The file is CSV (from any spreadsheet) or JSON. Both use the fields of POST nodes:
   name,wgPublicKey,cvlan,tags,endpoints,description,exit
   printer,…,office,\"iot,floor-2\",192.0.2.1:51820,,
 
@@ -38,17 +38,17 @@ The file is a table (CSV, from any spreadsheet) or JSON. Both have the fields of
 
 Examples:
   cvlanctl node import devices.csv --cvlan office
-  cvlanctl node import devices.csv --dry-run -o json   shows what was read")]
+  cvlanctl node import devices.csv --dry-run -o json   show what was parsed")]
 pub struct Import {
     /// Path of the file; - reads standard input
     file: String,
-    /// The CVLAN of devices that name none
+    /// CVLAN for devices that do not specify one
     #[arg(long, value_name = "CVLAN", add = crate::complete::cvlans())]
     cvlan: Option<String>,
-    /// Leave out devices that the CVLAN already has, with the same name and key
+    /// Skip devices that already exist in the CVLAN with the same name and key
     #[arg(long)]
     skip_existing: bool,
-    /// Check whether the devices could be added, print them and add nothing
+    /// Validate and print the devices without adding them
     #[arg(long)]
     dry_run: bool,
 }
@@ -71,18 +71,18 @@ impl Import {
         let count = made.len();
         let mut printed = Ok(());
         if !matches!(global.output, Format::Table) {
-            // The new nodes are printed also if the names of their CVLANs cannot be read.
+            // Print the new nodes even if the CVLAN names cannot be fetched.
             let names = cvlan::names(&mut client, global, home).await.unwrap_or_default();
             printed = NOUN.list(global, cvlan::named(made, &names), &names);
         }
         if let Some(failure) = failed {
-            // Also if the reader of the list has seen enough.
+            // This takes precedence over a broken pipe while printing the list.
             return Err(failure);
         }
         printed?;
         talk(&match skipped {
             0 => format!("nodes added: {count}"),
-            skipped => format!("nodes added: {count}; there already: {skipped}"),
+            skipped => format!("nodes added: {count}; already existing: {skipped}"),
         });
         Ok(())
     }
@@ -128,8 +128,8 @@ fn show(global: &Global, devices: Vec<Device>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Leaves out devices that their CVLAN has with the same name and key. Another key under the same
-/// name is a fault: the device could not connect.
+/// Skips devices that exist in their CVLAN with the same name and key. The same name with a
+/// different key is an error, because the device could not connect.
 async fn without_existing(
     client: &mut Client,
     home: &str,
@@ -148,7 +148,7 @@ async fn without_existing(
             Some(key) if *key == field("wgPublicKey") => {}
             Some(_) => {
                 let detail =
-                    format!("{}: the CVLAN has this name with another key", device.place());
+                    format!("{}: a node with this name and a different key already exists in the CVLAN", device.place());
                 return Err(Failure::new("node_exists", detail)
                     .hint("rename the device in the file, or delete the old node"));
             }
@@ -157,11 +157,12 @@ async fn without_existing(
     Ok(left)
 }
 
-/// Asks the controller whether it would add them.
+/// Validates the devices with a dry run on the controller.
 async fn check(client: &mut Client, home: &str, devices: Vec<Device>) -> Result<(), Failure> {
     let lots = lots(devices);
     if lots.len() > 1 {
-        // A batch may be refused only because of earlier ones: they fill the CVLAN, or form a pair that fails a test.
+        // A batch may be rejected only because of earlier ones: they fill the CVLAN, or form a pair
+        // that fails a test.
         let all = lots.concat();
         let items: Vec<_> = all.iter().map(|device| &device.fields).collect();
         let body = json!({ "items": items, "dryRun": true, "inBatches": true });
@@ -182,10 +183,11 @@ async fn check(client: &mut Client, home: &str, devices: Vec<Device>) -> Result<
         let body = json!({ "items": items, "dryRun": true });
         match client.post(&format!("{home}/nodes:bulk"), Some(body)).await {
             Ok(_) => {}
-            // An older controller does not know the field.
+            // Older controllers do not support this field.
             Err(failure) if refuses_field(&failure.detail, "dryRun") => {
                 talk(
-                    "warning: this controller is older, and checks devices only when they are added",
+                    "warning: this controller is too old for a dry run; it validates devices \
+                     only when they are added",
                 );
                 return Ok(());
             }
@@ -195,14 +197,14 @@ async fn check(client: &mut Client, home: &str, devices: Vec<Device>) -> Result<
     Ok(())
 }
 
-/// Adds them lot by lot. Returns the new nodes, and why it ended early.
+/// Adds the devices batch by batch. Returns the new nodes, and the failure if it stopped early.
 async fn add(
     client: &mut Client,
     home: &str,
     devices: Vec<Device>,
 ) -> (Vec<Value>, Option<Failure>) {
     let all = devices.len();
-    // Draws on a terminal's stderr only.
+    // Drawn only if stderr is a terminal.
     let bar = ProgressBar::new(all as u64);
     if let Ok(style) = ProgressStyle::with_template(
         "{bar:30} {human_pos}/{human_len} nodes, {per_sec}, {eta} left",
@@ -233,16 +235,18 @@ async fn add(
 fn refused(failure: Failure, lot: &[Device], made: usize, all: usize) -> Failure {
     let hint = match failure.is_uncertain() {
         true => format!(
-            "devices {} to {} of {all} may have been added, those before were; look first",
+            "devices {} to {} of {all} may have been added, and all earlier ones were; check \
+             before you retry",
             made + 1,
             made + lot.len()
         ),
-        false => format!("{made} of {all} were added; --skip-existing goes on after them"),
+        false => format!("{made} of {all} were added; use --skip-existing to resume"),
     };
     placed(failure, lot).hint(hint)
 }
 
-/// The controller counts the devices of one request. People look for a line of their file.
+/// Replaces the controller's device number, which is relative to the batch, with the line in the
+/// file.
 fn placed(failure: Failure, lot: &[Device]) -> Failure {
     let device = failure.location.as_deref().filter(|location| location.kind == "device");
     let refused = device.and_then(|device| {
@@ -262,17 +266,17 @@ fn read(file: &str) -> Result<Vec<Device>, Failure> {
     };
     from.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_MAX {
-        return Err(Failure::usage(format!("{file} has over {} MiB; split it", FILE_MAX >> 20)));
+        return Err(Failure::usage(format!("{file} is larger than {} MiB; split it", FILE_MAX >> 20)));
     }
     let read = device_file::read(&cvlan_link::text::decode(&bytes))
         .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
     if !read.unused.is_empty() {
-        talk(&format!("{file}: these columns are not used: {}", read.unused.join(", ")));
+        talk(&format!("{file}: ignoring these columns: {}", read.unused.join(", ")));
     }
     Ok(read.devices)
 }
 
-/// What fits into one request each.
+/// Splits the devices into batches that each fit into one request.
 fn lots(devices: Vec<Device>) -> Vec<Vec<Device>> {
     let (mut lots, mut bytes): (Vec<Vec<Device>>, usize) = (Vec::new(), 0);
     for device in devices {

@@ -1,5 +1,5 @@
-//! Finds the API keys and tokens that a user or a key created, at a controller that is too old to
-//! list consequences. `--with-tokens` has to work there too.
+//! Finds the API keys and tokens created by a user or key, on controllers too old to list
+//! consequences. `--with-tokens` must work with those too.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
@@ -36,7 +36,7 @@ fn credential(
     })
 }
 
-/// Lists a collection; empty if the controller is older than that collection.
+/// Lists a collection; empty if the controller predates that collection.
 async fn list(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
     match client.list(path, LIST_MAX).await {
         Err(failure) if failure.code == "route_not_found" => Ok(Vec::new()),

@@ -1,5 +1,5 @@
-//! Lists of networks and machines: the controller filters and sorts them by most fields. Tags,
-//! addresses and the time when a machine was seen are compared here.
+//! Fetches lists of CVLANs and nodes. The controller filters and sorts by most fields; tags,
+//! addresses and last-seen times are handled client-side.
 
 use crate::client::{Client, LIST_MAX};
 use crate::failure::Failure;
@@ -8,23 +8,22 @@ use crate::tenant::Filter;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The list that a command asks for.
+/// A list request.
 pub struct Listing<'a> {
     /// The API's path, without a query.
     pub path: String,
-    /// The flags of every list.
+    /// Flags common to all list commands.
     pub filter: Filter,
-    /// Parameters of this noun.
+    /// Query parameters specific to this resource type.
     pub more: &'a [(&'a str, Option<&'a str>)],
-    /// Names for `--sort` that the controller does not know, and the fields that have the values:
-    /// addresses and times.
+    /// `--sort` keys that the controller does not support (addresses and times), with their JSON
+    /// fields.
     pub sorted_here: &'a [(&'a str, &'a str)],
     /// Only items that have all these tags.
     pub tags: &'a [String],
 }
 
 impl Listing<'_> {
-    /// Asks for the items.
     pub async fn fetch(mut self, client: &mut Client) -> Result<Vec<Value>, Failure> {
         let sort = self.filter.sort.clone().unwrap_or_default();
         let (descending, name) = match sort.strip_prefix('-') {
@@ -53,12 +52,12 @@ fn has_tags(item: &Value, wanted: &[String]) -> bool {
     wanted.iter().all(|tag| tags.iter().any(|there| there.as_str() == Some(tag)))
 }
 
-/// By the numbers of addresses, not by their letters, and by time. Items without a value come last.
+/// Sorts addresses numerically and timestamps chronologically. Items without a value come last.
 fn sort_by(items: &mut [Value], field: &str, descending: bool) {
     let value = |item: &Value| {
         let text = text(item, field);
         let address: Option<IpAddr> = text.split('/').next().and_then(|a| a.parse().ok());
-        // Without the Z, which comes after the digits of a fraction.
+        // Strip the Z, which would sort after the digits of a fraction.
         let time = text.trim_end_matches('Z').to_owned();
         (!text.is_empty()).then_some((address, time))
     };

@@ -1,4 +1,4 @@
-//! `cvlanctl log …`: the log itself.
+//! `cvlanctl log …`: inspects and verifies the event log.
 
 use crate::Global;
 use crate::client::Client;
@@ -14,44 +14,44 @@ use indicatif::ProgressBar;
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What can be done with the log.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Make a checkpoint: the state's digest at one event, computed by every replica
+    /// Create a checkpoint: a digest of the state at one event, computed by every replica
     Checkpoint,
-    /// The last checkpoints, newest first
+    /// List the latest checkpoints, newest first
     Checkpoints,
-    /// The log in numbers, as the member that answers has it: events, bytes, snapshots, the last
+    /// Show the log statistics of the responding cluster member: events, bytes, snapshots, last
     /// backup, sinks
     Stats,
-    /// Check the log, or an export of it: every event, every checkpoint, who signed it; exit status
-    /// 1 where they differ
+    /// Verify the events, checkpoints and signatures of the log or an export; exit status 1 on a
+    /// mismatch
     Verify(proof::Verify),
-    /// Set the log's time back to the clock's, after events were written while the clock was ahead
+    /// Reset the log's time to the system clock, after events were written while the clock was
+    /// ahead
     #[command(after_help = "\
-Each event has the time of the one before it, or a later one. So events that were written while a \
-clock was ahead leave the log ahead until the clock has caught up. `cvlanctl status` says so. Make \
-sure that the clock is right now, then repair it:
+Event timestamps never decrease. If events were written while a clock was ahead, the log stays \
+ahead until the clock catches up, and `cvlanctl status` reports it. Check that the clock is now \
+correct, then repair the log:
   timedatectl
   cvlanctl log repair-time
-Events keep the times that they have. Tokens keep their ends: `cvlanctl token list` shows those \
-that were made meanwhile and live too long.")]
+Existing events keep their timestamps, and tokens keep their expiry times. Use `cvlanctl token \
+list` to find tokens from that period that expire too late.")]
     RepairTime {
-        /// Do it without a question
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
-    /// The record as a file that proves itself
+    /// Export the log to a self-verifying file
     Export(proof::Export),
-    /// The keys that members sign the log's tree heads with; -o name: the voters' alone, as --keys
-    /// takes them
+    /// List the keys that cluster members sign tree heads with; -o name prints only the voters'
+    /// keys, in the format of --keys
     Keys,
-    /// A signed tree head to keep: with it, later, a cut end and a rewritten history are seen
+    /// Print a signed tree head; save it to detect a truncated or rewritten log later
     Note {
-        /// Of the tree of so many events [default: all]
+        /// Tree size, in events [default: all]
         size: Option<u64>,
     },
-    /// Prove that an event is in the log, and check the proof
+    /// Fetch and verify an inclusion proof for an event
     Proof(proof::Prove),
 }
 
@@ -67,7 +67,6 @@ const CHECKPOINT: Noun = Noun {
 };
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Self::Verify(args) => match args.run(global)? {
@@ -101,18 +100,20 @@ impl Verb {
 async fn time_repair(mut client: Client, yes: bool) -> Result<(), Failure> {
     let ahead = number(&client.get("/cluster").await?, "logAheadSeconds");
     if ahead == 0 {
-        talk("the log's time is not ahead of the clock: there is nothing to repair");
+        talk("the log's time is not ahead of the clock; nothing to repair");
         return Ok(());
     }
     talk(&format!(
-        "The log's time is {} ahead of the controller's clock. Events keep their times. New ones have the clock's time again,\n\
-         which has to be right: `timedatectl` shows it on the controller.",
+        "The log's time is {} ahead of the controller's clock. Existing events keep their \
+         timestamps. New events will use the clock,\nwhich must be correct: check it with \
+         `timedatectl` on the controller.",
         duration(ahead)
     ));
-    confirm("set the log's time back to the clock's", yes)?;
+    confirm("reset the log's time to the clock", yes)?;
     client.post("/log/repair-time", None).await?;
     talk(
-        "the log's time is the clock's again; `cvlanctl token list` shows tokens that live too long",
+        "the log's time has been reset to the clock; check `cvlanctl token list` for tokens that \
+         expire too late",
     );
     Ok(())
 }
@@ -123,7 +124,7 @@ async fn stats(global: &Global) -> Result<(), Failure> {
         return document(global.output, &answer);
     }
     let stats: LogStats = serde_json::from_value(answer).map_err(|e| {
-        Failure::new("answer_unknown", format!("the controller's answer is not understood: {e}"))
+        Failure::new("answer_unknown", format!("cannot parse the controller's response: {e}"))
     })?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
     let mut facts = vec![("member", stats.member_id.to_string())];
@@ -132,7 +133,7 @@ async fn stats(global: &Global) -> Result<(), Failure> {
 }
 
 async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Result<(), Failure> {
-    // Draws on a terminal's stderr, and nothing elsewhere.
+    // Drawn only if stderr is a terminal.
     let spinner = ProgressBar::new_spinner().with_message("replaying the log");
     spinner.enable_steady_tick(Duration::from_millis(100));
     let answer = client.post("/log/verify", None).await;
@@ -140,7 +141,7 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
     let report = answer?;
     let (ok, problem) =
         (report.get("ok").and_then(Value::as_bool).unwrap_or_default(), text(&report, "problem"));
-    // What does not replay proves nothing.
+    // Proofs are meaningless if the replay failed.
     let proven = match ok {
         true => {
             proof::live(&mut client, trust, number(&report, "events"), &text(&report, "root"))
@@ -148,8 +149,8 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
         }
         false => Vec::new(),
     };
-    let result = if ok { "ok: every event replays to the state that runs" } else { "DIFFERS" };
-    // Those that were replayed.
+    let result = if ok { "ok: replaying all events reproduces the live state" } else { "DIFFERS" };
+    // Number of events replayed.
     let events = (number(&report, "events") + 1).saturating_sub(number(&report, "fromSeq").max(1));
     let mut facts = vec![
         ("result", result.to_owned()),
@@ -168,7 +169,8 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
     match ok {
         true => printed,
         false => Err(Failure::new("log_differs", problem).hint(
-            "keep this member's data folder as it is; another member or a backup has the truth",
+            "do not modify this cluster member's data directory; another member or a backup has \
+             the correct log",
         )),
     }
 }
@@ -176,13 +178,13 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
 fn replayed(report: &Value) -> String {
     match number(report, "fromSeq") {
         0 | 1 => "from the first event".to_owned(),
-        from => format!("from event {from} on; of what was before, the state is kept"),
+        from => format!("from event {from}; earlier events are kept only as a snapshot"),
     }
 }
 
 fn checkpoint(report: &Value) -> String {
     match number(report, "checkpointSeq") {
-        0 => "none yet; `cvlanctl log checkpoint` makes one".to_owned(),
-        seq => format!("{} at event {seq}, replayed to the same", text(report, "checkpointDigest")),
+        0 => "none yet; `cvlanctl log checkpoint` creates one".to_owned(),
+        seq => format!("{} at event {seq}, matches the replay", text(report, "checkpointDigest")),
     }
 }

@@ -1,4 +1,4 @@
-//! What exports and backups of the log share.
+//! Helpers shared by log exports and backups.
 
 use crate::failure::Failure;
 use crate::file::io;
@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use std::fmt::Display;
 use std::path::Path;
 
-/// The voters' keys in a file; of no file, none.
+/// Reads the voters' keys from a file. Returns no keys if there is no file.
 pub fn keys_read(path: Option<&Path>) -> Result<Vec<Verifier>, Failure> {
     let Some(path) = path else { return Ok(Vec::new()) };
     let text = std::fs::read_to_string(path).map_err(io(path))?;
@@ -16,18 +16,19 @@ pub fn keys_read(path: Option<&Path>) -> Result<Vec<Verifier>, Failure> {
         .map_err(|e| Failure::new("key_invalid", format!("{}: {e}", path.display())))
 }
 
-/// Stands for the signers if nobody has named the keys.
+/// Shown in place of the signers if no keys were given.
 pub fn unknown_keys() -> String {
-    "not looked at: name the voters' keys with --keys".to_owned()
+    "not checked: pass the voters' keys with --keys".to_owned()
 }
 
-/// A file has something that this version does not know: that says nothing against the file.
+/// The error for content that this version does not support. It does not mean that the file is
+/// invalid.
 pub fn newer(what: impl Display) -> Failure {
-    Failure::new(NEWER, format!("made by a newer version: {what}"))
+    Failure::new(NEWER, format!("created by a newer version: {what}"))
         .hint("update cvlanctl, then check the file again")
 }
 
-/// How many events are done, on a terminal.
+/// Creates a progress bar that counts events, drawn only on a terminal.
 pub fn bar() -> ProgressBar {
     let bar = ProgressBar::new(0);
     if let Ok(style) =

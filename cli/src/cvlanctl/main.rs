@@ -1,13 +1,12 @@
-//! `cvlanctl`: the administrators' command line, `cvlanctl <noun> <verb> [target] [--flags]`.
+//! `cvlanctl`: the administration CLI, `cvlanctl <noun> <verb> [target] [--flags]`.
 //!
 //! ```text
 //!  arguments ─► clap ─► noun.rs ─► client.rs (pinned TLS, session, checkpoints) ─► controller
 //!                          │           └── context.rs: contexts.json
 //!                          └─► print.rs: stdout is data, stderr is talk        failure.rs: one line, a code, a hint
 //! ```
-//! A noun is one file: its verbs, its columns. A new one is that file and its lines in [`Command`] and
-//! `nouns.rs`.
-//! Exit status: 0 done, 1 failed, 2 asked the wrong way.
+//! Each noun has one file with its verbs and columns, and is registered in [`Command`] and
+//! `nouns.rs`. Exit status: 0 success, 1 failure, 2 usage error.
 #![allow(missing_docs)]
 #![cfg_attr(
     test,
@@ -101,22 +100,22 @@ const EXAMPLES: &str = "\
 Start here:
   cvlanctl login https://127.0.0.1:8443 --ca-pin sha256:…  cvlan-api prints it
   cvlanctl tenant create acme
-  cvlanctl context tenant acme                             no -t acme any more
+  cvlanctl context tenant acme                             makes -t acme optional
   cvlanctl cvlan create office --ipv6 auto
   cvlanctl token create --cvlan office --expires 24h --max-uses 10
-  cvlanctl node create phone                               settings, a QR code
+  cvlanctl node create phone                               config and QR code
   cvlanctl node list -o wide
   cvlanctl why web-1 db tcp/5432                           where packets stop
   cvlanctl events --follow
 
-Name things by their name, id or address. The start of a name is enough if only one thing begins \
-so and nothing is changed.
-Tenant and CVLAN need no name if there is only one. Results go to stdout, messages to stderr.
-Exit status: 0 done, 1 failed, 2 wrong usage.";
+Refer to resources by name, id or address. Read-only commands also accept a unique name prefix.
+The tenant and the CVLAN are optional if there is only one. Results go to stdout, messages to \
+stderr.
+Exit status: 0 success, 1 failure, 2 usage error.";
 
 const VERSION: &str = cvlan_version::version!();
 
-/// Manage CVLAN from the command line: tenants, networks, machines, people and the log
+/// Manage CVLAN from the command line: tenants, networks, machines, users and the log
 #[derive(Parser)]
 #[command(name = "cvlanctl", version = VERSION, after_help = EXAMPLES, max_term_width = 120)]
 struct Cli {
@@ -128,16 +127,16 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Log in to a controller; a context keeps the session
+    /// Log in to a controller and save the session in a context
     Login(account::Login),
-    /// End the session; the context keeps the address, the user and the fingerprint
+    /// Log out; the context keeps the address, the user and the fingerprint
     Logout,
     /// Change your own password
     Passwd(account::Passwd),
     /// Choose the controller and the tenant that commands use
     #[command(subcommand)]
     Context(context::Verb),
-    /// Show the controller and its log on one screen
+    /// Show a summary of the controller and its log
     Status,
     /// Manage the controllers of the cluster
     #[command(subcommand)]
@@ -154,45 +153,45 @@ enum Command {
     /// Watch and cancel rollouts, the staged updates that `node upgrade` starts
     #[command(subcommand)]
     Rollout(rollout::Verb),
-    /// Manage registration tokens, which admit machines
+    /// Manage registration tokens, which machines enrol with
     #[command(subcommand)]
     Token(token::Verb),
-    /// Manage users and what they may do
+    /// Manage users and their roles
     #[command(subcommand)]
     User(user::Verb),
-    /// Manage API keys, which let scripts in
+    /// Manage API keys for scripts and automation
     #[command(subcommand)]
     ApiKey(api_key::Verb),
     /// Manage groups, named sets of nodes and users
     #[command(subcommand)]
     Group(group::Verb),
-    /// Manage access rules, which say which machines may reach others
+    /// Manage access rules, which control which machines may reach each other
     #[command(subcommand)]
     Policy(policy::Verb),
-    /// Say why one node does not reach another: the chain between them, and what to do where it is broken
+    /// Diagnose why one node cannot reach another: checks each step between them and suggests a fix
     Why(why::Why),
-    /// Manage routes, which lead into networks behind a machine
+    /// Manage routes to subnets and exit nodes
     #[command(subcommand)]
     Route(route::Verb),
-    /// Manage sites, networks elsewhere that a CVLAN reaches through IPsec tunnels
+    /// Manage sites, remote networks connected to a CVLAN through IPsec tunnels
     #[command(subcommand)]
     Site(site::Verb),
-    /// Manage gateways, through which phones and other plain devices reach a CVLAN
+    /// Manage gateways, through which phones and other plain WireGuard devices reach a CVLAN
     #[command(subcommand)]
     Gateway(gateway::Verb),
-    /// Manage vrouters, the programs that play gateways
+    /// Manage vrouters, which host gateways
     #[command(subcommand)]
     Vrouter(vrouter::Verb),
-    /// Show what happened; with --follow, as it happens
+    /// Show the event log; with --follow, stream new events
     Events(event::Events),
-    /// Show everything that happened to one thing, also if it was deleted
+    /// Show all events of one resource, even a deleted one
     History(history::History),
-    /// Verify, export and prove the log
+    /// Verify and export the event log, and fetch proofs
     #[command(subcommand)]
     Log(log::Verb),
-    /// Write an archive that helps others to find a fault of the controllers; it has no secrets
+    /// Create an archive for troubleshooting the controllers; it contains no secrets
     SupportBundle(support_bundle::SupportBundleArgs),
-    /// Print the script that completes commands and names in your shell
+    /// Print the shell completion script for commands and names
     #[command(after_help = "bash:  source <(cvlanctl completions bash)\n\
         zsh:   cvlanctl completions zsh > \"${fpath[1]}/_cvlanctl\"\n\
         fish:  cvlanctl completions fish > ~/.config/fish/completions/cvlanctl.fish")]
@@ -205,7 +204,7 @@ enum Command {
 fn main() -> ExitCode {
     version::set(VERSION);
     complete::set_find_names(name_completion::find);
-    // Ends the process if the shell asks for completions.
+    // Exits if the shell is requesting completions.
     CompleteEnv::with_factory(Cli::command).bin("cvlanctl").complete();
     let Cli { global, command } = cvlan_link::settings::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -220,12 +219,13 @@ fn main() -> ExitCode {
             done => done,
         }
     });
-    // Otherwise the end would wait for a name look-up, 20 s while name servers are dead.
+    // Otherwise exiting would wait for a pending DNS lookup, up to 20 s if the name servers are
+    // down.
     runtime.shutdown_background();
     ended(&global, done)
 }
 
-/// Repeats the tenant that was not found, with the most similar one.
+/// Adds the name of the missing tenant to the error, and suggests the most similar one.
 async fn tenant_explained(global: &Global, failure: Failure) -> Failure {
     let Ok(mut client) = Client::open(global) else { return failure };
     let named = client.tenant(global).to_owned();
@@ -278,16 +278,16 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Prints a script that asks `cvlanctl` itself, so that it knows names too.
+/// Prints a completion script that calls back into `cvlanctl`, so that resource names complete too.
 fn completions(shell: &str) -> Result<(), Failure> {
     let (shells, mut script, bin) = (Shells::builtins(), Vec::new(), "cvlanctl");
     let Some(completer) = shells.completer(shell) else {
-        return Err(Failure::usage(format!("there are no completions for {shell}")));
+        return Err(Failure::usage(format!("completions are not available for {shell}")));
     };
     completer.write_registration("COMPLETE", bin, bin, bin, &mut script)?;
     let mut script = String::from_utf8_lossy(&script).trim_end().to_owned();
     if shell == "zsh" {
-        // As a file in $fpath it is read at the first use, and completes that already.
+        // A file in $fpath is loaded on first use, and must complete that first invocation too.
         script.push_str("\nif [[ ${funcstack[1]} == _cvlanctl ]]; then _clap_dynamic_completer_cvlanctl \"$@\"; fi");
     }
     print::lines([script])
@@ -302,7 +302,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// clap breaks a longer line wherever the terminal ends.
+    /// clap would wrap a longer line at the terminal's width.
     #[test]
     fn examples_fit_into_80_columns() {
         fn check(command: &clap::Command) {

@@ -1,9 +1,8 @@
-//! Members: the controllers of the cluster.
+//! Table columns for cluster members, the controllers of the cluster.
 
 use crate::print::{Column, Noun, text, time};
 use serde_json::Value;
 
-/// A member, as people see it.
 pub const NOUN: Noun = Noun {
     name: "member",
     path: "cluster/members",
@@ -26,18 +25,18 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// What Raft has it do; before that, how far it has come.
+/// Returns the Raft role, or the join state if the cluster member has no role yet.
 fn role(item: &Value) -> String {
     match text(item, "role").as_str() {
         "" => text(item, "state"),
-        // A voter waits for one thing alone: its log is an older copy.
+        // A voter waits only if its log is an outdated copy.
         "follower" if !text(item, "waits").is_empty() => "needs rebuild".to_owned(),
         "follower" => "voter".to_owned(),
         role => role.to_owned(),
     }
 }
 
-/// Milliseconds; empty where nothing is known.
+/// Formats milliseconds; empty if unknown.
 fn ms(item: &Value, name: &str) -> String {
     match text(item, name).as_str() {
         "" => String::new(),

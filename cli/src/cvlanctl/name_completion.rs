@@ -1,6 +1,6 @@
-//! Finds names for the shell: `cvlanctl node get <TAB>` asks the controller for nodes.
+//! Shell completion of resource names: `cvlanctl node get <TAB>` queries the controller for nodes.
 //!
-//! The shell starts `cvlanctl` with `COMPLETE` set and the words of its line behind `--`.
+//! The shell runs `cvlanctl` with `COMPLETE` set and the words of the command line after `--`.
 
 use crate::Global;
 use crate::client::{Client, encoded};
@@ -12,12 +12,12 @@ use clap_complete::engine::CompletionCandidate;
 use std::ffi::OsStr;
 use std::time::Duration;
 
-/// A person at a shell waits no longer.
+/// Short, because a user is waiting at the shell.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Names that are offered.
+/// Maximum number of candidates.
 const NAMES_MAX: usize = 1000;
 
-/// Names that start with `begun`, of things of this noun, else of the command's own.
+/// Returns the names that start with the prefix, for the given noun or else the command's own.
 pub fn find(noun: Option<&str>, begun: &OsStr) -> Vec<CompletionCandidate> {
     let words = Words::of_line(std::env::args());
     let noun = match noun {
@@ -31,7 +31,7 @@ fn noun_of(name: &str) -> Option<&'static Noun> {
     NOUNS.into_iter().find(|noun| noun.name == name)
 }
 
-/// The line at the shell, as far as it says where to look.
+/// The parts of the command line that determine where to look up names.
 #[derive(Debug, Default, PartialEq)]
 struct Words {
     commands: Vec<String>,
@@ -75,7 +75,7 @@ fn names(noun: &Noun, words: &Words, current: &OsStr) -> Vec<CompletionCandidate
     let Ok(runtime) = runtime else { return Vec::new() };
     let found = runtime
         .block_on(async { tokio::time::timeout(ANSWER_MAX, begin_with(noun, words, begun)).await });
-    // A name look-up may still run.
+    // A DNS lookup may still be running.
     runtime.shutdown_background();
     match found {
         Ok(Ok(names)) => names.into_iter().map(CompletionCandidate::new).collect(),
@@ -83,7 +83,6 @@ fn names(noun: &Noun, words: &Words, current: &OsStr) -> Vec<CompletionCandidate
     }
 }
 
-/// The context that the environment names.
 fn context_of_environment() -> Option<String> {
     std::env::var("CVLAN_CONTEXT").ok().filter(|name| !name.is_empty())
 }

@@ -23,29 +23,28 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// What can be done with nodes.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Add a device that runs WireGuard but no agent: a phone, a printer
     #[command(after_help = "\
 Examples:
-  cvlanctl node create phone --cvlan office      settings and a QR code
-  cvlanctl node create tv --config-file tv.conf  settings in a file
-  cvlanctl node create phone --exit gw           the internet through gw
+  cvlanctl node create phone --cvlan office      configuration and QR code
+  cvlanctl node create tv --config-file tv.conf  configuration in a file
+  cvlanctl node create phone --exit gw           gw as the exit node
   cvlanctl node create printer --wg-public-key \"$(wg pubkey < key)\" --tag iot
 
-Machines that run cvlan-ctrl come with a token instead:
+Machines that run cvlan-ctrl enrol with a registration token instead:
   cvlanctl token create --cvlan office --expires 24h")]
     Create {
         /// Name of the device, unique in its CVLAN: a-z, 0-9 and -
         name: String,
-        /// The CVLAN that the device joins; not needed if there is only one
+        /// The CVLAN that the device joins; optional if there is only one
         #[arg(long, value_name = "CVLAN", add = cvlans())]
         cvlan: Option<String>,
-        /// The device's own WireGuard public key, base64; without it, a new key is made
+        /// The device's WireGuard public key, in base64; if omitted, a new key pair is generated
         #[arg(long, value_name = "KEY")]
         wg_public_key: Option<String>,
-        /// Write the settings, with the new private key, into this new file
+        /// Write the configuration, including the new private key, to this new file
         #[arg(long, value_name = "FILE", conflicts_with = "wg_public_key")]
         config_file: Option<PathBuf>,
         #[command(flatten)]
@@ -53,19 +52,20 @@ Machines that run cvlan-ctrl come with a token instead:
         /// A tag; repeat the option for more
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
-        /// HOST:PORT where others reach the device, best first; repeat the option for more
+        /// Endpoint at which peers reach the device; repeat the option for more, in order of
+        /// preference
         #[arg(long = "endpoint", value_name = "HOST:PORT")]
         endpoints: Vec<String>,
-        /// What it is for
+        /// Description of the device
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
-        /// The machine that the device's internet traffic goes through; it has a route to the internet
+        /// Exit node for the device's internet traffic; it must have a default route
         #[arg(long, value_name = "NODE", add = nodes())]
         exit: Option<String>,
     },
-    /// Add many plain WireGuard devices from a table (CSV) or a JSON file
+    /// Add plain WireGuard devices in bulk from a CSV or JSON file
     Import(Import),
-    /// List the nodes of a tenant; words filter them, as on the web page
+    /// List the nodes of a tenant, with the same filter words as the web UI
     #[command(after_help = "\
 All words have to hold; not turns one round:
   tag db  network office  system linux  state offline  path relayed
@@ -79,7 +79,7 @@ Examples:
   cvlanctl node list network office not tag lab
   cvlanctl node list off 30 days -o name")]
     List {
-        /// What the nodes have to be: not tag lab
+        /// Filter terms, for example: not tag lab
         #[arg(value_name = "WORD")]
         words: Vec<String>,
         #[command(flatten)]
@@ -90,22 +90,22 @@ Examples:
         /// Show only nodes with this status
         #[arg(long, value_enum)]
         status: Option<Status>,
-        /// Show only nodes with this tag; repeat the option to ask for several tags together
+        /// Show only nodes with this tag; repeat the option to require several tags
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// Show all fields of one node
+    /// Show the details of a node
     Get(Target),
-    /// List machines that wanted to join and were refused, with the reason, newest first
+    /// List machines whose enrolment was rejected, with the reason, newest first
     #[command(after_help = "\
-Each controller remembers its refusals until it stops. Only machines with a token of the tenant \
-are listed.")]
+Each controller keeps its rejections in memory until it restarts. Only machines that used one of \
+the tenant's tokens are listed.")]
     Refusals {
-        /// Show at most this number of machines
+        /// Maximum number of machines to show
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = limit_range())]
         limit: usize,
     },
-    /// Print a plain device's settings, as wg-quick and WireGuard's apps read them
+    /// Print a device's WireGuard configuration, for wg-quick and the WireGuard apps
     #[command(after_help = "\
 Examples:
   cvlanctl node config phone --new-key           a new key and a QR code
@@ -114,7 +114,7 @@ Examples:
 
 `cvlanctl node list` shows which devices have an outdated file.")]
     Config(Reissue),
-    /// Change a node, or the tags and status of several: all of it is done, or nothing
+    /// Update a node, or the tags and status of several nodes atomically
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     #[command(after_help = "\
 Examples:
@@ -122,7 +122,8 @@ Examples:
   cvlanctl node update web-1 web-2 --add-tag eu --remove-tag lab
   cvlanctl node update --where 'network office off 30 days' --status disabled
 
---where takes the words of `cvlanctl node list`. On a terminal it lists the nodes and asks first.")]
+--where accepts the filter of `cvlanctl node list`. On a terminal it lists the nodes and asks for \
+confirmation.")]
     Update {
         #[command(flatten)]
         nodes: Selection,
@@ -132,23 +133,25 @@ Examples:
         /// Remove a tag; repeat the option for more
         #[arg(long = "remove-tag", value_name = "TAG", group = "change")]
         remove_tags: Vec<String>,
-        /// Its new name
+        /// New name of the node
         #[arg(long, value_name = "NAME", group = "change")]
         name: Option<String>,
-        /// May it take part?
+        /// Enable or disable the node
         #[arg(long, value_enum, group = "change")]
         status: Option<Status>,
-        /// What it is for; "" removes it
+        /// New description; "" removes it
         #[arg(long, value_name = "TEXT", group = "change")]
         description: Option<String>,
-        /// Whether a plain device reaches the CVLAN through its gateway; it then needs a new file
+        /// Whether the device connects through the CVLAN's gateway; it then needs a new WireGuard
+        /// file
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
         through_gateway: Option<bool>,
-        /// The machine that a plain device's internet traffic goes through; "" for none. The device then needs a new file
+        /// Exit node for a device's internet traffic; "" for none. The device then needs a new
+        /// WireGuard file
         #[arg(long, value_name = "NODE", group = "change", add = nodes())]
         exit: Option<String>,
     },
-    /// Give a node another name
+    /// Rename a node
     Rename {
         #[command(flatten)]
         target: Target,
@@ -166,22 +169,22 @@ Example:
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// Set where others reach a plain device; machines that run cvlan-ctrl report it themselves
+    /// Set the endpoints of a plain WireGuard device; machines that run cvlan-ctrl report their own
     Endpoints {
         #[command(flatten)]
         target: Target,
-        /// All addresses of the device, best first
+        /// All endpoints of the device, in order of preference
         #[arg(value_name = "ADDRESS:PORT", required_unless_present = "none")]
         endpoints: Vec<String>,
-        /// Remove all addresses: the device connects to the others
+        /// Remove all endpoints; the device then initiates all connections
         #[arg(long, conflicts_with = "endpoints")]
         none: bool,
     },
-    /// Keep nodes out until you enable them again; they keep their addresses
+    /// Disable nodes until you enable them again; they keep their addresses
     Disable(Selection),
-    /// Let disabled nodes in again
+    /// Enable disabled nodes
     Enable(Selection),
-    /// Have machines install the version of the controller, a few at a time
+    /// Upgrade machines to the controller's version in a staged rollout
     #[command(after_help = "\
 Examples:
   cvlanctl node upgrade web-1
@@ -193,7 +196,7 @@ comes back. After two failures no further machine is asked.
 
 The controller runs the rollout, so it continues after Ctrl-C. See `cvlanctl rollout --help`.")]
     Upgrade(Upgrade),
-    /// Delete nodes: their connections end and the other nodes forget them
+    /// Delete nodes; they are disconnected and removed from their peers
     #[command(after_help = "\
 Examples:
   cvlanctl node delete web-1 web-2
@@ -201,12 +204,12 @@ Examples:
     Delete(Selection),
 }
 
-/// Whether a node may take part.
+/// Administrative status of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Status {
-    /// The node may take part
+    /// The node may connect
     Active,
-    /// The node is kept out
+    /// The node may not connect
     Disabled,
 }
 
@@ -220,10 +223,9 @@ impl Status {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let lists_refusals = matches!(self, Self::Refusals { .. });
-        // Before anything is done.
+        // Validate --columns before making any change.
         if lists_refusals { &refusal::NOUN } else { &NOUN }.chosen(global)?;
         let mut client = Client::open(global)?;
         let home = client.tenant_path(global).await?;
@@ -284,7 +286,7 @@ impl Verb {
             } => {
                 let key = wg_public_key.map_or(Key::New(config_file), Key::OfDevice);
                 let mut body = json!({"name": name, "tags": tags, "endpoints": endpoints});
-                // Controllers of earlier versions refuse these fields.
+                // Older controllers reject these fields.
                 for (field, text) in [("description", description), ("exit", exit)] {
                     if let (Some(text), Some(fields)) = (text, body.as_object_mut()) {
                         fields.insert(field.to_owned(), text.into());
@@ -308,8 +310,8 @@ impl Verb {
                 let status = status.map(|status| status.name().to_owned());
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
                     if is_own {
-                        let detail = "tags, and several nodes, change without --name, --description, --exit and \
-                                      --through-gateway";
+                        let detail = "--name, --description, --exit and --through-gateway cannot be \
+                             combined with tag changes or multiple nodes";
                         return Err(Failure::usage(detail).hint("use two commands"));
                     }
                     let change =
@@ -366,7 +368,7 @@ impl Verb {
     }
 }
 
-/// Prints a node that was changed. That is done, whatever comes of the names.
+/// Prints a changed node. The change has been made, so a failure to fetch CVLAN names is ignored.
 async fn shown(
     client: &mut Client,
     global: &Global,
@@ -377,7 +379,7 @@ async fn shown(
     NOUN.row(global, &cvlan::named_one(node, &names), &names)
 }
 
-/// The node after the change; `None` if there are several.
+/// Returns the updated node, or `None` if several nodes were selected.
 async fn change_status(
     client: &mut Client,
     home: &str,
@@ -419,7 +421,7 @@ async fn tag(
     let there =
         item.get("tags").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
     let tags = tags_after(there.map(str::to_owned).collect(), changes);
-    // Nobody else's change is undone: where there was one, this is refused.
+    // Require the revision just read, so that a concurrent change is not overwritten.
     client.expect(number(&item, "revision"));
     client
         .put(&format!("{home}/nodes/{}/tags", segment(&text(&item, "id"))?), json!({"tags": tags}))

@@ -1,4 +1,4 @@
-//! What is shown of a node: by `node.rs`, and by the commands that add devices.
+//! Table columns of a node, shared by `node.rs` and the commands that add devices.
 
 use crate::print::{Column, Names, Noun, text, time, with_fault};
 use cvlan_core::fault::Severity;
@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// A node, as people see it.
 pub const NOUN: Noun = Noun {
     name: "node",
     path: "nodes",
@@ -42,7 +41,7 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// How the machine reaches its peers, where this controller knows it.
+/// Summarises the machine's paths to its peers, if this controller has that data.
 fn paths(item: &Value) -> String {
     let Some(health) = item.get("health").filter(|health| health.is_object()) else {
         return String::new();
@@ -51,12 +50,12 @@ fn paths(item: &Value) -> String {
     let list = |field| text(health, field);
     let mut parts = vec![format!("{} direct, {} relayed", count("direct"), count("relayed"))];
     let unreached = list("unreached");
-    parts.extend((!unreached.is_empty()).then(|| format!("not reached: {unreached}")));
+    parts.extend((!unreached.is_empty()).then(|| format!("unreachable: {unreached}")));
     parts.extend(Some(list("warnings")).filter(|warnings| !warnings.is_empty()));
     parts.join("; ")
 }
 
-/// Whether other nodes reach it through the gateway of its CVLAN.
+/// Shows whether other nodes reach this one through its CVLAN's gateway.
 fn through(item: &Value) -> &'static str {
     let is = |field| item.get(field).and_then(Value::as_bool).unwrap_or_default();
     match (is("gateway"), is("throughGateway")) {
@@ -66,11 +65,11 @@ fn through(item: &Value) -> &'static str {
     }
 }
 
-/// What the machine runs, and what it is to run.
+/// The running version and, if an upgrade is pending, the desired version.
 fn version(item: &Value) -> String {
     match (text(item, "agentVersion"), text(item, "upgradeTo")) {
         (runs, wanted) if wanted.is_empty() => runs,
-        (runs, wanted) => format!("{runs}, to become {wanted}"),
+        (runs, wanted) => format!("{runs}, upgrading to {wanted}"),
     }
 }
 
@@ -117,7 +116,7 @@ fn config(item: &Value) -> String {
     }
 }
 
-/// What keeps its packets from passing, and what to do.
+/// Joins the details of the node's faults.
 fn faults(item: &Value) -> String {
     let faults = item.get("faults").and_then(Value::as_array).into_iter().flatten();
     faults.map(|fault| text(fault, "detail")).collect::<Vec<_>>().join("; ")

@@ -1,4 +1,5 @@
-//! The words that filter machines, as the web page takes them: `not tag lab off 30 days`. All of them have to hold.
+//! Parses and evaluates node filters in the web UI's syntax: `not tag lab off 30 days`. All terms
+//! must match.
 //!
 //! ```text
 //!  filter  = { [ "not" ] term }
@@ -11,7 +12,7 @@
 //! A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
 //! contains `:` or `.`. Their hex digits would otherwise match words such as `db`.
 //!
-//! A word in quotation marks is a TEXT. The page's examples are the tests of both.
+//! A quoted word is a TEXT. The web UI's examples serve as tests for both implementations.
 
 use crate::print::{number, text};
 use cvlan_proto::Timestamp;
@@ -19,7 +20,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::cmp::Ordering;
 
-/// What a filter knows of a machine. Texts are in small letters.
+/// The attributes of a node that a filter can match. Strings are lower case.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Facts {
@@ -40,23 +41,23 @@ struct Facts {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Wanted {
-    /// One of these names, in a field.
+    /// The field has one of these values.
     Named(&'static str, Vec<String>),
-    /// A version like these numbers, or older or newer ones.
+    /// The version is equal to, below or above these components.
     Version(Ordering, Vec<u64>),
-    /// Off for so long at least, milliseconds.
+    /// Offline for at least this many milliseconds.
     Off(u64),
     Trouble,
     Text(String),
 }
 
-/// The terms that a node has to meet.
+/// The terms that a node must match, each with a negation flag.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeFilter(Vec<(bool, Wanted)>);
 
 const STATES: [&str; 6] = ["online", "faulty", "offline", "disabled", "device", "refused"];
 const WAYS: [&str; 3] = ["direct", "relayed", "gateway"];
-/// The fields with names, what they may be, and an example.
+/// The fields that take values: name, allowed values (empty for any), and an example.
 const FIELDS: [(&str, &[&str], &str); 7] = [
     ("tag", &[], "tag db"),
     ("network", &[], "network office"),
@@ -77,7 +78,7 @@ const UNITS: [(&[&str], u64); 4] = [
     (&["w", "week", "weeks"], 7 * 24 * 60 * MINUTE_MS),
 ];
 
-/// Splits at blanks, but not in quotation marks. `tag:db`, as access rules write it, is `tag db`.
+/// Splits at whitespace outside quotes. The selector form `tag:db` is read as `tag db`.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut rest) = (Vec::new(), text.trim_start());
     while let Some(first) = rest.chars().next() {
@@ -97,13 +98,13 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// 0.10.2+c0ffee12 is 0, 10, 2.
+/// Parses `0.10.2+c0ffee12` into 0, 10, 2.
 fn numbers(version: &str) -> Vec<u64> {
     let end = version.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(version.len());
     version.split_at(end).0.split('.').map(|part| part.parse().unwrap_or_default()).collect()
 }
 
-/// Beside the wanted numbers; 0.9 stands for 0.9.2, too.
+/// Compares only the given components, so 0.9.2 equals 0.9.
 fn compare(version: &str, wanted: &[u64]) -> Ordering {
     let own = numbers(version).into_iter().chain(std::iter::repeat(0));
     own.zip(wanted)
@@ -113,7 +114,7 @@ fn compare(version: &str, wanted: &[u64]) -> Ordering {
 }
 
 impl NodeFilter {
-    /// Reads the words; the error says what is missing, and how it is written.
+    /// Parses a filter. An error states what is missing and gives an example.
     pub fn parse(text: &str) -> Result<Self, String> {
         let all = words(&text.to_lowercase());
         let (mut words, mut terms) = (all.iter().map(String::as_str).peekable(), Vec::new());
@@ -123,7 +124,7 @@ impl NodeFilter {
                 is_not = !is_not;
             }
             let Some(word) = words.next() else {
-                return Err("not: write what the machines are not to have: not tag lab".to_owned());
+                return Err("not: expected a term to exclude, for example: not tag lab".to_owned());
             };
             let named = FIELDS.iter().find(|(field, ..)| *field == word);
             let wanted = match (word, named) {
@@ -141,7 +142,7 @@ impl NodeFilter {
                     let is_number = |part: &str| part.parse::<u64>().is_ok();
                     if !value.split('.').all(is_number) {
                         return Err(
-                            "version: write a number behind it: version below 0.9".to_owned()
+                            "version: expected a version number, for example: version below 0.9".to_owned()
                         );
                     }
                     Wanted::Version(side, numbers(value))
@@ -155,16 +156,18 @@ impl NodeFilter {
         Ok(Self(terms))
     }
 
-    /// True if it asks for machines in trouble: routers and gateways that are off are among them.
+    /// Returns true if the filter has the term `trouble`, which includes offline routers and
+    /// gateways.
     pub fn asks_for_trouble(&self) -> bool {
         self.0.iter().any(|(_, wanted)| *wanted == Wanted::Trouble)
     }
 
-    /// Refuses a filter that would select every node by accident: an empty one, or `not` before a mistyped CVLAN.
+    /// Rejects a filter that would select every node by accident: an empty one, or `not` before a
+    /// mistyped CVLAN.
     pub fn check_for_change(&self, cvlans: &[String]) -> Result<(), String> {
         if self.0.is_empty() {
             return Err(
-                "--where is empty; to change all nodes of a CVLAN, write: network NAME".to_owned()
+                "--where is empty; to change all nodes of a CVLAN, use: network NAME".to_owned()
             );
         }
         let mut excluded = self.0.iter().flat_map(|term| match term {
@@ -172,7 +175,7 @@ impl NodeFilter {
             _ => &[],
         });
         let unknown = excluded.find(|name| !cvlans.contains(name));
-        unknown.map_or(Ok(()), |name| Err(format!("not network: there is no CVLAN {name:?}")))
+        unknown.map_or(Ok(()), |name| Err(format!("not network: CVLAN {name:?} does not exist")))
     }
 
     /// True for a node of a list that meets all terms. The node needs its `state` and `attention`.
@@ -191,15 +194,15 @@ fn wanted_names(
 ) -> Result<Wanted, String> {
     let names: Vec<&str> = value.split(',').filter(|name| !name.is_empty()).collect();
     if let Some(strange) = names.iter().find(|name| !known.is_empty() && !known.contains(name)) {
-        return Err(format!("{field}: “{strange}” is none of {}", known.join(", ")));
+        return Err(format!("{field}: “{strange}” is not one of {}", known.join(", ")));
     }
     if names.is_empty() {
-        return Err(format!("{field}: write a name behind it: {example}"));
+        return Err(format!("{field}: expected a value, for example: {example}"));
     }
     Ok(Wanted::Named(field, names.into_iter().map(str::to_owned).collect()))
 }
 
-/// `off`, `off 48h`, `off 30 days`.
+/// Parses `off`, `off 48h` or `off 30 days`.
 fn off<'w>(
     words: &mut std::iter::Peekable<impl Iterator<Item = &'w str>>,
 ) -> Result<Wanted, String> {
@@ -212,7 +215,7 @@ fn off<'w>(
     let (digits, joined) = length.split_at(at);
     let unit = if joined.is_empty() { words.next().unwrap_or_default() } else { joined };
     let found = UNITS.iter().find(|(names, _)| names.contains(&unit));
-    let (_, unit_ms) = found.ok_or("off: write a unit behind the number: off 30 days")?;
+    let (_, unit_ms) = found.ok_or("off: expected a unit after the number, for example: off 30 days")?;
     Ok(Wanted::Off(digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(*unit_ms)))
 }
 

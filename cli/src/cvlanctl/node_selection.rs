@@ -1,5 +1,5 @@
-//! The nodes that a command changes together: several names, or `--where` with the words of `node list`. All of them are
-//! changed, or none.
+//! Selects the nodes for a bulk change, by name or with a `--where` filter as in `node list`. The
+//! change is all or nothing.
 
 use crate::client::{Client, LIST_MAX, segment};
 use crate::clock::now_s;
@@ -16,18 +16,19 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Names that a sentence has.
+/// Maximum number of nodes that a message names.
 const NAMED_MAX: usize = 5;
-/// Maximum number of nodes that are listed before a question.
+/// Maximum number of nodes that are listed before a confirmation prompt.
 const PREVIEWED_MAX: usize = 50;
 
-/// Which nodes.
+/// The nodes to change.
 #[derive(Args)]
 pub struct Selection {
-    /// Their names, ids or addresses; the start of a name is enough where you are asked
+    /// Names, ids or addresses of the nodes; a name prefix is enough if the command asks for
+    /// confirmation
     #[arg(value_name = "NODE", required_unless_present = "wanted", add = targets())]
     pub nodes: Vec<String>,
-    /// All nodes for which these words hold, as in `node list`: 'tag lab off 30 days'
+    /// Select all nodes that match this filter, as in `node list`: 'tag lab off 30 days'
     #[arg(long = "where", value_name = "WORDS", conflicts_with = "nodes")]
     pub wanted: Option<String>,
     /// Do not ask for confirmation
@@ -36,12 +37,12 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The only node that is named.
+    /// Returns the name if exactly one node is named.
     pub fn single(&self) -> Option<&String> {
         self.nodes.first().filter(|_| self.nodes.len() == 1)
     }
 
-    /// The nodes themselves, at least one.
+    /// Resolves the selection to at least one node.
     pub async fn find(&self, client: &mut Client, home: &str) -> Result<Vec<Value>, Failure> {
         let Some(words) = &self.wanted else {
             let mut found = Vec::with_capacity(self.nodes.len());
@@ -59,12 +60,12 @@ impl Selection {
         let found = filtered(client, home, cvlan::named(all, &names), &wanted).await?;
         match found.is_empty() {
             true => Err(Failure::usage(format!("no node matches {words:?}"))
-                .hint("`cvlanctl node list WORDS` shows what matches")),
+                .hint("test the filter with `cvlanctl node list WORDS`")),
             false => Ok(found),
         }
     }
 
-    /// Lists the nodes that `--where` selected, if a question will follow. Returns true if it did.
+    /// Lists the nodes that `--where` selected, if a prompt will follow. Returns true if it did.
     pub fn preview(&self, nodes: &[Value]) -> bool {
         if self.wanted.is_none() || self.yes || !is_dialogue() {
             return false;
@@ -81,7 +82,8 @@ impl Selection {
         true
     }
 
-    /// Makes the same change to all of them. Returns the node after it, if only one is named.
+    /// Applies the same change to all selected nodes. Returns the updated node if only one is
+    /// named.
     pub async fn change(
         &self,
         client: &mut Client,
@@ -96,7 +98,7 @@ impl Selection {
         confirm(&format!("change {}", in_words(&found)), !asks)?;
         change_all(client, home, &found, change).await?;
         if self.single().is_none() {
-            talk(&format!("done for {}", in_words(&found)));
+            talk(&format!("updated {}", in_words(&found)));
             return Ok(None);
         }
         let id = found.first().map(|node| text(node, "id")).unwrap_or_default();
@@ -104,7 +106,7 @@ impl Selection {
     }
 }
 
-/// The nodes of a list for which the words hold.
+/// Returns the listed nodes that match the filter.
 pub async fn filtered(
     client: &mut Client,
     home: &str,
@@ -123,7 +125,7 @@ pub async fn filtered(
     Ok(items)
 }
 
-/// Nodes that others miss while they are off: routers, and gateways with devices.
+/// Returns the ids of nodes that others depend on: offline routers, and gateways with devices.
 async fn needed(client: &mut Client, home: &str) -> Result<BTreeSet<String>, Failure> {
     let mut routes = client.list(&format!("{home}/routes"), LIST_MAX).await?;
     routes.retain(|route| text(route, "state") == "offline");
@@ -133,7 +135,7 @@ async fn needed(client: &mut Client, home: &str) -> Result<BTreeSet<String>, Fai
     Ok(routers.chain(gateways.iter().map(|gateway| text(gateway, "nodeId"))).collect())
 }
 
-/// `3 nodes: db, web-1, web-2`.
+/// Summarises nodes as `3 nodes: db, web-1, web-2`.
 pub fn in_words(nodes: &[Value]) -> String {
     let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| NOUN.name_of(node)).collect();
     if nodes.len() > names.len() {
@@ -143,7 +145,7 @@ pub fn in_words(nodes: &[Value]) -> String {
     format!("{} {noun}: {}", nodes.len(), names.join(", "))
 }
 
-/// Makes the same change to all of these nodes, or to none.
+/// Applies the same change to all of these nodes atomically.
 pub async fn change_all(
     client: &mut Client,
     home: &str,

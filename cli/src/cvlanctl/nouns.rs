@@ -1,9 +1,9 @@
-//! The list of nouns: a line each.
+//! The registry of nouns, one per line.
 
 use crate::print::Noun;
 use crate::{api_key, cvlan, group, member, node, route, site, tenant, token, user, vrouter};
 
-/// Things with names, events and a history.
+/// Resource types that have names, events and a history.
 pub const NOUNS: [&Noun; 11] = [
     &tenant::NOUN,
     &cvlan::NOUN,

@@ -1,4 +1,5 @@
-//! Members of an earlier version: they refuse requests that they do not know.
+//! Explains errors from cluster members that run an older version and reject requests they do not
+//! know.
 
 use crate::context_store::Context;
 use crate::failure::Failure;
@@ -6,21 +7,23 @@ use crate::print::text;
 use cvlan_core::rejection::Unknown;
 use serde_json::Value;
 
-/// The controller has no such route or method. cvlanctl asks for none that its own version lacks.
+/// Returns true if the controller lacks the HTTP route or method. cvlanctl only uses those of its
+/// own version.
 fn is_unknown_route(failure: &Failure) -> bool {
     failure.cause == Some(Unknown::Path) || failure.code == "method_not_allowed"
 }
 
-/// The controller does not know all of a request: it may be of an older version.
+/// Returns true if the controller does not recognise part of a request, which suggests an older
+/// version.
 pub fn is_unknown_request(failure: &Failure) -> bool {
     failure.cause.is_some() || is_unknown_route(failure)
 }
 
-/// Says of an unknown request which member is too old for it. `status`: what that member says of the cluster; null
-/// if the user may not read it.
+/// Adds to the error which cluster member is too old for the request. `status` is that member's
+/// cluster status, or null if the user may not read it.
 pub fn explained(failure: Failure, context: &Context, status: &Value) -> Failure {
     let (version, id) = (text(status, "version"), text(status, "memberId"));
-    // A field that no version knows can come from the user's own file.
+    // An unknown field may also come from the user's own file.
     if !is_unknown_route(&failure) && !is_older(&version) {
         return failure;
     }
@@ -46,7 +49,7 @@ pub fn explained(failure: Failure, context: &Context, status: &Value) -> Failure
     Failure { detail, hint, ..failure }
 }
 
-/// True for a version with a lower number than this one; a build of the same number is as good.
+/// Returns true if the version is lower than this program's. Build metadata is ignored.
 fn is_older(version: &str) -> bool {
     let number = |version: &str| -> Vec<u64> {
         version.split(['.', '+']).take(3).map_while(|part| part.parse().ok()).collect()

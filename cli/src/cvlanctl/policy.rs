@@ -1,4 +1,4 @@
-//! `cvlanctl policy …`: the subcommands, and those that change rules.
+//! `cvlanctl policy …`: defines the subcommands and implements those that change access rules.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX};
@@ -24,11 +24,11 @@ use std::collections::BTreeMap;
 /// Maximum number of warnings of `policy check` that a change prints.
 const FINDINGS_MAX: usize = 50;
 
-/// What can be done with access rules.
+/// Access rule subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
-Rules have no order: an allow opens, a deny wins over every allow, and all else is closed. Machines \
-enforce a new rule at once, also on open connections. Rules do not connect CVLANs.
+Rules are unordered: a deny overrides every allow, and anything not allowed is denied. Machines \
+enforce a new rule immediately, including on established connections. Rules do not connect CVLANs.
 
 Selectors for machines:
   group:dba  tag:db  node:web-1  cvlan:office  user:ann  10.20.0.0/28
@@ -36,8 +36,8 @@ Selectors for machines:
 Selectors for addresses behind subnet routers, sites and exit nodes:
   subnet:printer  subnet:192.168.1.0/24  internet
 `any` matches both. A comma means OR, a + means AND: tag:app+cvlan:office. A bare name such as db \
-works if it is unambiguous. Ports are tcp/443, udp/53, tcp/8000-8010, tcp, udp, all, or the name of \
-a service. A bare port means TCP.
+works if it is unambiguous. Ports are tcp/443, udp/53, tcp/8000-8010, tcp, udp, all, or the name \
+of a service. A bare port means TCP.
 
 Examples:
   cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
@@ -56,7 +56,7 @@ Examples:
   cvlanctl policy allow group:dev subnet:192.168.1.77 tcp/631
   cvlanctl policy allow group:staff internet all")]
     Allow(NewRule),
-    /// Add a rule that denies connections; it wins over every allow
+    /// Add a rule that denies connections; it overrides every allow
     #[command(after_help = "\
 Examples:
   cvlanctl policy deny any tag:db all --except tag:app --name db-closed
@@ -72,12 +72,12 @@ Examples:
     },
     /// Show the rules and subnets; -o yaml prints the whole policy as a file for `apply`
     Show,
-    /// Replace the policy with a file's
+    /// Replace the policy with the contents of a file
     #[command(after_help = "\
-A file with `revision`, as `policy show -o yaml` prints it, is refused if the policy has changed since. \
-A file without `subnets` or `routers` leaves them unchanged. Expired rules are skipped.
+A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
+since. A file without `subnets` or `routers` leaves them unchanged. Expired rules are skipped.
 
-Example of a file:
+Example file:
   routers: separate
   subnets: {printer: 192.168.1.77}
   rules:
@@ -92,9 +92,9 @@ Example of a file:
         #[command(flatten)]
         trial: Trial,
     },
-    /// Keep a change that was made with --confirm-within, before its timer rolls it back
+    /// Confirm a change made with --confirm-within, before its timer rolls it back
     Confirm {
-        /// Roll the change back at once instead
+        /// Roll the change back now instead
         #[arg(long = "rollback", visible_alias = "take-back")]
         take_back: bool,
         /// Accepted for scripts; this command has no prompt
@@ -106,9 +106,9 @@ Example of a file:
     Subnet(SubnetVerb),
     /// Make rules for a router cover only the router, and add rules for its subnets
     SeparateRouters(SeparateRouters),
-    /// Show who would gain and who would lose by the rules of a file; changes nothing
+    /// Show the access that a policy file would add and remove, without applying it
     Preview(FromFile),
-    /// Turn a policy of Tailscale or Headscale into rules, and print or apply them
+    /// Convert a Tailscale or Headscale policy into rules, and print or apply them
     Import(Import),
     /// Show whether the rules allow a connection, and which rule decides
     #[command(after_help = "\
@@ -144,7 +144,7 @@ Examples:
         #[arg(long)]
         outbound: bool,
     },
-    /// Run the tests of the policy; fails if one of them does
+    /// Run the policy's tests; exits with an error if any fails
     Check,
 }
 
@@ -163,17 +163,17 @@ pub struct NewRule {
     /// Destinations to exclude from TO
     #[arg(long, value_name = "SELECTOR")]
     to_except: Option<String>,
-    /// Name of the rule; a rule of this name is replaced [default: rule-NUMBER]
+    /// Name of the rule; replaces an existing rule with this name [default: rule-NUMBER]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// End the rule after this time: 30m, 8h, 7d
+    /// Expire the rule after this time: 30m, 8h, 7d
     #[arg(long = "for", value_name = "TIME", value_parser = seconds_parse)]
     lasts: Option<u64>,
     #[command(flatten)]
     trial: Trial,
 }
 
-/// A policy in a file.
+/// A policy file argument.
 #[derive(Args)]
 pub struct FromFile {
     /// Path of the file, in YAML or JSON; - reads standard input
@@ -181,13 +181,13 @@ pub struct FromFile {
     file: String,
 }
 
-/// What a comma separates.
+/// Splits a comma-separated list.
 fn list(text: &str) -> Vec<&str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
 impl NewRule {
-    /// As the API takes it.
+    /// Builds the API request body.
     fn request(&self, effect: &str) -> Value {
         let except = self.except.as_deref().unwrap_or_default();
         let rule = json!({
@@ -202,7 +202,8 @@ impl NewRule {
         self.trial.put_into(json!({"setRules": [rule], "expiresInSeconds": lasts}))
     }
 
-    /// The rule that the controller has made. One without a name is the newest, unless there was such a rule.
+    /// Finds the rule that the controller created. An unnamed rule is the newest, unless an equal
+    /// rule already existed.
     fn made(&self, effect: &str, policy: &Value) -> Value {
         let rules = items(policy, "rules");
         let is_it = |rule: &&Value| match &self.name {
@@ -236,9 +237,8 @@ fn is_spelling_of(typed: &str, shown: &str) -> bool {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Without a controller.
+        // This needs no controller.
         if let Self::Import(import) = &self
             && !import.apply
         {
@@ -263,7 +263,7 @@ impl Verb {
                 let asked = Some(json!({"takeBack": take_back}));
                 let policy = client.post(&format!("{path}/confirm"), asked).await?;
                 print_policy(global, &policy)?;
-                talk(if take_back { "the earlier rules are back" } else { "the rules stay" });
+                talk(if take_back { "rolled back to the previous rules" } else { "confirmed the policy change" });
                 Ok(warnings(&policy))
             }
             Self::Subnet(verb) => verb.run(&mut client, global, &path).await,
@@ -310,8 +310,8 @@ async fn add(
     Ok(with_findings(client, path, &policy, Some(&text(&made, "name"))).await)
 }
 
-/// The warnings of a changed policy, and those of `policy check` for one rule or for all. These reveal mistyped tags.
-/// The change is made already, so a failure of the check is ignored.
+/// Returns the warnings of a changed policy, plus those of `policy check` for one rule or for all.
+/// These reveal mistyped tags. The change is already committed, so a failed check is ignored.
 async fn with_findings(
     client: &mut Client,
     path: &str,
@@ -346,7 +346,7 @@ async fn delete(
     if global.output != Format::Name {
         print_policy(global, &policy)?;
     }
-    talk(&format!("rule {rule} is deleted"));
+    talk(&format!("deleted rule {rule}"));
     Ok(warnings(&policy))
 }
 
@@ -393,7 +393,7 @@ async fn apply(
     Ok(with_findings(client, path, &policy, None).await)
 }
 
-/// Applies the rules that are made of a policy of another product, and before that makes their groups.
+/// Applies a policy converted from another product, after creating the groups it needs.
 async fn import(
     client: &mut Client,
     global: &Global,
@@ -408,31 +408,33 @@ async fn import(
     let (known, new): (Vec<_>, Vec<_>) =
         converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
     for (name, meaning) in known {
-        // Such a group may have more nodes than the file means.
+        // The existing group may contain more nodes than the file intends.
         if import.yes && listed.get(name) != Some(meaning) {
-            let fault = format!("group {name} is there already, and is not described as {meaning}");
+            let fault = format!("group {name} already exists, and its description is not {meaning}");
             return Err(Failure::usage(fault)
-                .hint("look at its nodes, then describe it so, or leave out --yes"));
+                .hint("review its nodes, then set that description or omit --yes"));
         }
-        talk(&format!("group {name} is there already; the rules take its nodes for {meaning}"));
+        talk(&format!("group {name} already exists; the rules use its nodes for {meaning}"));
     }
     let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let draft = import.policy(&converted, &new_names);
-    // A controller that cannot take this policy refuses it before any group exists.
+    // Preview first, so that a controller rejects an invalid policy before any group is created.
     let mut file = import.policy(&converted, &[]);
     let mut found = match preview_file(client, &path, &draft).await {
         Err(failure) if refuses_only_mode(&failure, &draft) => {
             file = without_mode(file);
             talk(
-                "warning: this cluster is too old for `routers: separate`, so networks and the internet \
-                 behind a node count as that node: look at the rules that open nodes with routes",
+                "warning: this cluster is too old for `routers: separate`, so subnets and the \
+                 internet behind a node count as that node; review the rules that allow access \
+                 to nodes with routes",
             );
             preview_file(client, &path, &without_mode(draft)).await?
         }
         found => found?,
     };
     if !import.yes {
-        // The file does not have the selector that stands in for the new groups.
+        // Hide warnings about the placeholder for new groups: that selector is not in the user's
+        // file.
         if let Some(warnings) = found.get_mut("warnings").and_then(Value::as_array_mut) {
             warnings.retain(|warning| !warning.as_str().is_some_and(|it| it.contains(NO_MACHINE)));
         }
@@ -442,19 +444,19 @@ async fn import(
         }
         confirm("replace all rules, services and tests of the policy", false)?;
     }
-    // The revision that a command names is the policy's.
+    // The revision given on the command line applies to the policy, not to the groups.
     client.expect_any();
     for (name, meaning) in new {
         let group = json!({"name": name, "description": meaning});
         client.post(&groups, Some(group)).await?;
-        talk(&format!("group {name} is made and empty; add the nodes of {meaning}"));
+        talk(&format!("created empty group {name}; add the nodes of {meaning}"));
     }
     if let Some(revision) = global.if_revision {
         client.expect(revision);
     }
     let applied = apply(client, global, &path, &file, &Trial::default()).await;
     applied.map_err(|failure| match failure.code.as_str() {
-        "policy_test_fails" => failure.hint("without --apply, the rules and tests go into a file"),
+        "policy_test_fails" => failure.hint("omit --apply to print the rules and tests as a file"),
         _ => failure,
     })
 }

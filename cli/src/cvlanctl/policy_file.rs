@@ -1,5 +1,4 @@
-//! A policy in a file, as people write it: YAML, or JSON, which is YAML too. What the controller says of a rule
-//! gets the line of the file.
+//! Parses a policy file in YAML or JSON, and maps the controller's errors back to line numbers.
 
 use crate::failure::Failure;
 use crate::print::{number, text};
@@ -16,10 +15,10 @@ use std::io::Read;
 
 /// Leaves room for comments, indentation and UTF-16 around the largest policy.
 const FILE_MAX: u64 = 32 << 20;
-/// Scalars, lists and maps in a file. The largest policy has fewer.
+/// Maximum number of scalars, lists and maps in a file. The largest policy has fewer.
 const YAML_NODES_MAX: usize = 2_000_000;
 
-/// One text, or several.
+/// A string or a list of strings.
 #[derive(Debug, Default, Serialize)]
 struct Texts(Vec<String>);
 
@@ -36,7 +35,7 @@ impl<'de> Deserialize<'de> for Texts {
             type Value = Texts;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text, or a list of texts")
+                f.write_str("a string or a list of strings")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Texts, E> {
@@ -115,7 +114,7 @@ impl<'de> Deserialize<'de> for Services {
             type Value = Services;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("names of services with their ports")
+                f.write_str("service names with their ports")
             }
 
             fn visit_unit<E: de::Error>(self) -> Result<Services, E> {
@@ -160,7 +159,7 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
         type Value = Subnets;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("names of subnets with their prefixes")
+            f.write_str("subnet names with their prefixes")
         }
 
         fn visit_unit<E: de::Error>(self) -> Result<Subnets, E> {
@@ -215,7 +214,7 @@ struct Written {
     revision: Option<Spanned<String>>,
     #[serde(default, rename = "tenantId")]
     tenant_id: Option<String>,
-    // What `policy show` prints besides, as YAML or JSON.
+    // Read-only fields that `policy show` also prints as YAML or JSON.
     #[serde(default, rename = "updatedAt")]
     _updated_at: IgnoredAny,
     #[serde(default, rename = "routersNamed")]
@@ -230,20 +229,20 @@ struct Written {
     _confirm_by: IgnoredAny,
 }
 
-/// A policy, and the lines of its parts.
+/// A parsed policy, with the line numbers of its items.
 #[derive(Debug)]
 pub struct PolicyFile {
     name: String,
-    /// As the API takes it.
+    /// The API request body.
     pub body: Value,
     rules: Vec<u64>,
     tests: Vec<u64>,
-    /// Their names, and their lines.
+    /// Name and line number of each service.
     services: Vec<(String, u64)>,
     subnets: Vec<(String, u64)>,
 }
 
-/// The text of a file with a policy; `-` is standard input.
+/// Reads the text of a policy file; `-` is standard input.
 pub fn read_text(name: &str) -> Result<String, Failure> {
     let unreadable = |error: std::io::Error| Failure::new("file", format!("{name}: {error}"));
     let mut bytes = Vec::new();
@@ -267,7 +266,7 @@ impl PolicyFile {
         Self::parse(name, &read_text(name)?)
     }
 
-    /// A policy that was made of a file in another format, with the lines there.
+    /// Wraps a policy converted from another format, with the line numbers of the original file.
     pub fn converted(name: &str, rules: Vec<(u64, Value)>, tests: Vec<(u64, Value)>) -> Self {
         let (rule_lines, rules): (Vec<_>, Vec<_>) = rules.into_iter().unzip();
         let (test_lines, tests): (Vec<_>, Vec<_>) = tests.into_iter().unzip();
@@ -294,10 +293,10 @@ impl PolicyFile {
         };
         let written: Option<Written> = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| unreadable(name, text, &error.without_snippet().to_string()))?;
-        // A truncated file must not close everything.
+        // A truncated file must not deny all traffic.
         let no_rules = || {
             Failure::usage(format!("{name} has no rules"))
-                .hint("list them under `rules:`, or write `rules: []` to close everything")
+                .hint("list them under `rules:`, or write `rules: []` to deny all traffic")
         };
         let written = written.ok_or_else(no_rules)?;
         let (rule_lines, rules) = parts(written.rules.ok_or_else(no_rules)?);
@@ -305,7 +304,8 @@ impl PolicyFile {
         for (rule, line) in rules.iter().zip(&rule_lines) {
             if let Some(until) = rule.until.as_ref().filter(|until| !is_time(until)) {
                 return Err(Failure::usage(format!(
-                    "{name}, line {line}: until {until:?} is no time; write 2027-01-31T18:00:00Z"
+                    "{name}, line {line}: until {until:?} is not a valid time; use the form \
+                     2027-01-31T18:00:00Z"
                 )));
             }
         }
@@ -372,7 +372,8 @@ impl PolicyFile {
         lists.any(|list| names_external(&list))
     }
 
-    /// For a controller that does not compare revisions: why the file must not replace `current`.
+    /// Returns why the file must not replace `current`, for a controller that does not compare
+    /// revisions itself.
     pub fn staleness(&self, current: &Value) -> Option<String> {
         let base = self.body.get("base")?;
         let (seen, revision) = (number(base, "revision"), number(current, "revision"));
@@ -404,7 +405,7 @@ impl PolicyFile {
         self.body.get(key).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
     }
 
-    /// The controller counts rules and tests. People look for a line of their file.
+    /// Adds the line number to an error. The controller only identifies rules and tests by index.
     pub fn placed(&self, failure: Failure) -> Failure {
         let detail = match failure.location.as_deref().and_then(|location| self.line(location)) {
             Some(line) => format!("{}, line {line}: {}", self.name, failure.detail),
@@ -430,7 +431,7 @@ impl PolicyFile {
     }
 }
 
-/// Rewords the YAML parser's error, and points at text that commonly comes with a pasted file.
+/// Rewords the YAML parser's error, and points out common artefacts of pasted text.
 fn unreadable(name: &str, text: &str, error: &str) -> Failure {
     let error = error
         .replace(
@@ -470,7 +471,7 @@ pub fn names_external(selectors: &str) -> bool {
     terms.any(|term| term == "internet" || term.starts_with("subnet:"))
 }
 
-/// Their lines, and what stands there.
+/// Splits spanned items into line numbers and values.
 fn parts<T>(written: Vec<Spanned<T>>) -> (Vec<u64>, Vec<T>) {
     written.into_iter().map(|part| (part.referenced.line(), part.value)).unzip()
 }
@@ -570,7 +571,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("test 1 of 1 would fail: why", Some(11)),
             ("service \"web\": ports is empty", Some(2)),
             ("rule 3 of 2, \"x\": why", None),
-            ("there is no leader", None),
+            ("the cluster has no leader", None),
         ] {
             let begins = line.map_or(String::new(), |line| format!("p.yaml, line {line}: "));
             let said = file.placed(Failure::from_released("policy_invalid", detail)).detail;
@@ -604,7 +605,7 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
             ("rules: [ssh]", "expected keys with values"),
             ("rules: []\nrevision: new", "p, line 2: revision \"new\" is not a number"),
             ("rules: []\nsubnets: {lan: 192.168}", "subnet \"lan\" needs a prefix"),
-            ("rules: [{name: a, from: {b: c}}]", "a text, or a list of texts"),
+            ("rules: [{name: a, from: {b: c}}]", "a string or a list of strings"),
         ] {
             let error = PolicyFile::parse("p", text).unwrap_err();
             assert!(error.exit == crate::failure::USAGE && error.detail.contains(part), "{error}");

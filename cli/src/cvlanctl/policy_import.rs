@@ -1,4 +1,4 @@
-//! `cvlanctl policy import`: rules from a policy file of Tailscale or Headscale.
+//! `cvlanctl policy import`: converts a Tailscale or Headscale policy file into rules.
 
 use crate::Global;
 use crate::failure::Failure;
@@ -11,18 +11,18 @@ use serde::Serialize;
 use serde_json::json;
 use serde_saphyr::{FlowMap, FlowSeq};
 
-/// A selector that no machine has.
+/// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
-/// In Tailscale, `*` opens every address behind an exit node.
+/// In Tailscale, `*` allows every address behind an exit node.
 const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
                          multicast or cloud metadata addresses; a private subnet needs a route";
 
 /// `cvlanctl policy import`
 #[derive(Args)]
 #[command(after_help = "\
-It reads HuJSON, and prints a file for `policy apply`. No rule opens more than it did: those that would \
-are switched off, and the report on stderr says why. Users and the addresses of nodes become groups, \
-to which you add their nodes. Other addresses become subnets.
+Reads HuJSON and prints a file for `policy apply`. The import never widens access: rules that \
+would are disabled, and the report on stderr gives the reason. Users and node addresses become \
+groups, to which you add their nodes. Other addresses become subnets.
 
 Examples:
   cvlanctl policy import acl.hujson > policy.yaml
@@ -30,16 +30,16 @@ Examples:
 pub struct Import {
     /// Path of the file; - reads standard input
     file: String,
-    /// Make the groups and apply the rules, after a preview and a question
+    /// Create the groups and apply the rules, after a preview and confirmation
     #[arg(long)]
     pub apply: bool,
-    /// Apply without a preview and a question
+    /// Apply without preview or confirmation
     #[arg(short, long, requires = "apply")]
     pub yes: bool,
 }
 
 impl Import {
-    /// Converts the file, and reports what is otherwise than it was.
+    /// Converts the file, and reports the differences from the original.
     pub fn read(&self) -> Result<Converted, Failure> {
         let file = &self.file;
         let mut converted = convert(&read_text(file)?)
@@ -54,14 +54,14 @@ impl Import {
         }
         if converted.rules.iter().any(Rule::may_match_subnets) {
             talk(
-                "the import adds no routes: add subnet routers and exit nodes with `cvlanctl route add`, \
-                 and --inbound where hosts of a subnet open connections",
+                "the import adds no routes: add subnet routers and exit nodes with `cvlanctl \
+                 route add`, and --inbound if hosts in a subnet initiate connections",
             );
         }
         Ok(converted)
     }
 
-    /// Prints the rules for `policy apply`, and the commands that make their groups.
+    /// Prints the rules for `policy apply`, and the commands that create their groups.
     pub fn print(&self, global: &Global) -> Result<(), Failure> {
         let converted = self.read()?;
         match global.output {
@@ -73,17 +73,18 @@ impl Import {
             Format::Table | Format::Wide | Format::Yaml => lines(yaml(&self.file, &converted)?)?,
         }
         if !converted.groups.is_empty() {
-            talk("the rules need these groups; make them, and add the nodes with --node:");
+            talk("the rules need these groups; create them, and add nodes with --node:");
         }
         for (name, meaning) in &converted.groups {
-            // A shell takes all in single quotation marks literally.
+            // A shell treats everything in single quotes literally.
             let meaning = meaning.replace('\'', r"'\''");
             talk(&format!("  cvlanctl group create {name} --description '{meaning}'"));
         }
         Ok(())
     }
 
-    /// As the controller takes it. `new`: groups that it does not know yet, and that have no node.
+    /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so
+    /// have no nodes.
     pub fn policy(&self, converted: &Converted, new: &[&str]) -> PolicyFile {
         let known = |selectors: &[String]| -> Vec<String> {
             let is_new = |selector: &str| {
@@ -123,12 +124,13 @@ pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
     file
 }
 
-/// Returns true if a cluster refused an import only for its mode: it is too old, and the import names no address.
+/// Returns true if a cluster rejected an import only for its mode: it is too old, and the import
+/// names no address.
 pub fn refuses_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
     (failure.code == "feature_level" || failure.code == "body_invalid") && !file.names_addresses()
 }
 
-/// Lines for `policy apply -f`, each with its line in the other file.
+/// Renders YAML for `policy apply -f`, annotated with the line numbers of the original file.
 fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
     let mut all = vec![format!("# From {}, with its lines.", plain(file))];
     all.push(format!("routers: {}", Routers::Separate.as_str()));

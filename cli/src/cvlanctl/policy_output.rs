@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Maximum number of rules that the advice on routers names.
 const RULES_NAMED_MAX: usize = 5;
 
-/// A rule, as people see it.
+/// Table layout of rules.
 pub const RULE: Noun = Noun {
     name: "rule",
     path: "rules",
@@ -25,7 +25,7 @@ pub const RULE: Noun = Noun {
     ],
 };
 
-/// A named subnet.
+/// Table layout of named subnets.
 pub const SUBNET: Noun = Noun {
     name: "subnet",
     path: "subnets",
@@ -36,7 +36,7 @@ pub const SUBNET: Noun = Noun {
     ],
 };
 
-/// A rule that decides about two nodes.
+/// Table layout of the rules that decide a connection between two nodes.
 pub const DECIDING: Noun = Noun {
     columns: &[
         Column { name: "rule", wide: false, value: |i, _| text(i, "name") },
@@ -48,7 +48,7 @@ pub const DECIDING: Noun = Noun {
     ..RULE
 };
 
-/// A node at the other end.
+/// Table layout of the peers that `policy who` lists.
 pub const REACHED: Noun = Noun {
     name: "node",
     path: "nodes",
@@ -62,7 +62,7 @@ pub const REACHED: Noun = Noun {
     ],
 };
 
-/// What some nodes gain or lose.
+/// Table layout of the access that nodes gain or lose.
 pub const DIFFERENCE: Noun = Noun {
     name: "difference",
     path: "differences",
@@ -75,7 +75,7 @@ pub const DIFFERENCE: Noun = Noun {
     ],
 };
 
-/// A test, and what it comes to.
+/// Table layout of tests and their results.
 pub const TEST: Noun = Noun {
     name: "test",
     path: "tests",
@@ -101,7 +101,7 @@ pub fn items(of: &Value, name: &str) -> Vec<Value> {
     field(of, name).as_array().cloned().unwrap_or_default()
 }
 
-/// The word and the ports of a rule.
+/// Returns the effect and the ports of a rule.
 fn effect(rule: &Value) -> (&'static str, String) {
     let denied = text(rule, "deny");
     if denied.is_empty() { ("allow", text(rule, "allow")) } else { ("deny", denied) }
@@ -114,12 +114,12 @@ fn end(rule: &Value, name: &str, except: &str) -> String {
     }
 }
 
-/// The word for a test's result.
+/// Returns the label for a test's result.
 pub fn result(test: &Value) -> &'static str {
     if field(test, "holds") == &Value::Bool(true) { "holds" } else { "fails" }
 }
 
-/// A few nodes by their names, many by what they have in common.
+/// Describes a set of nodes: by name if there are few, otherwise by count and selectors.
 fn machines(set: Option<&Value>) -> String {
     let set = set.unwrap_or(&Value::Null);
     let (count, names) = (number(set, "count"), items(set, "names"));
@@ -133,13 +133,13 @@ fn machines(set: Option<&Value>) -> String {
     }
 }
 
-/// What keeps rules from having an effect, and a change from staying, a sentence each.
+/// Returns one warning for each reason why rules have no effect, and one for a pending rollback.
 pub fn warnings(policy: &Value) -> Vec<Value> {
     let mut all = items(policy, "warnings");
     let confirm_by = time(policy, "confirmBy");
     if !confirm_by.is_empty() {
         let text = format!(
-            "the earlier rules come back {confirm_by}, unless `cvlanctl policy confirm` keeps these"
+            "this change will be rolled back {confirm_by} unless you run `cvlanctl policy confirm`"
         );
         all.push(text.into());
     }
@@ -153,7 +153,7 @@ pub fn warn(warnings: &[Value]) {
     }
 }
 
-/// Suggests `separate-routers` if an allow names a router, and so opens the addresses behind it.
+/// Suggests `separate-routers` if an allow names a router, and so allows the addresses behind it.
 pub fn advise_on_routers(policy: &Value) {
     let named = items(policy, "routersNamed");
     let names: Vec<&str> = named.iter().filter_map(Value::as_str).take(RULES_NAMED_MAX).collect();

@@ -1,4 +1,5 @@
-//! The `policy` commands that change nothing: `preview`, `explain`, `who` and `check`. Each returns its warnings.
+//! The read-only `policy` commands: `preview`, `explain`, `who` and `check`. Each returns its
+//! warnings.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded};
@@ -39,11 +40,11 @@ pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
         all.extend(items(found, name).into_iter().map(|item| with(item, "change", change)));
     }
     match all.is_empty() {
-        true => talk("no node gains or loses anything"),
+        true => talk("no node gains or loses access"),
         false => DIFFERENCE.list(global, all, &Names::default())?,
     }
     let (gain, lose) = (number(found, "pairsGaining"), number(found, "pairsLosing"));
-    talk(&format!("pairs of nodes that gain: {gain}; that lose: {lose}"));
+    talk(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
     for test in numbered(items(found, "tests")).iter().filter(|test| result(test) == "fails") {
         let (number, why) = (text(test, "number"), text(test, "detail"));
         talk(&format!("warning: test {number} fails with these rules: {why}"));
@@ -92,7 +93,8 @@ async fn query(
     }
 }
 
-/// The name of an end. For a single address the response has its router's name, and the address in `external`.
+/// Returns an endpoint's display name. For a single address, the response has its router's name,
+/// and the address in `external`.
 fn end_name(end: &Value) -> String {
     let external = text(end, "external");
     match external.strip_prefix("subnet:").and_then(|prefix| prefix.split_once('/')) {
@@ -101,7 +103,7 @@ fn end_name(end: &Value) -> String {
     }
 }
 
-/// The answer to `policy explain`, as a sentence.
+/// Formats the result of `policy explain` as a sentence.
 fn sentence(found: &Value) -> String {
     let [from, to] = ["from", "to"].map(|end| end_name(field(found, end)));
     let ports = |name: &str| match text(found, name) {
@@ -140,7 +142,7 @@ pub async fn explain(
         Format::Table | Format::Wide => {
             lines([sentence(&found)])?;
             match items(&found, "rules") {
-                none if none.is_empty() => talk("no rule allows it, so it is closed"),
+                none if none.is_empty() => talk("no rule allows this, so it is denied"),
                 rules => DECIDING.list(
                     global,
                     annotate(client, &path, rules).await,
@@ -220,7 +222,7 @@ pub async fn check(
     }
     warn(&warnings(&report));
     if failed > 0 {
-        let detail = format!("{failed} of {} of the policy failed", plural(count, "test"));
+        let detail = format!("{failed} of {} in the policy failed", plural(count, "test"));
         return Err(Failure::new("policy_test_fails", detail));
     }
     Ok(Vec::new())
@@ -233,7 +235,7 @@ fn with(mut item: Value, name: &str, value: &str) -> Value {
     item
 }
 
-/// With the number that the controller calls each of them by.
+/// Adds to each test the number by which the controller refers to it.
 fn numbered(tests: Vec<Value>) -> Vec<Value> {
     let number = |(at, test): (usize, Value)| with(test, "number", &(at + 1).to_string());
     tests.into_iter().enumerate().map(number).collect()

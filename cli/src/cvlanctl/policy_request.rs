@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Options of every command that changes the policy.
 #[derive(Args, Default)]
 pub struct Trial {
-    /// Roll the change back after this time, unless `policy confirm` keeps it: 5m
+    /// Roll the change back after this time, unless it is confirmed with `policy confirm`: 5m
     #[arg(long, value_name = "TIME", value_parser = seconds_parse)]
     confirm_within: Option<u64>,
     /// Do not prompt; only deletions have a prompt
@@ -31,12 +31,13 @@ impl Trial {
     }
 }
 
-/// For a request that needs subnets: replaces its failure if the controller does not support them.
+/// Replaces the error of a request that needs subnets, if the controller does not support them.
 pub async fn explain_unsupported(client: &mut Client, path: &str, failure: Failure) -> Failure {
     if !failure.is_refusal() || failure.is_uncertain() {
         return failure;
     }
-    // Builds with and without subnets can have the same version number. A newer one refuses the value, not the field.
+    // Builds with and without subnets can have the same version number. A newer one rejects the
+    // value, not the field.
     match client.post(&format!("{path}/preview"), Some(json!({"routers": ""}))).await {
         Err(probe) if is_unknown_request(&probe) => {
             let detail = format!(
@@ -85,12 +86,13 @@ pub async fn preview_file(
 const STALE_HINT: &str =
     "repeat your edit on the output of `cvlanctl policy show -o yaml`, or overwrite with --force";
 
-/// An earlier controller does not compare revisions, and refuses the field.
+/// Returns true if an older controller, which does not compare revisions, rejected the `base`
+/// field.
 fn refuses_base(failure: &Failure) -> bool {
     is_unknown_request(failure) && refuses_field(&failure.detail, "base")
 }
 
-/// Adds the line of the file, or another cause, to a failure.
+/// Adds the line number, or another cause, to a failure.
 async fn locate(
     client: &mut Client,
     path: &str,

@@ -95,7 +95,7 @@ impl SubnetVerb {
                 if global.output != Format::Name {
                     print_policy(global, &policy)?;
                 }
-                talk(&format!("subnet {name} is deleted"));
+                talk(&format!("deleted subnet {name}"));
                 Ok(warnings(&policy))
             }
             Self::List => {
@@ -157,7 +157,8 @@ impl SeparateRouters {
         }
         talk("routers: separate");
         if !changed.is_empty() {
-            talk("to close subnets or the internet, remove their selectors from the changed rules");
+            talk("to deny access to subnets or the internet, remove their selectors from the \
+                 changed rules");
         }
         Ok(warnings(policy))
     }

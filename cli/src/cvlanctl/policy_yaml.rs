@@ -9,7 +9,8 @@ const KEY_ORDER: [&str; 16] = [
     "revision", "routers", "services", "subnets", "rules", "tests", "name", "allow", "deny",
     "from", "except", "to", "toExcept", "ports", "expect", "until",
 ];
-/// Findings in a response. They are no part of the policy, and an earlier cvlanctl refuses a file that has them.
+/// Findings in a response. They are not part of the policy, and an older cvlanctl rejects a file
+/// that has them.
 const OMITTED: [&str; 2] = ["routersNamed", "failingTests"];
 /// Words that some parsers read as a boolean, a number or null.
 const RESERVED: [&str; 12] =
@@ -64,7 +65,7 @@ fn flow(value: &Value) -> String {
     }
 }
 
-/// A colon needs quotes too: older parsers refuse it in a plain scalar inside brackets.
+/// A colon needs quotes too: older parsers reject it in a plain scalar inside brackets.
 fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_lowercase())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-/".contains(c))

@@ -1,6 +1,6 @@
-//! Output: stdout is data, stderr is talk. One list of columns a noun; table and wide are made of
-//! it, JSON and YAML are the controller's own words (proto3 JSON), `name` is what a script puts
-//! into the next command.
+//! Output formatting: data goes to stdout, messages to stderr. Each noun has one column list for
+//! `table` and `wide`. JSON and YAML are the controller's response (proto3 JSON); `name` prints
+//! identifiers for scripts.
 
 use crate::Global;
 use crate::failure::Failure;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::io::{IsTerminal, Write};
 
-/// Columns that a table does without where the terminal is too narrow, the least important one first.
+/// Columns that are omitted if the terminal is too narrow, least important first.
 const LEAST: [&str; 19] = [
     "reason",
     "note",
@@ -35,32 +35,32 @@ const LEAST: [&str; 19] = [
     "tenant",
     "session",
 ];
-/// Blanks between two columns.
+/// Number of spaces between two columns.
 const GAP: usize = 2;
-/// So many characters of the last column have to fit. The terminal breaks the rest.
+/// Minimum number of characters of the last column that must fit. The terminal wraps the rest.
 const LAST_MIN: usize = 24;
 
-/// Names of things that others mention by id.
+/// Maps resource ids to names.
 #[derive(Debug, Default)]
 pub struct Names(HashMap<String, String>);
 
 impl Names {
-    /// Takes the names of listed things.
+    /// Collects the names of listed resources.
     pub fn of(items: &[Value]) -> Self {
         Self(items.iter().map(|i| (text(i, "id"), text(i, "name"))).collect())
     }
 
-    /// A single name.
+    /// A map with a single name.
     pub fn one(id: String, name: String) -> Self {
         Self(HashMap::from([(id, name)]))
     }
 
-    /// The name, if it is known.
+    /// Returns the name, if it is known and not empty.
     pub fn known(&self, id: &str) -> Option<&str> {
         self.0.get(id).map(String::as_str).filter(|name| !name.is_empty())
     }
 
-    /// The name, else the id.
+    /// Returns the name, or the id if the name is unknown.
     pub fn name(&self, id: &str) -> String {
         self.known(id).unwrap_or(id).to_owned()
     }
@@ -68,28 +68,28 @@ impl Names {
 
 /// One column of a noun.
 pub struct Column {
-    /// In lower case; `--columns` names it.
+    /// Lower case; selected with `--columns`.
     pub name: &'static str,
-    /// Only in wide tables.
+    /// Shown only with `-o wide`.
     pub wide: bool,
-    /// What stands in it.
+    /// Computes the cell.
     pub value: fn(&Value, &Names) -> String,
 }
 
-/// A kind of thing, as people see it.
+/// A resource type and its table layout.
 pub struct Noun {
     /// Singular: node.
     pub name: &'static str,
     /// Plural, as in the API's paths: nodes.
     pub path: &'static str,
-    /// The field of its name; a token has none but its id.
+    /// The field that holds the name. Tokens have no name and use their id.
     pub key: &'static str,
-    /// In their order.
+    /// In display order.
     pub columns: &'static [Column],
 }
 
 impl Noun {
-    /// As sentences call it: node, CVLAN, API key.
+    /// The name used in messages: node, CVLAN, API key.
     pub fn title(&self) -> &'static str {
         match self.name {
             "cvlan" => "CVLAN",
@@ -98,22 +98,21 @@ impl Noun {
         }
     }
 
-    /// As sentences call several: nodes, API keys.
+    /// The plural used in messages: nodes, API keys.
     pub fn plural(&self) -> &'static str {
         if self.name == "api-key" { "API keys" } else { self.path }
     }
 
-    /// As codes and the log's filter have it: node, api_key.
+    /// The form used in error codes and log filters: node, api_key.
     pub fn code(&self) -> String {
         self.name.replace('-', "_")
     }
 
-    /// The name of one of them.
     pub fn name_of(&self, item: &Value) -> String {
         text(item, self.key)
     }
 
-    /// The columns that the command asks for.
+    /// Returns the columns that the command selects.
     pub fn chosen(&self, global: &Global) -> Result<Vec<&'static Column>, Failure> {
         if global.columns.is_empty() {
             let wide = global.output == Format::Wide;
@@ -124,7 +123,7 @@ impl Noun {
                 || {
                     let known = self.columns.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
                     Failure::usage(format!(
-                        "there is no column {wanted:?}; {COLUMNS_FOLLOW} {known}"
+                        "unknown column {wanted:?}; {COLUMNS_FOLLOW} {known}"
                     ))
                 },
             )
@@ -132,7 +131,7 @@ impl Noun {
         global.columns.iter().map(find).collect()
     }
 
-    /// A list.
+    /// Prints a list of resources.
     pub fn list(&self, global: &Global, items: Vec<Value>, names: &Names) -> Result<(), Failure> {
         let columns = self.chosen(global)?;
         match global.output {
@@ -142,7 +141,7 @@ impl Noun {
         }
     }
 
-    /// One thing, as a row.
+    /// Prints one resource as a table row.
     pub fn row(&self, global: &Global, item: &Value, names: &Names) -> Result<(), Failure> {
         let columns = self.chosen(global)?;
         match global.output {
@@ -154,7 +153,7 @@ impl Noun {
         }
     }
 
-    /// One thing, all of it: a column a line.
+    /// Prints all fields of one resource, one per line.
     pub fn sheet(&self, global: &Global, item: &Value, names: &Names) -> Result<(), Failure> {
         if global.output != Format::Table || !global.columns.is_empty() {
             return self.row(global, item, names);
@@ -185,7 +184,8 @@ impl Noun {
     }
 }
 
-/// Leaves the least important columns out if a terminal is too narrow for all, and the command names none.
+/// Omits the least important columns if the terminal is too narrow, unless the command selects
+/// columns.
 pub fn fitting(
     global: &Global,
     mut columns: Vec<&'static Column>,
@@ -199,7 +199,8 @@ pub fn fitting(
         columns.retain(|column| !left_out.contains(&column.name));
         if !left_out.is_empty() {
             talk(&format!(
-                "The terminal is too narrow for all columns. Left out: {}. `-o wide` shows them.",
+                "The terminal is too narrow for all columns. Omitted: {}. Use `-o wide` to show \
+                 them.",
                 left_out.join(", ")
             ));
         }
@@ -207,7 +208,7 @@ pub fn fitting(
     columns
 }
 
-/// The columns, of these names and widths, without which the others fit.
+/// Given column names and widths, returns the columns to omit so that the rest fit.
 fn left_out(mut columns: Vec<(&'static str, usize)>, terminal: usize) -> Vec<&'static str> {
     let mut left_out = Vec::new();
     for least in LEAST {
@@ -224,20 +225,20 @@ fn left_out(mut columns: Vec<(&'static str, usize)>, terminal: usize) -> Vec<&'s
     left_out
 }
 
-/// A fault in few words: tunnel down, offline. Empty where there is none.
+/// Returns a short label for a fault: tunnel down, offline. Empty if there is no fault.
 pub fn fault_words(fault: &Value) -> String {
     let code = text(fault, "code");
     let short = ["node_", "vrouter_"].iter().find_map(|whose| code.strip_prefix(whose));
     short.unwrap_or(&code).replace('_', " ")
 }
 
-/// A state with the fault that comes with it: online, tunnel down.
+/// Appends the fault to a state: online, tunnel down.
 pub fn with_fault(state: &str, fault: &Value) -> String {
     let words = fault_words(fault);
     if words.is_empty() || words == state { state.to_owned() } else { format!("{state}, {words}") }
 }
 
-/// Aligned columns, one row one line.
+/// Prints aligned columns, one line per row.
 pub fn table(
     heads: Option<Vec<String>>,
     rows: impl Iterator<Item = Vec<String>>,
@@ -248,7 +249,8 @@ pub fn table(
         table.set_header(heads);
     }
     for row in rows {
-        // Nothing in the middle of a row is "-", so that scripts can count columns.
+        // An empty cell in the middle of a row is printed as "-", so that scripts can count
+        // columns.
         let last = row.len().saturating_sub(1);
         let cells = row.iter().enumerate();
         table.add_row(cells.map(|(i, cell)| {
@@ -261,15 +263,15 @@ pub fn table(
     lines(table.lines().map(|line| line.trim_end().to_owned()))
 }
 
-/// `name   value`, a fact a line; empty ones are left out.
+/// Prints `name   value` pairs, one per line. Empty values are omitted.
 pub fn sheet(facts: &[(&str, String)]) -> Result<(), Failure> {
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let known = facts.iter().filter(|(_, value)| !value.is_empty());
     lines(known.map(|(name, value)| format!("{name:<width$}  {}", plain(value))))
 }
 
-/// JSON with escapes in the place of characters that do not show: the same data, and nothing on a
-/// terminal is reordered.
+/// Escapes invisible characters in JSON. The data is unchanged, and a terminal cannot reorder the
+/// text.
 fn json_shown(json: &str) -> String {
     let mut hidden = hidden_characters(json).filter(|(_, c)| *c != '\n').peekable();
     let mut shown = String::with_capacity(json.len());
@@ -285,7 +287,7 @@ fn json_shown(json: &str) -> String {
     shown
 }
 
-/// JSON or YAML.
+/// Prints a value as JSON or YAML.
 pub fn document(format: Format, value: &Value) -> Result<(), Failure> {
     let text = match format {
         Format::Yaml => {
@@ -299,7 +301,7 @@ pub fn document(format: Format, value: &Value) -> Result<(), Failure> {
     lines([text.trim_end().to_owned()])
 }
 
-/// Data, line by line.
+/// Prints lines of data to stdout.
 pub fn lines(lines: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
@@ -309,20 +311,20 @@ pub fn lines(lines: impl IntoIterator<Item = String>) -> Result<(), Failure> {
     Ok(out.flush()?)
 }
 
-/// True while the shell asks for names: nothing else may be printed then.
+/// Returns true during shell completion, when nothing else may be printed.
 fn is_completing() -> bool {
     std::env::var_os("COMPLETE").is_some_and(|shell| !shell.is_empty() && shell != "0")
 }
 
-/// Talk: what was done, warnings, hints.
+/// Prints a status message, warning or hint to stderr.
 pub fn talk(text: &str) {
-    // Nobody listens: nothing to be done about it.
+    // If stderr is closed, there is nowhere to report that.
     if !is_completing() {
         let _ = writeln!(std::io::stderr(), "{}", plain_lines(text));
     }
 }
 
-/// A picture of characters, with colours if a terminal shows it.
+/// Prints character graphics to stderr, with fixed colours on a terminal.
 pub fn picture(text: &str) {
     let mut err = std::io::stderr().lock();
     let (begin, end) = if err.is_terminal() { ("\u{1b}[40;97m", "\u{1b}[0m") } else { ("", "") };
@@ -331,13 +333,13 @@ pub fn picture(text: &str) {
     }
 }
 
-/// May a person be asked?
+/// Returns true if the user can be prompted.
 pub fn is_dialogue() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
-/// Text of other people on a terminal: one line, in which no character controls the terminal, hides
-/// or reorders its neighbours.
+/// Sanitises untrusted text for a terminal: one line, with no control, invisible or reordering
+/// characters.
 pub fn plain(text: &str) -> String {
     text_shown(text)
 }
@@ -347,7 +349,7 @@ fn plain_lines(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// A field as text; absent = empty.
+/// Returns a field as text; empty if it is absent.
 pub fn text(item: &Value, name: &str) -> String {
     match item.get(name) {
         None | Some(Value::Null) => String::new(),
@@ -361,7 +363,7 @@ pub fn text(item: &Value, name: &str) -> String {
     }
 }
 
-/// A number, as JSON number or (64 bits, proto3 JSON) string; absent = 0.
+/// Returns a numeric field, or 0 if it is absent. proto3 JSON encodes 64-bit numbers as strings.
 pub fn number(item: &Value, name: &str) -> u64 {
     match item.get(name) {
         Some(Value::String(s)) => s.parse().unwrap_or_default(),
@@ -370,7 +372,7 @@ pub fn number(item: &Value, name: &str) -> u64 {
     }
 }
 
-/// A time (RFC 3339, UTC) to the second: 2026-01-31 09:15:00Z.
+/// Formats an RFC 3339 UTC field to the second: 2026-01-31 09:15:00Z.
 pub fn time(item: &Value, name: &str) -> String {
     let text = text(item, name);
     let utc = text.ends_with('Z') || text.ends_with("+00:00");
@@ -419,7 +421,7 @@ mod tests {
             (&nodes[..], 80, &["ipv6"][..]),
             (&nodes, 120, &[]),
             (&nodes, 60, &["ipv6", "tags"]),
-            // A long sentence may be broken, if it is the last one.
+            // A long last column may wrap.
             (&events, 80, &["reason"]),
         ] {
             assert_eq!(left_out(columns.to_vec(), terminal), wanted, "{terminal}");

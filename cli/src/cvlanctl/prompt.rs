@@ -1,4 +1,4 @@
-//! What only a person can say: a password, without echo; yes or no.
+//! Interactive prompts: passwords without echo, and confirmations.
 
 use crate::failure::{Failure, INTERRUPTED};
 use crate::print::{is_dialogue, plain, talk};
@@ -9,16 +9,16 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The longest line that is read.
+/// Maximum length of an input line.
 const LINE_MAX: u64 = 4096;
 
-/// The terminal without echo, until it is dropped.
+/// Disables terminal echo until it is dropped.
 struct Silent {
     tty: File,
     before: Termios,
 }
 
-/// The terminal has no echo.
+/// True while terminal echo is disabled.
 static ASKING: AtomicBool = AtomicBool::new(false);
 
 impl Silent {
@@ -35,7 +35,7 @@ impl Silent {
 
 impl Drop for Silent {
     fn drop(&mut self) {
-        // The terminal has gone: nothing to restore.
+        // If the terminal is gone, there is nothing to restore.
         let _ = tcsetattr(&self.tty, OptionalActions::Flush, &self.before);
         let _ = writeln!(self.tty);
         ASKING.store(false, Relaxed);
@@ -43,21 +43,20 @@ impl Drop for Silent {
 }
 
 fn no_terminal() -> Failure {
-    Failure::usage("there is no terminal to ask for a password on")
+    Failure::usage("cannot prompt for a password without a terminal")
         .hint("pipe it in with --password-stdin")
 }
 
-/// A password from the terminal, whatever stdin is. Ctrl-C gives the terminal its echo back.
+/// Reads a password from the terminal, regardless of stdin. Ctrl-C restores echo.
 pub async fn password(question: &str) -> Result<String, Failure> {
-    // Heard from before the echo goes: a Ctrl-C in between would leave the terminal without it.
+    // Install the handler before disabling echo, or a Ctrl-C in between would leave echo off.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut silent = Silent::new().map_err(|_| no_terminal())?;
     write!(silent.tty, "{question}: ")?;
     silent.tty.flush()?;
     let mut reader = BufReader::new(silent.tty.try_clone()?.take(LINE_MAX));
     let (tx, rx) = tokio::sync::oneshot::channel();
-    // A thread of its own, not the runtime's: one that still reads must not hold up the end of the
-    // process.
+    // Use a dedicated thread, not the runtime's: a blocked read must not delay process exit.
     std::thread::spawn(move || {
         let mut line = String::new();
         let _ = tx.send(reader.read_line(&mut line).map(|_| line));
@@ -65,11 +64,12 @@ pub async fn password(question: &str) -> Result<String, Failure> {
     let line = tokio::select! {
         line = rx => line.map_err(|_| no_terminal())??,
         _ = interrupt.recv() => {
-            return Err(Failure { exit: INTERRUPTED, ..Failure::new("interrupted", "nothing was done") });
+            return Err(Failure { exit: INTERRUPTED, ..Failure::new("interrupted", "nothing was changed") });
         }
     };
     drop(silent);
-    // Who listens once is no longer ended by the system; the next question listens for itself.
+    // Once a handler is installed, SIGINT no longer terminates the process, so exit here. A later
+    // prompt handles the signal itself.
     tokio::spawn(async move {
         while interrupt.recv().await.is_some() {
             if !ASKING.load(Relaxed) {
@@ -80,24 +80,25 @@ pub async fn password(question: &str) -> Result<String, Failure> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A new password, asked twice.
+/// Prompts twice for a new password.
 pub async fn password_new(whose: &str) -> Result<String, Failure> {
-    let first = password(&format!("New password of {whose} (12 characters or more)")).await?;
-    match password("Once more").await? {
+    let first = password(&format!("New password for {whose} (at least 12 characters)")).await?;
+    match password("Repeat the password").await? {
         second if second == first => Ok(first),
-        _ => Err(Failure::usage("the two passwords differ; nothing was changed")),
+        _ => Err(Failure::usage("the passwords do not match; nothing was changed")),
     }
 }
 
-/// Lines of stdin, for --password-stdin, from a file of any editor; the last may lack its line end.
+/// Reads lines from stdin for --password-stdin, in any editor's encoding. The last line may lack a
+/// newline.
 pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
     let mut input = BufReader::new(io::stdin().lock().take(LINE_MAX));
     let mut bytes = Vec::new();
-    // A person who types ends the last line, not the input.
+    // An interactive user ends the last line but does not close the input.
     while bytes.iter().filter(|byte| **byte == b'\n').count() < N
         && input.read_until(b'\n', &mut bytes)? > 0
     {}
-    // In UTF-16 a line end has a second byte.
+    // In UTF-16 a newline has a second byte.
     if bytes.contains(&0) {
         input.read_to_end(&mut bytes)?;
     }
@@ -109,7 +110,7 @@ pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
             Some(line) => line.trim_end_matches('\r').to_owned(),
             None => {
                 return Err(Failure::usage(format!(
-                    "--password-stdin reads {} from stdin; there are fewer",
+                    "--password-stdin expects {} on stdin, but got fewer",
                     plural(N, "line")
                 )));
             }
@@ -118,32 +119,33 @@ pub fn stdin_lines<const N: usize>() -> Result<[String; N], Failure> {
     Ok(taken)
 }
 
-/// Refuses a new password from a file whose encoding is not known: at a keyboard it would be another one.
+/// Rejects a new password from a file with an unknown encoding: typed on a keyboard, it would not
+/// match.
 pub fn encoding_check(password: &str) -> Result<(), Failure> {
     match password.contains(char::REPLACEMENT_CHARACTER) {
-        true => Err(Failure::usage("the new password has characters that are not UTF-8")
-            .hint("save its file as UTF-8")),
+        true => Err(Failure::usage("the new password is not valid UTF-8")
+            .hint("save the password file as UTF-8")),
         false => Ok(()),
     }
 }
 
-/// Asks before something goes for good; without a terminal, `--yes` is the answer.
+/// Asks for confirmation of an irreversible action. Without a terminal, `--yes` is required.
 pub fn confirm(what: &str, yes: bool) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
     if !is_dialogue() {
-        return Err(Failure::usage(format!("{what}: there is no terminal to confirm this on"))
+        return Err(Failure::usage(format!("{what}: cannot ask for confirmation without a terminal"))
             .hint("say --yes"));
     }
     if ask(what)? {
         return Ok(());
     }
-    talk("left as it is");
-    Err(Failure::new("declined", "nothing was done"))
+    talk("cancelled");
+    Err(Failure::new("declined", "nothing was changed"))
 }
 
-/// Asks a person on the terminal.
+/// Asks a yes/no question on the terminal.
 pub fn ask(what: &str) -> Result<bool, Failure> {
     let mut err = io::stderr();
     write!(err, "{}? [y/N] ", plain(what))?;

@@ -1,5 +1,5 @@
-//! `cvlanctl log export|verify|keys|note|proof`: the record as a file, and what proves it, checked
-//! here and not there.
+//! `cvlanctl log export|verify|keys|note|proof`: exports the audit log and verifies its proofs on
+//! the client, without trusting the controller.
 
 use crate::Global;
 use crate::backup;
@@ -27,20 +27,20 @@ use std::io::{Cursor, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Redacted events that are named.
+/// Maximum number of redacted events that the summary lists.
 const REDACTED_NAMED: usize = 12;
-/// The longest line: a record with its bytes in base64, and to read.
+/// Maximum line length: a record's bytes in base64, plus its decoded form.
 const LINE_MAX: usize = 4 * RECORD_MAX;
-/// Read from a file at once, bytes.
+/// Size of one file read, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// The form of an export.
+/// The format of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Form {
-    /// One JSON object a line, with each event to read
+    /// One JSON object per line, with each event decoded
     #[default]
     Ndjson,
-    /// Compact
+    /// Compact binary format
     Binary,
 }
 
@@ -48,38 +48,38 @@ pub enum Form {
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  cvlanctl log export -A all.ndjson                  all that you may audit
+  cvlanctl log export -A all.ndjson                  everything you may audit
   cvlanctl -t acme log export acme.ndjson            hashes for other tenants
-  cvlanctl log export --form binary all.cvx          compact: quicker to check
+  cvlanctl log export --form binary all.cvx          compact: faster to verify
   cvlanctl log export - | jq -c '.event.decoded // empty'
-  cvlanctl log verify all.ndjson --keys voters.keys  offline, whenever you like")]
+  cvlanctl log verify all.ndjson --keys voters.keys  offline, at any time")]
 pub struct Export {
-    /// Where to; - = stdout. The file appears once it is whole
+    /// Output file, or - for stdout. The file appears only when it is complete
     file: PathBuf,
     /// ndjson or binary
     #[arg(long, value_enum, default_value_t, value_name = "FORM", hide_possible_values = true)]
     form: Form,
-    /// The first event that is shown; hashes stand for those before
+    /// First event to include; earlier events are replaced by hashes
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
-    /// The last event [default: the newest]
+    /// Last event to include [default: the newest]
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Show the tree at this event too, so that a note that you hold from then can be compared
+    /// Also include the tree head at this event, to compare with a note saved at that point
     #[arg(long, value_name = "SEQ", value_delimiter = ',', value_parser = trimmed::<u64>)]
     since: Vec<u64>,
-    /// The events of all tenants, whatever the context's default is
+    /// Export the events of all tenants, ignoring the context's default tenant
     #[arg(short = 'A', long)]
     all_tenants: bool,
 }
 
-/// Who signs, and what was signed before.
+/// Trusted signing keys and previously saved notes.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Trust {
-    /// The voters' keys, NAME+HASH+KEY, one a line: more than half of them must have signed
+    /// The voters' keys, one NAME+HASH+KEY per line; a majority of them must have signed
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// A note that you kept from before, by `cvlanctl log note`; may be given several times
+    /// A note saved earlier with `cvlanctl log note`; may be repeated
     #[arg(long, value_name = "FILE")]
     held: Vec<PathBuf>,
 }
@@ -92,14 +92,14 @@ Examples:
   cvlanctl log verify all.ndjson --keys voters.keys  a file, offline
   cvlanctl log verify x.cvbackup --keys voters.keys  a backup
   cvlanctl log verify --keys voters.keys --held old.note
-With --held the voters also sign that the log continues what they signed before.
+With --held, it also verifies that the log is consistent with what the voters signed before.
 
-What cannot be seen: that the end was cut off, or that a majority of the voters rewrote history \
-together, unless you hold a note from before (`cvlanctl log note > held.note`).")]
+Truncation, or a rewrite of history by a majority of the voters, can only be detected with a note \
+saved earlier (`cvlanctl log note > held.note`).")]
 pub struct Verify {
-    /// An export or a backup; without one, the log of the controller
+    /// An export or a backup [default: the controller's live log]
     file: Option<PathBuf>,
-    /// The event from which on the export shows what there is, where that is not the first
+    /// First event that the export includes, if it does not start at event 1
     #[arg(long, value_name = "SEQ", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     #[arg(hide_default_value = true, requires = "file")]
     from: u64,
@@ -110,9 +110,9 @@ pub struct Verify {
 /// `cvlanctl log proof`
 #[derive(Args)]
 pub struct Prove {
-    /// The event
+    /// Sequence number of the event
     seq: u64,
-    /// In the tree of so many events [default: all]
+    /// Size of the tree, in events [default: all]
     #[arg(long, value_name = "SEQ")]
     size: Option<u64>,
     #[command(flatten)]
@@ -148,7 +148,7 @@ impl Trust {
     }
 }
 
-/// The keys that count, or everybody's as a table.
+/// Lists the signing keys of all cluster members; with `-o name`, only those of voters.
 pub async fn keys(global: &Global) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     let answer = client.get("/log/keys").await?;
@@ -156,14 +156,14 @@ pub async fn keys(global: &Global) -> Result<(), Failure> {
         return document(global.output, &answer);
     }
     let items = answer.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
-    // Names alone are what `--keys` takes: those who do not vote do not count.
+    // `-o name` is the input for `--keys`, where only voters count.
     let votes = |item: &Value| item.get("voter").and_then(Value::as_bool).unwrap_or_default();
     let items =
         items.into_iter().filter(|item| global.output != Format::Name || votes(item)).collect();
     KEY.list(global, items, &Names::default())
 }
 
-/// A signed tree head to keep.
+/// Prints a signed tree head for safekeeping.
 pub async fn note(global: &Global, size: Option<u64>) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     let proof = client
@@ -175,14 +175,14 @@ pub async fn note(global: &Global, size: Option<u64>) -> Result<(), Failure> {
     );
     if signers as u64 * 2 <= voters {
         talk(&format!(
-            "cvlanctl: {signers} of {voters} voters have signed it: that is no majority; try again later"
+            "cvlanctl: only {signers} of {voters} voters have signed, which is not a majority; \
+             try again later"
         ));
     }
     lines([text(&proof, "note").trim_end_matches('\n').to_owned()])
 }
 
 impl Prove {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let (known, held) = (self.trust.keys()?, self.trust.held()?);
         let mut client = Client::open(global)?;
@@ -194,7 +194,7 @@ impl Prove {
         let (size, signed) = checked(&proof, &known)?;
         if self.size.is_some_and(|asked| asked != size.size) {
             return Err(differs(format!(
-                "another tree was asked for than the one of {} events",
+                "the controller returned a tree of {} events, not the requested size",
                 size.size
             )));
         }
@@ -204,7 +204,7 @@ impl Prove {
         {
             return Err(Failure::new(
                 "proof_wrong",
-                format!("the controller's proof that event {} is in the log is wrong", self.seq),
+                format!("the controller's inclusion proof for event {} is invalid", self.seq),
             ));
         }
         let continues = continues(&mut client, &size, &held).await?;
@@ -222,13 +222,13 @@ impl Prove {
     }
 }
 
-/// The tree head of a proof, and who signed it.
+/// Verifies a proof's note. Returns its tree head and the signers.
 fn checked(proof: &Value, known: &[Verifier]) -> Result<(TreeHead, String), Failure> {
     let wrong = |e: &dyn ToString| Failure::new("note_invalid", e.to_string());
     let note = Note::parse(text(proof, "note").as_bytes()).map_err(|e| wrong(&e))?;
     let head = TreeHead::parse(note.text()).map_err(|e| wrong(&e))?;
     if head.size != number(proof, "size") || head.root != hash(proof, "root")? {
-        return Err(wrong(&"the note is not of the tree that is proven"));
+        return Err(wrong(&"the note does not match the tree of the proof"));
     }
     let signers = match known {
         [] => unknown_keys(),
@@ -237,7 +237,7 @@ fn checked(proof: &Value, known: &[Verifier]) -> Result<(TreeHead, String), Fail
     Ok((head, signers))
 }
 
-/// The controller proves that its log of `head` continues what was held.
+/// Verifies the controller's consistency proofs from each saved tree head to `head`.
 async fn continues(
     client: &mut Client,
     head: &TreeHead,
@@ -269,7 +269,7 @@ fn differs(detail: String) -> Failure {
     Failure::new("log_differs", detail)
 }
 
-/// The running log: what it has signed now, and that this continues what was held.
+/// Verifies the live log's signed tree head, and its consistency with the saved notes.
 pub async fn live(
     client: &mut Client,
     trust: &Trust,
@@ -284,13 +284,13 @@ pub async fn live(
     let (head, signed) = checked(&proof, &known)?;
     if head.size != size {
         return Err(differs(format!(
-            "{size} events were counted, and the tree of {} was signed",
+            "{size} events were replayed, but the signed tree has {}",
             head.size
         )));
     }
     if hex::encode(head.root) != root {
         return Err(differs(format!(
-            "the events replay to root {root}, and another one was signed: {}",
+            "the events replay to root {root}, but the signed root is {}",
             hex::encode(head.root)
         )));
     }
@@ -299,7 +299,7 @@ pub async fn live(
 
 fn hash(proof: &Value, name: &str) -> Result<Hash, Failure> {
     unhex(&text(proof, name))
-        .ok_or_else(|| Failure::new("proof_wrong", format!("{name} is no hash")))
+        .ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash")))
 }
 
 fn unhex(text: &str) -> Option<Hash> {
@@ -310,15 +310,15 @@ fn unhex(text: &str) -> Option<Hash> {
 fn path_of(proof: &Value, name: &str) -> Result<Vec<Hash>, Failure> {
     let items = proof.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let path: Option<Vec<Hash>> = items.iter().map(|item| unhex(item.as_str()?)).collect();
-    path.ok_or_else(|| Failure::new("proof_wrong", format!("{name} is no path of hashes")))
+    path.ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash path")))
 }
 
 impl Export {
-    /// Does it; what comes is checked on its way.
+    /// Downloads the export, and verifies it in transit.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // clap does not see a -t from before the command.
+        // clap does not see a -t that precedes the subcommand.
         if self.all_tenants && global.tenant.is_some() {
-            return Err(Failure::usage("-t TENANT and -A exclude each other"));
+            return Err(Failure::usage("-t TENANT and -A are mutually exclusive"));
         }
         target_fits(&self.file)?;
         let mut client = Client::open(global)?;
@@ -346,15 +346,16 @@ impl Export {
         };
         if stream.headers().contains_key("cvlan-no-majority") {
             talk(
-                "cvlanctl: too few voters could be asked to sign it: it cannot be verified with --keys; export again later",
+                "cvlanctl: too few voters were reachable to sign the export, so it cannot be \
+                 verified with --keys; export again later",
             );
         }
         let (mut check, bar) = (Check::new(Vec::new(), Vec::new(), self.from.unwrap_or(1)), bar());
         let lost = |why: String| {
-            Failure::new("unreachable", format!("the export was cut off: {why}"))
-                .hint("begin it again")
+            Failure::new("unreachable", format!("the export was interrupted: {why}"))
+                .hint("run the export again")
         };
-        // A pipe that is closed says so itself.
+        // A broken pipe needs no file name in its error.
         let to = |error: std::io::Error| if stdout { error.into() } else { io(&beside)(error) };
         while let Some(piece) = client::piece(&mut stream).await.map_err(lost)? {
             out.write_all(piece.as_ref()).map_err(to)?;
@@ -375,7 +376,8 @@ impl Export {
 }
 
 impl Verify {
-    /// What to check beside the log itself; the file, if there is one, is checked.
+    /// Verifies the file if one is given. Otherwise returns the trust options for verifying the
+    /// live log.
     pub fn run(self, global: &Global) -> Result<Option<Trust>, Failure> {
         let Some(path) = self.file else { return Ok(Some(self.trust)) };
         let (mut file, mut begin) = (File::open(&path).map_err(io(&path))?, Vec::new());
@@ -385,7 +387,7 @@ impl Verify {
         if is_backup {
             if !self.trust.held.is_empty() || self.from != 1 {
                 return Err(Failure::usage(
-                    "--held and --from are for exports, and this is a backup",
+                    "--held and --from apply only to exports, but this file is a backup",
                 ));
             }
             backup::verify(global, (&path, &mut file), self.trust.keys()?)?;
@@ -406,8 +408,8 @@ impl Verify {
     }
 }
 
-/// Creates a file that only this user can read, because the record says what people did. It replaces
-/// what an interrupted run left there.
+/// Creates a file that only this user can read, because the log records user activity. Replaces any
+/// file left by an interrupted run.
 fn private(path: &Path) -> std::io::Result<File> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -419,7 +421,7 @@ fn private(path: &Path) -> std::io::Result<File> {
 fn fault(fault: ExportFault) -> Failure {
     let failure = Failure::new(fault.code, fault.to_string());
     match fault.code {
-        DIFFERS => failure.hint("do not trust this file; export again, and look who had it"),
+        DIFFERS => failure.hint("do not trust this file; export again, and check who had access to it"),
         NEWER => newer(fault.to_string()),
         _ => failure,
     }
@@ -453,16 +455,16 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
     let redacted = match report.redacted.len() {
         0 => String::new(),
         n if n > REDACTED_NAMED => {
-            format!("{n} ({named}, …): that they happened is proven, what is shown of them is not")
+            format!("{n} ({named}, …): their existence is proven, their displayed content is not")
         }
-        _ => format!("{named}: that they happened is proven, what is shown of them is not"),
+        _ => format!("{named}: their existence is proven, their displayed content is not"),
     };
     let from = match report.from.0 {
         1 => String::new(),
-        from => format!("{from}: what happened before is not shown"),
+        from => format!("{from}: earlier events are not included"),
     };
     sheet(&[
-        ("result", "ok: the root stands for every event that is shown".to_owned()),
+        ("result", "ok: all included events match the root hash".to_owned()),
         ("log", format!("{}.{}", report.epoch, report.to)),
         ("from", from),
         ("tenant", report.tenant_id.clone()),
@@ -470,17 +472,17 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
         ("redacted", redacted),
         ("root", hex::encode(report.root)),
         ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
-        ("compared", format!("{} checkpoints in it, {} held", report.checkpoints, report.held)),
+        ("compared", format!("{} checkpoints in the file, {} saved notes", report.checkpoints, report.held)),
     ])
 }
 
-/// Cuts what comes into records, whichever form it has.
+/// Splits a stream in either export format into records, and verifies them.
 struct Check {
     checker: Checker,
     binary: Splitter,
-    /// A line that is not whole yet.
+    /// The incomplete current line.
     line: Vec<u8>,
-    /// `None` = nothing has come yet.
+    /// Whether the format is NDJSON; `None` until the first byte arrives.
     lines: Option<bool>,
 }
 
@@ -528,17 +530,18 @@ impl Check {
         }
         self.line.extend_from_slice(piece);
         match self.line.len() > LINE_MAX {
-            true => Err(self.checker.unreadable("it is longer than any that is ever written")),
+            true => Err(self.checker.unreadable("it exceeds the maximum record length")),
             false => Ok(()),
         }
     }
 
-    /// A line that is no record. serde names an unknown field, and then all that it knows.
+    /// Returns the error for a line that is not a record. For an unknown field, serde also lists
+    /// all expected ones.
     fn unparsed(&self, error: &serde_json::Error) -> ExportFault {
         let what = error.to_string();
         match what.split_once(", expected") {
             Some((field, _)) if field.starts_with("unknown field") => self.checker.unknown(field),
-            _ => self.checker.unreadable(&format!("it does not parse: {what}")),
+            _ => self.checker.unreadable(&format!("it cannot be parsed: {what}")),
         }
     }
 
@@ -549,7 +552,7 @@ impl Check {
             Some(false) => !self.binary.is_empty(),
         };
         match cut {
-            true => Err(self.checker.unreadable("it is cut off")),
+            true => Err(self.checker.unreadable("it is truncated")),
             false => self.checker.finish(),
         }
     }

@@ -1,32 +1,32 @@
-//! QR codes: characters on a terminal, and a picture file for terminals that are too narrow.
+//! Renders QR codes as terminal characters, or as a PNG file if the terminal is too narrow.
 
 use crate::print::{picture, talk};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{Color, EcLevel, QrCode};
 use rustix::termios::tcgetwinsize;
 
-/// Light modules around the code, without which a camera does not find it.
+/// Width of the quiet zone in modules. Without it, a camera cannot find the code.
 const BORDER: usize = 4;
-/// Pixels of a module in the file.
+/// Pixels per module in the PNG file.
 const PIXELS: usize = 8;
-/// Bytes of a block that is stored as it is (RFC 1951, section 3.2.4).
+/// Maximum size of a stored (uncompressed) block, in bytes (RFC 1951, section 3.2.4).
 const STORED_MAX: usize = 65_535;
 
-/// The code of a device's settings.
+/// The QR code of a device's WireGuard configuration.
 pub struct SettingsCode(QrCode);
 
 impl SettingsCode {
-    /// A smaller code is easier to scan, so comments and empty lines are left out. `None` if the
-    /// settings are too long.
+    /// A smaller code is easier to scan, so comments and empty lines are omitted. Returns `None` if
+    /// the configuration is too long.
     pub fn new(settings: &str) -> Option<Self> {
         let bare = settings.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let bare: String = bare.map(|line| format!("{line}\n")).collect();
         QrCode::with_error_correction_level(bare, EcLevel::L).ok().map(Self)
     }
 
-    /// As characters.
+    /// Renders the code as characters.
     fn text(&self) -> String {
-        // Light modules are drawn, on a dark terminal.
+        // Assumes a dark terminal, so the light modules are drawn.
         let (dark, light) = (Dense1x2::Light, Dense1x2::Dark);
         self.0.render::<Dense1x2>().dark_color(dark).light_color(light).build()
     }
@@ -40,21 +40,23 @@ impl SettingsCode {
         let (columns, rows) = terminal.map_or((0, 0), |size| (size.ws_col, size.ws_row));
         if (1..width).contains(&columns.into()) {
             talk(&format!(
-                "\nThe QR code has {width} columns and this terminal {columns}: widen it, or {elsewhere}"
+                "\nThe QR code needs {width} columns, but this terminal has {columns}: widen it, \
+                 or {elsewhere}"
             ));
             return false;
         }
-        talk("\nScan this with WireGuard's app.\n");
+        talk("\nScan this with the WireGuard app.\n");
         picture(&text);
         if (1..=height).contains(&rows.into()) {
             talk(&format!(
-                "The QR code has {height} rows and this terminal {rows}: enlarge the window, or reduce the font size."
+                "The QR code needs {height} rows, but this terminal has {rows}: enlarge the \
+                 window, or reduce the font size."
             ));
         }
         true
     }
 
-    /// As a picture file: black and white, not compressed.
+    /// Renders the code as an uncompressed black-and-white PNG.
     pub fn png(&self) -> Vec<u8> {
         let (modules, colors) = (self.0.width(), self.0.to_colors());
         let side = (modules + 2 * BORDER) * PIXELS;
@@ -72,14 +74,14 @@ impl SettingsCode {
             }));
         }
         let side = (side as u32).to_be_bytes();
-        // One bit a pixel, grey.
+        // Greyscale, one bit per pixel.
         let header = [&side[..], &side, &[1, 0, 0, 0, 0]].concat();
         let parts = [chunk(b"IHDR", &header), chunk(b"IDAT", &zlib(&rows)), chunk(b"IEND", &[])];
         [b"\x89PNG\r\n\x1a\n".to_vec(), parts.concat()].concat()
     }
 }
 
-/// A part of a PNG file: length, kind, data, CRC-32.
+/// Encodes a PNG chunk: length, type, data, CRC-32.
 fn chunk(kind: &[u8; 4], data: &[u8]) -> Vec<u8> {
     let named = [kind, data].concat();
     let crc = named.iter().fold(u32::MAX, |crc, byte| {
@@ -90,7 +92,7 @@ fn chunk(kind: &[u8; 4], data: &[u8]) -> Vec<u8> {
     [&(data.len() as u32).to_be_bytes(), &named[..], &(!crc).to_be_bytes()].concat()
 }
 
-/// A zlib stream (RFC 1950) that stores the data as it is.
+/// Wraps the data in an uncompressed zlib stream (RFC 1950).
 fn zlib(data: &[u8]) -> Vec<u8> {
     let mut stream = vec![0x78, 0x01];
     let mut blocks = data.chunks(STORED_MAX).peekable();
@@ -123,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_picture_file_has_the_sums_that_readers_check() {
-        // The last part of every PNG file.
+        // The last chunk of every PNG file.
         assert_eq!(chunk(b"IEND", &[]), b"\0\0\0\0IEND\xae\x42\x60\x82");
         // Adler-32 of "Wikipedia", a known value.
         assert!(zlib(b"Wikipedia").ends_with(&0x11e6_0398_u32.to_be_bytes()));

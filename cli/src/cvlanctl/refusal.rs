@@ -1,8 +1,8 @@
-//! Machines that controllers did not let in.
+//! Displays the machines that controllers rejected.
 
 use crate::print::{Column, Noun, text, time};
 
-/// A refusal, as people see it.
+/// Table layout of rejected machines.
 pub const NOUN: Noun = Noun {
     name: "refusal",
     path: "refusals",

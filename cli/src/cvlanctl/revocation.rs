@@ -14,17 +14,17 @@ use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Maximum number of times that the list is read and revoked. One list has 1,000 items of a kind.
+/// Maximum number of list-and-revoke rounds. One list has at most 1,000 items of a kind.
 const ROUNDS_MAX: usize = 300;
 
-/// What is revoked without a separate question.
+/// Flags that revoke access without a separate prompt.
 #[derive(Args, Clone, Copy)]
 pub struct Revoke {
     /// Also delete the API keys and tokens that it created, which otherwise stay valid
     #[arg(long)]
     with_tokens: bool,
-    /// Like --with-tokens; also delete the users that it created with their keys and tokens, and disable the nodes
-    /// that any of them added or gave a new key
+    /// Like --with-tokens; also delete the users that it created with their keys and tokens, and
+    /// disable the nodes that any of them added or rekeyed
     #[arg(long)]
     cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.
@@ -32,16 +32,16 @@ pub struct Revoke {
     is_confirmed: bool,
 }
 
-/// Which part of the list matters.
+/// The part of the list that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// API keys and users: after a demotion the user may still create the rest.
     Accounts,
-    /// All that grants access.
+    /// Everything that grants access.
     All,
 }
 
-/// Items that are revoked together, with one question.
+/// Items that are revoked together, with one prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tier {
     Credentials,
@@ -62,13 +62,13 @@ impl Tier {
         }
     }
 
-    /// The heading of the list, the question, and the flag that answers it.
+    /// Returns the list heading, the prompt, and the flag that confirms it.
     fn words(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Credentials => {
-                ("made credentials that still work", "delete them", "--with-tokens")
+                ("created credentials that are still valid", "delete them", "--with-tokens")
             }
-            Self::Users => ("made users, who keep their access", "delete them all", "--cascade"),
+            Self::Users => ("created users, who keep their access", "delete them all", "--cascade"),
             Self::Nodes => {
                 ("added or rekeyed nodes that are still active", "disable them", "--cascade")
             }
@@ -99,11 +99,11 @@ impl Creator {
             found => found.map(Option::unwrap_or_default),
         };
         list.map_err(|f| {
-            f.hint(format!("check the users, API keys and tokens that {} made", self.name))
+            f.hint(format!("check the users, API keys and tokens that {} created", self.name))
         })
     }
 
-    /// Confirms `question`, deletes the creator, prints `done`, and deals with what it created.
+    /// Confirms `question`, deletes the creator, prints `done`, and handles what it created.
     pub async fn delete(
         &self,
         client: &mut Client,
@@ -111,7 +111,8 @@ impl Creator {
         (question, done): (&str, &str),
         (revoke, yes): (Revoke, bool),
     ) -> Result<(), Failure> {
-        // A view that is down must not keep a leaked credential alive, so its error comes last.
+        // An unavailable view must not keep a leaked credential alive, so its error is reported
+        // last.
         let before = self.list(client, global).await.ok();
         let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
         Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
@@ -195,7 +196,7 @@ impl Creator {
         scope: Scope,
         (revoke, may_ask): (Revoke, bool),
     ) -> Result<(), Failure> {
-        // --if-revision was about the creator.
+        // --if-revision applied only to the creator.
         client.expect_any();
         let list = self.list(client, global).await?;
         if revoke.is_confirmed {
@@ -219,7 +220,8 @@ impl Creator {
         }
         if list.incomplete {
             talk(&format!(
-                "warning: this controller cannot list all that {} made; check the users, API keys and tokens",
+                "warning: this controller cannot list everything that {} created; check the \
+                 users, API keys and tokens",
                 self.name
             ));
         }
@@ -244,7 +246,7 @@ impl Creator {
         }
         let is_chosen = may_ask && is_dialogue() && ask(question)?;
         if !is_chosen {
-            talk(&format!("run these commands to revoke them; next time, {flag} does so at once"));
+            talk(&format!("run these commands to revoke them; next time, pass {flag} to do so automatically"));
         }
         Ok(is_chosen)
     }
@@ -253,7 +255,8 @@ impl Creator {
     fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
         let (heading, ..) = tier.words();
         talk(&format!("{} {heading}:", self.name));
-        // Nodes can be thousands. A credential is never left out: each grants access.
+        // There can be thousands of nodes. Credentials are never omitted, because each grants
+        // access.
         let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
         for item in items.iter().take(shown) {
             let maker =
@@ -292,9 +295,10 @@ impl Creator {
                 match result {
                     Ok(()) => *counts.entry(plural_noun(item)).or_default() += 1,
                     Err(refused) if refused.code.ends_with("_not_found") => {}
-                    // One refusal, as for the last superadmin, must not spare the other items.
+                    // One rejected request, such as for the last superadmin, must not stop the
+                    // other revocations.
                     Err(refused) if refused.is_refusal() && refused.retry_after.is_none() => {
-                        talk(&format!("{} stays: {}", describe(item), refused.detail));
+                        talk(&format!("{} was not revoked: {}", describe(item), refused.detail));
                         failure = Some(refused);
                     }
                     Err(other) => return Err(self.unfinished(other)),
@@ -316,7 +320,7 @@ impl Creator {
     }
 
     fn unfinished(&self, failure: Failure) -> Failure {
-        failure.hint(format!("some access that {} granted still works", self.name))
+        failure.hint(format!("some access that {} granted is still valid", self.name))
     }
 }
 
@@ -348,7 +352,7 @@ fn describe(item: &Consequence) -> String {
         (_, "api_key") => format!("API key {name} ({role}) until {until}"),
         (_, "token") => {
             let left = plural(item.uses_left as usize, "more machine");
-            format!("a token for {left} into {cvlan} until {until}")
+            format!("a token for {left} in {cvlan} until {until}")
         }
         (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
         _ if until.is_empty() => format!("{kind} {name}"),

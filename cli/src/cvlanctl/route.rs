@@ -1,4 +1,4 @@
-//! `cvlanctl route …`
+//! `cvlanctl route …`: manages subnet routes and exit nodes.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, encoded, segment};
@@ -14,41 +14,41 @@ use crate::{cvlan, node};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
-/// What can be done with routes.
+/// Route subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
-The machine nas of the CVLAN office stands in the network 192.168.1.0/24. After this command, all \
-machines of office reach that network through nas:
+Machine nas in CVLAN office is attached to 192.168.1.0/24. This makes it a subnet router for all \
+machines in office:
   cvlanctl route add 192.168.1.0/24 --via nas
-A second machine there takes over while nas is offline:
+Add a second subnet router for failover while nas is offline:
   cvlanctl route add 192.168.1.0/24 --via nas-2
 
-A gateway whose vrouter runs with VPP forwards into VPP's own networks, if a superadmin says so: \
---via gateway.
+A gateway whose vrouter runs with VPP can route to VPP's own networks, if a superadmin adds the \
+route: --via gateway.
 
-Hosts of that network answer the machines. With --inbound they open connections to them, too.
+Hosts in the subnet can only reply to machines. With --inbound they can also initiate connections.
 
-A route for everything makes gw an exit, which machines and devices may send their internet \
-traffic through:
+A default route makes gw an exit node, through which machines and devices may send their internet \
+traffic:
   cvlanctl route add 0.0.0.0/0 --via gw  and ::/0 for IPv6
-None does so by itself. The user of a machine says there:
+No node uses it automatically. On a machine, its user runs:
   cvlancli exit gw
-For a phone or another plain device, say here:
+For a phone or another device without the agent, run:
   cvlanctl node update phone --exit gw")]
 pub enum Verb {
-    /// Let all machines of a CVLAN reach a network behind one of them
+    /// Add a route to a subnet behind a machine, for all machines of its CVLAN
     #[command(group = clap::ArgGroup::new("change").multiple(true))]
     Add {
-        /// The network: 192.168.1.0/24, fd00:1:2:3::/64; 0.0.0.0/0 and ::/0 are the internet
+        /// The subnet: 192.168.1.0/24, fd00:1:2:3::/64; use 0.0.0.0/0 and ::/0 for an exit node
         #[arg(value_name = "PREFIX")]
         prefix: String,
-        /// The machine that forwards packets into it; it runs cvlan-ctrl
+        /// The machine that acts as subnet router; it must run cvlan-ctrl
         #[arg(long, value_name = "NODE", add = nodes())]
         via: String,
         #[command(flatten)]
         how: How,
     },
-    /// List the routes of a tenant, and which machines packets go through now
+    /// List the routes of a tenant, and which subnet routers are active
     List {
         #[command(flatten)]
         filter: Filter,
@@ -58,69 +58,69 @@ pub enum Verb {
     },
     /// Show all fields of one route
     Get(Which),
-    /// Send packets through another machine, or change how it passes them on, or the description
+    /// Change a route's subnet router, forwarding options or description
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         #[command(flatten)]
         which: Which,
-        /// The machine that forwards packets from now on
+        /// The new subnet router
         #[arg(long, value_name = "NODE", group = "change", add = nodes())]
         new_via: Option<String>,
         #[command(flatten)]
         how: How,
     },
-    /// Approve a network that a machine offers: from now on, its CVLAN reaches it
+    /// Approve a subnet that a machine advertises, making it reachable from its CVLAN
     #[command(after_help = "\
-A machine offers a network with `cvlan-ctrl --offer-route 192.168.1.0/24`. `cvlanctl route list` \
-shows the offer with the state offered. The route ends when the machine offers the network no \
-longer. To refuse an offer, delete it.")]
+A machine advertises a subnet with `cvlan-ctrl --offer-route 192.168.1.0/24`. `cvlanctl route \
+list` shows it with the state offered. The route is removed when the machine stops advertising \
+the subnet. To reject an advertised route, delete it.")]
     Approve {
-        /// The network
+        /// The subnet
         #[arg(value_name = "PREFIX", add = targets())]
         prefix: String,
-        /// The machine that offers it
+        /// The machine that advertises it
         #[arg(long, value_name = "NODE", add = nodes())]
         via: String,
     },
-    /// Delete a route: its network is out of reach, unless another machine has a route to it
+    /// Delete a route; its subnet becomes unreachable unless another machine routes to it
     Delete {
         #[command(flatten)]
         which: Which,
-        /// Delete it without a question
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
-/// One route.
+/// Identifies one route.
 #[derive(Args)]
 pub struct Which {
-    /// Its network, or its id
+    /// Prefix or id of the route
     #[arg(value_name = "PREFIX", add = targets())]
     target: String,
-    /// Its machine, if several have a route to this network
+    /// The route's machine, if several have a route to this subnet
     #[arg(long, value_name = "NODE", add = nodes())]
     via: Option<String>,
 }
 
-/// What a machine does with packets.
+/// Forwarding options of a route.
 #[derive(Args)]
 pub struct How {
-    /// Whether packets get the machine's own address there. With false, the network needs a route back to the CVLAN
-    /// [default: true]
+    /// Masquerade (SNAT) packets with the machine's address in the subnet. If false, the subnet
+    /// needs a return route to the CVLAN [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
     masquerade: Option<bool>,
-    /// Whether hosts of the network may open connections to machines of the CVLAN, too. The network needs a route to
-    /// the CVLAN for that [default: false]
+    /// Let hosts in the subnet initiate connections to machines of the CVLAN. This requires a route
+    /// from the subnet to the CVLAN [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
     inbound: Option<bool>,
-    /// What the network is; "" removes it
+    /// Description of the subnet; "" removes it
     #[arg(long, value_name = "TEXT", group = "change")]
     description: Option<String>,
 }
 
 impl How {
-    /// As the fields of a request.
+    /// Converts the options to request fields.
     fn fields(self) -> Map<String, Value> {
         let masquerade = self.masquerade.map(|masquerade| ("masquerade", masquerade.into()));
         let inbound = self.inbound.map(|inbound| ("inbound", inbound.into()));
@@ -130,7 +130,7 @@ impl How {
     }
 }
 
-/// A route, as people see it.
+/// Table layout of routes.
 pub const NOUN: Noun = Noun {
     name: "route",
     path: "routes",
@@ -164,7 +164,7 @@ impl Which {
         let Some(via) = self.via else {
             let found = find_whole(client, &NOUN, home, &self.target).await;
             return found.map_err(|failure| match failure.code.as_str() {
-                "name_ambiguous" => failure.hint("say its machine, too: --via NODE"),
+                "name_ambiguous" => failure.hint("also specify its machine: --via NODE"),
                 _ => failure,
             });
         };
@@ -176,16 +176,15 @@ impl Which {
             is_named && text(route, "viaId") == text(&machine, "id")
         });
         routes.pop().ok_or_else(|| {
-            let detail = format!("there is no route to {} via {via}", self.target);
-            Failure::new("route_not_found", detail).hint("`cvlanctl route list` shows them")
+            let detail = format!("route to {} via {via} not found", self.target);
+            Failure::new("route_not_found", detail).hint("list routes with `cvlanctl route list`")
         })
     }
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate the column selection before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let home = client.tenant_path(global).await?;
@@ -199,7 +198,7 @@ impl Verb {
                 let route = client.post(&path, Some(Value::Object(body))).await?;
                 let detail = text(fault(&route), "detail");
                 if !detail.is_empty() {
-                    talk(&format!("warning: no packets get there through this machine: {detail}"));
+                    talk(&format!("warning: this machine cannot forward packets to the subnet: {detail}"));
                 }
                 warn_after_route_change(&mut client, &home, &route).await;
                 NOUN.row(global, &route, &none)
@@ -233,7 +232,7 @@ impl Verb {
                 Consequences::of(&mut client, &path(&home, &route)?).await?.warn();
                 confirm(&format!("delete the route to {name}"), yes)?;
                 client.delete(&path(&home, &route)?).await?;
-                talk(&format!("the route to {name} is deleted"));
+                talk(&format!("deleted the route to {name}"));
                 Ok(())
             }
         }

@@ -1,9 +1,9 @@
-//! The name that somebody may have meant.
+//! Suggests the closest match for a mistyped name.
 
 /// Less similar names are not suggested (Jaro-Winkler, from 0 to 1).
 const SIMILAR_MIN: f64 = 0.75;
 
-/// The name that is most like the wanted one, if any is.
+/// Returns the most similar name, if any is similar enough.
 pub fn nearest<'a>(wanted: &str, names: &'a [String]) -> Option<&'a str> {
     let wanted = wanted.to_lowercase();
     let likeness = |name: &String| strsim::jaro_winkler(&wanted, &name.to_lowercase());

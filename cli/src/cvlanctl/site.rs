@@ -1,4 +1,4 @@
-//! `cvlanctl site …`
+//! `cvlanctl site …`: manages site-to-site IPsec tunnels.
 
 use crate::Global;
 use crate::client::{Client, LIST_MAX, segment};
@@ -15,33 +15,34 @@ use cvlan_core::site::secret_check;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// The word that the controller leaves for the secret.
+/// The controller's placeholder for the pre-shared key.
 const SECRET: &str = "SECRET";
 
-/// What can be done with sites.
+/// Site subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
-The office in Berlin has the network 10.77.0.0/24 behind a router at 203.0.113.9. All machines of \
-the CVLAN office reach that network through the CVLAN's gateway, whose vrouter runs with VPP:
+The office in Berlin has the network 10.77.0.0/24 behind a router at 203.0.113.9. All machines in \
+CVLAN office reach that network through the CVLAN's gateway, whose vrouter runs with VPP:
   cvlanctl site add berlin --cvlan office --remote 203.0.113.9 \\
     --network 10.77.0.0/24 > cvlan.conf
-The file is for strongSwan on the router: /etc/swanctl/conf.d/cvlan.conf, then `swanctl \
---load-all`. Other routers need the same settings, which `cvlanctl site get berlin` shows.")]
+The file configures strongSwan on the router: install it as /etc/swanctl/conf.d/cvlan.conf, then \
+run `swanctl --load-all`. Other routers need the same settings, which `cvlanctl site get berlin` \
+shows.")]
 pub enum Verb {
-    /// Connect a network elsewhere by an IPsec tunnel; prints the settings of its router
+    /// Connect a remote network through an IPsec tunnel; prints the configuration for its router
     Add(Add),
     /// List the sites of a tenant, and whether they are connected
     List,
     /// Show all fields of one site
     Get(Target),
-    /// Print the settings of a site's router again
+    /// Print the configuration for a site's router again
     Config {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         secret: SecretFile,
     },
-    /// Delete a site: its tunnel ends
+    /// Delete a site and close its tunnel
     Delete(DeleteArgs),
 }
 
@@ -50,7 +51,7 @@ pub enum Verb {
 pub struct Add {
     /// Name of the new site, unique in the tenant: a-z, 0-9 and -
     name: String,
-    /// The CVLAN that reaches it; not needed if there is only one
+    /// The CVLAN to connect it to; optional if there is only one
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
     /// Public IPv4 address of the site's router
@@ -63,15 +64,15 @@ pub struct Add {
     secret: SecretFile,
 }
 
-/// Where the secret is.
+/// The source of the pre-shared key.
 #[derive(Args)]
 pub struct SecretFile {
-    /// File with the secret that both ends share; without it `add` makes one
+    /// File with the pre-shared key; if omitted, `add` generates one
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
 }
 
-/// A site, as people see it.
+/// Table layout of sites.
 pub const NOUN: Noun = Noun {
     name: "site",
     path: "sites",
@@ -93,7 +94,7 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// The secret as it is in the file, but for the line end that editors put behind it.
+/// Reads the secret verbatim from a file, except for trailing newlines.
 fn read(path: &Path) -> Result<String, Failure> {
     let bytes = std::fs::read(path).map_err(io(path))?;
     let secret = cvlan_link::text::decode(&bytes);
@@ -105,24 +106,23 @@ fn read(path: &Path) -> Result<String, Failure> {
     Ok(secret.to_owned())
 }
 
-/// 32 random bytes, written so that no program reads them in another way.
+/// Generates 32 random bytes, hex-encoded so that no program interprets them differently.
 fn secret_new() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)
-        .map_err(|e| Failure::new("random", format!("the system gives no random bytes: {e}")))?;
+        .map_err(|e| Failure::new("random", format!("cannot get random bytes from the system: {e}")))?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The settings of the site's router.
+/// Returns the router's strongSwan configuration with the secret filled in.
 fn settings(site: &Value, secret: &str) -> String {
     let settings = text(site, "strongswan");
     settings.trim_end().replace(&format!("\"{SECRET}\""), &format!("\"{secret}\""))
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate the column selection before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let home = client.tenant_path(global).await?;
@@ -140,7 +140,7 @@ impl Verb {
                 let secret = secret.secret_file.as_deref().map(read).transpose()?;
                 if secret.is_none() {
                     talk(&format!(
-                        "put the secret in place of {SECRET}, or name it: --secret-file"
+                        "replace {SECRET} with the pre-shared key, or pass --secret-file"
                     ));
                 }
                 lines([settings(&site, secret.as_deref().unwrap_or(SECRET))])
@@ -151,7 +151,7 @@ impl Verb {
                 let along = format!("with the route to {}", text(&site, "network"));
                 confirm(&format!("delete site {name}, {along}"), yes)?;
                 client.delete(&format!("{home}/sites/{}", segment(&text(&site, "id"))?)).await?;
-                talk(&format!("site {name} is deleted, {along}; its router can forget the tunnel"));
+                talk(&format!("deleted site {name}, {along}; you can remove the tunnel from its router"));
                 Ok(())
             }
         }
@@ -171,7 +171,7 @@ impl Add {
             Some(path) => read(path)?,
             None if global.output == Format::Name => {
                 return Err(Failure::usage("-o name does not print the new secret")
-                    .hint("say --secret-file FILE as well"));
+                    .hint("also pass --secret-file FILE"));
             }
             None => secret_new()?,
         };
@@ -194,8 +194,8 @@ impl Add {
             Format::Table | Format::Wide => {
                 lines([settings(&site, &secret)])?;
                 talk(&format!(
-                    "\nPut this into /etc/swanctl/conf.d on the router of {}, then `swanctl --load-all`.\n\
-                     The secret is shown this once.",
+                    "\nSave this in /etc/swanctl/conf.d on the router of {}, then run `swanctl \
+                     --load-all`.\nThe secret is shown only once.",
                     self.name
                 ));
                 Ok(())

@@ -1,4 +1,4 @@
-//! `cvlanctl status`: where one is, and how it is there.
+//! `cvlanctl status`: shows the current context and the state of the cluster or tenant.
 
 use crate::Global;
 use crate::client::Client;
@@ -7,7 +7,7 @@ use crate::print::{Format, document, lines, number, sheet, text};
 use cvlan_core::name::plural;
 use serde_json::Value;
 
-/// The cluster where one may see it; a tenant's user sees its tenant.
+/// Shows the cluster to a global user, and the tenant to a tenant's user.
 pub async fn run(global: &Global) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     let me = client.get("/me").await?;
@@ -74,7 +74,7 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
     }
 }
 
-/// postgres://ann@db:5432/net, 3 events behind, written by this member.
+/// Formats the state of the PostgreSQL projection: its lag, its writer and its URL.
 fn postgres(view: &Value, head: u64) -> String {
     let is = |name: &str| view.get(name).and_then(Value::as_bool).unwrap_or_default();
     let (url, error) = (text(view, "url"), text(view, "error"));
@@ -85,21 +85,22 @@ fn postgres(view: &Value, head: u64) -> String {
     match (is("up"), is("writer")) {
         (true, true) => format!("{behind}, written by this member: {url}"),
         (true, false) => format!("{behind}, not written by this member ({error}): {url}"),
-        (false, _) => format!("AWAY: {error}: {url}"),
+        (false, _) => format!("UNAVAILABLE: {error}: {url}"),
     }
 }
 
-/// Does this member have the state that the leader has?
+/// Reports whether this member's state matches the leader's.
 fn diverged(cluster: &Value) -> String {
     match number(cluster, "divergedSeq") {
-        0 => "as the leader's".to_owned(),
+        0 => "matches the leader's".to_owned(),
         seq => format!(
-            "DIFFERS from the leader's at event {seq}: stop this member, then `cvlan-api rebuild` there"
+            "DIFFERS from the leader's at event {seq}: stop this member, then run `cvlan-api \
+             rebuild` on it"
         ),
     }
 }
 
-/// 3 members, 3 vote; leader m2.
+/// Summarises the voters and the leader.
 fn cluster_line(cluster: &Value) -> String {
     let members =
         cluster.get("members").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
@@ -108,8 +109,8 @@ fn cluster_line(cluster: &Value) -> String {
         .filter(|m| m.get("voter").and_then(Value::as_bool).unwrap_or_default())
         .count();
     let leader = members.iter().find(|m| text(m, "role") == "leader").map(|m| text(m, "name"));
-    let leads = leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} leads"));
-    format!("{} of {} members vote; {leads}", voters, members.len())
+    let leads = leader.map_or_else(|| "NO LEADER".to_owned(), |name| format!("{name} is the leader"));
+    format!("{} of {} members are voters; {leads}", voters, members.len())
 }
 
 fn here(client: &Client, me: &Value) -> Vec<(&'static str, String)> {
@@ -120,7 +121,7 @@ fn here(client: &Client, me: &Value) -> Vec<(&'static str, String)> {
         (who, format!("{} ({})", text(me, "name"), text(me, "role"))),
         (
             "tenant",
-            if tenant.is_empty() { "no default; -t names one".to_owned() } else { tenant.clone() },
+            if tenant.is_empty() { "no default; select one with -t".to_owned() } else { tenant.clone() },
         ),
     ]
 }
@@ -147,19 +148,19 @@ async fn tenant(mut client: Client, global: &Global, me: &Value) -> Result<(), F
     }
 }
 
-/// The number in EPOCH.SEQ.
+/// Returns the sequence number of a checkpoint (`EPOCH.SEQ`).
 fn seq(checkpoint: &str) -> u64 {
     checkpoint.rsplit_once('.').and_then(|(_, seq)| seq.parse().ok()).unwrap_or_default()
 }
 
 fn digest(cluster: &Value) -> String {
     match number(cluster, "digestSeq") {
-        0 => "none yet; `cvlanctl log checkpoint` makes one".to_owned(),
+        0 => "none yet; create one with `cvlanctl log checkpoint`".to_owned(),
         seq => format!("{} at event {seq}", text(cluster, "digest")),
     }
 }
 
-/// In the two largest units that there are.
+/// Formats a duration in its two largest units.
 pub fn duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),

@@ -1,4 +1,4 @@
-//! `cvlanctl support-bundle`: what helps to find a fault of the controllers, in one archive.
+//! `cvlanctl support-bundle`: collects controller diagnostics into one archive.
 
 use crate::Global;
 use crate::client::Client;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// What the controller that answers says of the cluster.
+/// File names and API paths of the cluster status that the bundle includes.
 const ANSWERS: [(&str, &str); 5] = [
     ("cluster.json", "/cluster"),
     ("members.json", "/cluster/members"),
@@ -21,9 +21,9 @@ const ANSWERS: [(&str, &str); 5] = [
     ("vrouters.json", "/vrouters"),
 ];
 
-/// The data folder of a controller on this computer.
+/// The data directory of a local controller.
 const DATA: &str = "/var/lib/cvlan-api";
-/// What this computer knows of its own controller, also if that does not start.
+/// Commands that collect diagnostics for a local controller, even if it fails to start.
 const COMMANDS: [(&str, &str); 4] = [
     ("here/system.txt", "uname -srm"),
     ("here/service.txt", "systemctl --no-pager --full status cvlan-api"),
@@ -34,13 +34,13 @@ const COMMANDS: [(&str, &str); 4] = [
 /// `cvlanctl support-bundle`
 #[derive(Args)]
 #[command(after_help = "\
-It has the versions, roles and state of all controllers; of each one that answers its health, \
-settings, metrics, newest warnings, and the machines that it refused. Names and addresses are in \
-it, secrets are not.
-If a controller runs on this computer, its journal is in it, too: also if it does not start.
-On a machine, `cvlancli support-bundle` writes what helps there.")]
+The bundle has the versions, roles and state of all controllers. For each reachable one, it has \
+health, settings, metrics, recent warnings and rejected machines. It contains names and \
+addresses, but no secrets.
+If a controller is installed on this host, its journal is included, even if it fails to start.
+For a machine's diagnostics, run `cvlancli support-bundle` on it.")]
 pub struct SupportBundleArgs {
-    /// The new file [default: cvlan-support-TIME.tar.gz in the current folder]
+    /// File to create [default: cvlan-support-TIME.tar.gz in the current directory]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -55,7 +55,7 @@ impl SupportBundleArgs {
         }
         match cluster_add(&mut bundle, global).await {
             Err(failure) if has_own => talk(&format!(
-                "warning: {failure}; so the archive has only what this computer knows of its own controller"
+                "warning: {failure}; the archive contains only diagnostics for the local controller"
             )),
             added => added?,
         }
@@ -66,7 +66,7 @@ impl SupportBundleArgs {
     }
 }
 
-/// Adds what the system says of this computer's controller.
+/// Adds system diagnostics for the local controller.
 fn own_add(bundle: &mut SupportBundle) {
     for (name, command) in COMMANDS {
         let mut words = command.split(' ');
@@ -79,12 +79,12 @@ fn own_add(bundle: &mut SupportBundle) {
     }
 }
 
-/// Adds what the controllers say.
+/// Adds the diagnostics that the controllers report.
 async fn cluster_add(bundle: &mut SupportBundle, global: &Global) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
     let members = client.get("/cluster/members").await?;
     for (name, path) in ANSWERS {
-        // One that fails is a part of the picture.
+        // A failed request is useful diagnostic information too.
         let answer = client.get(path).await;
         bundle.add(name, &answer.map_or_else(|failure| format!("{failure}\n"), pretty));
     }
@@ -102,7 +102,7 @@ async fn cluster_add(bundle: &mut SupportBundle, global: &Global) -> Result<(), 
     let members = members.get("items").and_then(Value::as_array).into_iter().flatten();
     for name in members.filter(|m| m["voter"] == true).map(|member| text(member, "name")) {
         if !files.is_null() && files.get(&name).is_none() {
-            talk(&format!("warning: {name} does not answer: its files are missing"));
+            talk(&format!("warning: {name} is not responding; its files are missing"));
         }
     }
     Ok(())
@@ -112,7 +112,7 @@ fn pretty(answer: Value) -> String {
     format!("{answer:#}\n")
 }
 
-/// A name of the controller's as that of a file in the archive, which must not lead elsewhere.
+/// Sanitises a name from the controller for use in the archive, to prevent path traversal.
 fn plain_name(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' };
     name.trim_start_matches('.').chars().map(plain).collect()

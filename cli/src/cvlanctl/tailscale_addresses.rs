@@ -33,7 +33,7 @@ pub struct Addresses<'p> {
     pub external: Vec<IpNet>,
     /// Addresses of Tailscale's nodes.
     pub nodes: Vec<IpNet>,
-    /// It has 4via6 addresses.
+    /// Whether the selector has 4via6 addresses.
     pub has_via: bool,
 }
 
@@ -54,7 +54,8 @@ impl<'p> Resolver<'p> {
         Self { hosts, ipsets, resolved: BTreeMap::new(), range_count: 0 }
     }
 
-    /// Returns `None` if the selector is not about addresses. An error says why its addresses are unknown.
+    /// Returns `None` if the selector is not about addresses. An error explains why its addresses
+    /// are unknown.
     pub fn resolve(&mut self, word: &str) -> Option<Result<Addresses<'p>, String>> {
         let definition = self.host(word).or_else(|| self.ipsets.get(word).copied());
         let is_name = word.starts_with("ipset:") || word.starts_with("host:");
@@ -66,7 +67,7 @@ impl<'p> Resolver<'p> {
             let own = set.without(&external);
             let nodes = own.without(&set_of(&[VIA_RANGE]));
             let has_via = nodes != own;
-            // A prefix around a node range stays whole: `subnet:` never matches a machine.
+            // A prefix that contains a node range is not split: `subnet:` never matches a machine.
             let (whole, cut) = (set.prefixes(), external.prefixes());
             let is_shorter = !external.is_empty() && whole.len() < cut.len();
             let external = if is_shorter { whole } else { cut };
@@ -118,7 +119,7 @@ impl<'p> Resolver<'p> {
             let (is_add, target) = match words[..] {
                 [target] | ["add", target] => (true, target),
                 ["remove", target] => (false, target),
-                _ => return Err(operation.fault("write add or remove, and one target")),
+                _ => return Err(operation.fault("expected add or remove, and one target")),
             };
             let target = self.set(target, depth + 1)?;
             self.range_count += target.range_count();
@@ -189,13 +190,13 @@ mod tests {
         }
     }
 
-    /// Skipping a `remove` would open more than the file did.
+    /// Skipping a `remove` would allow more than the file did.
     #[test]
     fn a_set_with_an_unreadable_operation_has_no_addresses() {
         for (word, error) in [
             ("ipset:loop", "ipset:loop contains itself"),
             ("ipset:typo", "the file does not define host:bd"),
-            ("ipset:verb", "write add or remove, and one target"),
+            ("ipset:verb", "expected add or remove, and one target"),
             ("ipset:none", "the file does not define ipset:none"),
             ("name", "this is not an address or a prefix"),
             ("10.0.0.5/8", "write 10.0.0.0/8"),

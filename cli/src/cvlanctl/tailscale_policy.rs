@@ -1,11 +1,13 @@
-//! A policy of Tailscale or Headscale, as access rules. No rule opens more than it did there.
+//! Converts a Tailscale or Headscale policy to access rules. No converted rule allows more than the
+//! original.
 //!
 //! ```text
 //!  acls, grants ─► rules        users, roles, addresses of nodes ─► groups
 //!  tests        ─► tests        other addresses                  ─► subnets
 //!                               everything else                  ─► the report
 //! ```
-//! The result needs `routers: separate`: in Tailscale, a rule for a router does not open its subnets.
+//! The result requires `routers: separate`: in Tailscale, a rule for a subnet router does not grant
+//! access to its subnets.
 
 use crate::hujson::Part;
 use crate::tailscale_sections::{DEFAULT_POSTURE, entries, reason};
@@ -15,66 +17,68 @@ use cvlan_core::policy::port::Ports;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Fields that are converted. All others may limit what an item opens.
+/// Fields that are converted. Any other field may restrict what an entry allows.
 const ACL_FIELDS: &[&str] = &["action", "proto", "src", "users", "dst", "ports"];
 const GRANT_FIELDS: &[&str] = &["src", "dst", "ip", "app"];
 const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"];
 
-/// An allow.
+/// An allow rule.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Rule {
     pub name: String,
     pub allow: Vec<String>,
     pub from: Vec<String>,
     pub to: Vec<String>,
-    /// Of the file that it comes from.
+    /// Line in the imported file.
     #[serde(skip)]
     pub line: u64,
-    /// The field without which it would open more than it did. Such a rule is switched off.
+    /// An unsupported field without which the rule would allow more than the original. Such a rule
+    /// is disabled.
     #[serde(skip)]
     pub limited_by: Option<String>,
 }
 
 impl Rule {
-    /// Returns true if the rule is on, and either end can be an external address.
+    /// Returns true if the rule is enabled and either end can be an external address.
     pub fn may_match_subnets(&self) -> bool {
         let is_external = |selector: &String| selector == "any" || selector.contains("subnet:");
         self.limited_by.is_none() && self.from.iter().chain(&self.to).any(is_external)
     }
 }
 
-/// What has to hold.
+/// A policy test.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Test {
     pub from: Vec<String>,
     pub to: Vec<String>,
     pub ports: Vec<String>,
     pub expect: &'static str,
-    /// Of the file that it comes from.
+    /// Line in the imported file.
     #[serde(skip)]
     pub line: u64,
 }
 
-/// All that becomes of a policy.
+/// The result of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Converted {
     pub rules: Vec<Rule>,
     pub tests: Vec<Test>,
-    /// Groups that the rules and tests name, and what the file calls their machines.
+    /// Groups referenced by the rules and tests, with the users or addresses that each represents
+    /// in the file.
     pub groups: BTreeMap<String, String>,
-    /// The subnets that the rules and tests name.
+    /// Subnets referenced by the rules and tests.
     pub subnets: BTreeMap<String, Subnet>,
-    /// What is otherwise than it was: lines of the file, and sentences.
+    /// Differences from the original policy, as line number and message.
     pub notes: BTreeSet<(u64, String)>,
 }
 
-/// Reads the text of a file. An error names the place.
+/// Converts the text of a policy file. Errors include the position.
 pub fn convert(text: &str) -> Result<Converted, String> {
     let root = Part::read(text)?;
     Converter { root: &root, selectors: Selectors::new(&root)?, made: Converted::default() }.all()
 }
 
-/// Who takes connections, and on which ports of ours.
+/// A destination and its converted ports.
 struct Target<'p> {
     part: &'p Part,
     whom: String,
@@ -105,32 +109,33 @@ impl<'p> Converter<'p> {
         Ok(Converted { groups, subnets, ..self.made })
     }
 
-    /// The items of a section. One that is null is as good as absent.
+    /// Returns the entries of a section. A null section counts as absent.
     fn items(&self, section: &str) -> Result<&'p [Part], String> {
         Ok(self.root.field(section).map(Part::list).transpose()?.unwrap_or_default())
     }
 
-    /// Reports the sections that are not converted. A file without rules opens everything.
+    /// Reports the sections that are not converted. A file without rules allows everything.
     fn other_sections(&mut self) -> Result<(), String> {
         let has_rules = ["acls", "grants"].iter().any(|name| self.root.field(name).is_some());
         let is =
             |name: &str, known: &[&str]| known.iter().any(|one| name.eq_ignore_ascii_case(one));
         for (name, section) in self.root.fields()? {
             if is(name, &["acls", "grants"]) {
-                // Null may mean that all is open, or that all is closed.
+                // Null is ambiguous: it could mean allow all or deny all.
                 if !has_rules {
                     section.list()?;
                 }
             } else if !is(name, &["tests"]) && !is(name, &NAMED_SECTIONS) && !name.starts_with('#')
             {
                 let why = reason(name);
-                // Of another program, perhaps, or a slip in the word acls.
+                // The file may belong to another program, or "acls" may be misspelt.
                 if why.is_none() && !has_rules {
                     return Err(section.fault(&format!(
-                        "the file has neither acls nor grants, and no policy of Tailscale has {name:?}; correct the name"
+                        "the file has neither acls nor grants, and {name:?} is not a section of \
+                         a Tailscale policy; correct the name"
                     )));
                 }
-                let why = why.unwrap_or("this version of cvlanctl does not know it");
+                let why = why.unwrap_or("this version of cvlanctl does not recognise it");
                 self.made.notes.extend(entries(name, section, why));
             }
         }
@@ -141,15 +146,15 @@ impl<'p> Converter<'p> {
         self.made.notes.insert((part.place.line, note));
     }
 
-    /// The rule that counts there as long as a file has none.
+    /// Adds the allow-all rule that Tailscale applies to a file without rules.
     fn allow_all(&mut self) -> Result<(), String> {
         let (name, any) = ("allow-all", || vec!["any".to_owned()]);
         let limited_by = self.limit(&[], &[]);
         let says = match &limited_by {
-            None => "says so".to_owned(),
-            Some(field) => format!("is switched off, because {field} has no equivalent"),
+            None => "does the same".to_owned(),
+            Some(field) => format!("is disabled, because {field} has no equivalent"),
         };
-        let open = "the file has neither acls nor grants, so everything is open";
+        let open = "the file has neither acls nor grants, so it allows all traffic";
         self.note(self.root, format!("{open}; rule {name} {says}"));
         self.made.rules.push(Rule {
             name: name.to_owned(),
@@ -165,7 +170,7 @@ impl<'p> Converter<'p> {
     fn acl(&mut self, name: &str, acl: &Part) -> Result<(), String> {
         let action = acl.field("action").map(Part::text).transpose()?.unwrap_or("accept");
         if action != "accept" {
-            return Err(acl.fault(&format!("action is {action:?}; Tailscale has accept alone")));
+            return Err(acl.fault(&format!("action is {action:?}; Tailscale supports only accept")));
         }
         let protocol = acl.field("proto").map(Part::text).transpose()?.unwrap_or_default();
         let src = one_of(acl, &["src", "users"])?;
@@ -179,10 +184,10 @@ impl<'p> Converter<'p> {
     fn grant(&mut self, name: &str, grant: &Part) -> Result<(), String> {
         grant.fields()?;
         if grant.field("app").is_some_and(|app| !app.is_empty()) {
-            self.note(grant, format!("{name}: app has no equivalent: rules are about ports"));
+            self.note(grant, format!("{name}: app has no equivalent: access rules match ports only"));
         }
         let Some(protocols) = grant.field("ip") else {
-            self.note(grant, format!("rule {name} is left out: without ip it opens no port"));
+            self.note(grant, format!("rule {name} is skipped: without ip it allows no ports"));
             return Ok(());
         };
         let mut ports = Vec::new();
@@ -200,7 +205,7 @@ impl<'p> Converter<'p> {
 
     fn test(&mut self, test: &Part) -> Result<(), String> {
         if let Some(field) = self.limit(test.fields()?, TEST_FIELDS) {
-            self.note(test, format!("this test is left out: {field} has no equivalent"));
+            self.note(test, format!("this test is skipped: {field} has no equivalent"));
             return Ok(());
         }
         let protocol = test.field("proto").map(Part::text).transpose()?.unwrap_or_default();
@@ -208,7 +213,8 @@ impl<'p> Converter<'p> {
         let from = self.selectors.convert(src, src.text()?, Side::Source);
         for (fields, expect) in [(&["accept", "allow"][..], "allow"), (&["deny"], "deny")] {
             let Ok(targets) = one_of(test, fields) else { continue };
-            // There, one open protocol is enough. Here, all ports of a test have to be open.
+            // In Tailscale, one allowed protocol passes the test. In CVLAN, all ports of a test
+            // must be allowed.
             let protocol = if protocol.is_empty() && expect == "allow" { "tcp" } else { protocol };
             for part in targets.list()? {
                 let Target { whom, ports, .. } = self.target(part, protocol)?;
@@ -222,7 +228,7 @@ impl<'p> Converter<'p> {
         Ok(())
     }
 
-    /// Reads `tag:db:22,443` or `[fd7a:115c:a1e0::1]:22`.
+    /// Parses `tag:db:22,443` or `[fd7a:115c:a1e0::1]:22`.
     fn target<'t>(&mut self, part: &'t Part, protocol: &str) -> Result<Target<'t>, String> {
         let text = part.text()?;
         let plain = text.replace(['[', ']'], "");
@@ -232,29 +238,30 @@ impl<'p> Converter<'p> {
         Ok(Target { part, whom: whom.to_owned(), ports: self.ports(part, protocol, numbers)? })
     }
 
-    /// Our ports for theirs. There are none for other protocols than TCP and UDP, and the report says so.
+    /// Converts a port list. Protocols other than TCP and UDP yield no ports and a note in the
+    /// report.
     fn ports(&mut self, part: &Part, protocol: &str, numbers: &str) -> Result<Vec<String>, String> {
         let ports = ports_of(protocol, numbers).map_err(|fault| part.fault(&fault))?;
         if ports.is_none() {
-            let why = "rules are about TCP and UDP, and a ping passes where any port is open";
+            let why = "access rules match TCP and UDP, and ping is allowed if any port is";
             self.note(part, format!("protocol {protocol} has no equivalent: {why}"));
         }
         Ok(ports.unwrap_or_default())
     }
 
-    /// The first field that has no equivalent, and may limit what an item opens.
+    /// Returns the first field that has no equivalent and may restrict what an entry allows.
     fn limit(&self, item: &[(String, Part)], converted: &[&str]) -> Option<String> {
         let default = self.root.fields().unwrap_or_default().iter();
         let default = default.filter(|(name, _)| name.eq_ignore_ascii_case(DEFAULT_POSTURE));
         let limits = |(name, value): &&(String, Part)| {
             let is_converted = converted.iter().any(|known| known.eq_ignore_ascii_case(name));
-            // Other programs put remarks into fields whose names begin with #.
+            // Other programs put comments in fields whose names begin with #.
             !(is_converted || value.is_empty() || name.starts_with('#'))
         };
         item.iter().chain(default).find(limits).map(|(name, _)| name.clone())
     }
 
-    /// One rule for all targets with the same ports; more where a list would be too long.
+    /// Emits one rule for all targets with the same ports, or several if a list would be too long.
     fn rules(
         &mut self,
         name: &str,
@@ -279,10 +286,10 @@ impl<'p> Converter<'p> {
         }
         let limited_by = self.limit(item.fields()?, converted);
         if from.is_empty() || opened.is_empty() {
-            self.note(item, format!("rule {name} is left out: nothing is left that it could open"));
+            self.note(item, format!("rule {name} is skipped: no source or destination remains after conversion"));
         } else if let Some(field) = &limited_by {
-            let why = "has no equivalent, and without it the rule would open more";
-            self.note(item, format!("rule {name} is switched off: {field} {why}"));
+            let why = "has no equivalent, and without it the rule would allow more";
+            self.note(item, format!("rule {name} is disabled: {field} {why}"));
         }
         let port_lists = opened
             .iter()
@@ -313,15 +320,15 @@ fn list_pairs<'l>(
     to.chunks(LIST_MAX).flat_map(with_sources)
 }
 
-/// A field that may have an older name.
+/// Looks up a field by its current or legacy name.
 fn one_of<'p>(part: &'p Part, names: &[&str]) -> Result<&'p Part, String> {
     part.fields()?;
     let found = names.iter().find_map(|name| part.field(name));
     found.ok_or_else(|| part.fault(&format!("this object has no field {}", names.join(" or "))))
 }
 
-/// Our ports for `22`, `80,443`, `8000-8010` or `*`. Without a protocol, TCP and UDP are meant. `None`: rules do not know
-/// the protocol.
+/// Converts `22`, `80,443`, `8000-8010` or `*`. An empty protocol means TCP and UDP. Returns `None`
+/// for an unsupported protocol.
 fn ports_of(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, String> {
     let protocols: &[&str] = match protocol.to_ascii_lowercase().as_str() {
         "" => &["tcp", "udp"],
@@ -337,7 +344,7 @@ fn ports_of(protocol: &str, numbers: &str) -> Result<Option<Vec<String>>, String
                 range => format!("{protocol}/{range}"),
             };
             Ports::parse(&port)
-                .map_err(|_| format!("{range:?} is no port; write 22, 8000-8010 or *"))?;
+                .map_err(|_| format!("{range:?} is not a valid port; use 22, 8000-8010 or *"))?;
             all.push(port);
         }
     }
@@ -352,7 +359,7 @@ mod tests {
         format!("{} > {} {}", from.join(","), to.join(","), ports.join(","))
     }
 
-    /// Rules, then tests, as in `acl-1: tag:ci > tag:db tcp/5432`.
+    /// Renders the rules, then the tests, as in `acl-1: tag:ci > tag:db tcp/5432`.
     fn shown(made: &Converted) -> Vec<String> {
         let rules = made.rules.iter().map(|rule| {
             let off = if rule.limited_by.is_some() { "off " } else { "" };
@@ -364,7 +371,7 @@ mod tests {
         rules.chain(tests).collect()
     }
 
-    /// `note`: a part of the report, which has nothing else; empty = it is empty.
+    /// Every line of the report must contain `note`. If `note` is empty, the report must be empty.
     #[track_caller]
     fn check(text: &str, wanted: &[&str], note: &str) {
         let made = convert(text).unwrap();
@@ -404,7 +411,7 @@ mod tests {
                     "acl-1-2: tag:a,tag:b > tag:d,tag:e tcp/22,udp/22",
                 ],
             ),
-            // Users, names that a tag cannot have, and addresses of nodes are groups.
+            // Users, names that are not valid tags, and node addresses become groups.
             (
                 "\"ann@example.com\", \"tag:Big_Data\", \"autogroup:member\"",
                 "\"[fd7a:115c:a1e0::1]:22\", \"10.0.0.0/8:22\", \"db:22\"",

@@ -2,14 +2,14 @@
 
 use crate::hujson::Part;
 
-/// Limits every rule of the file.
+/// Restricts every rule in the file.
 pub const DEFAULT_POSTURE: &str = "defaultsrcposture";
 
 const NO_SSH: &str =
-    "CVLAN has no SSH server; a rule for tcp/22 opens the one that the machine has";
-const NO_POSTURE: &str = "rules cannot ask for the state of a machine";
-const CLIENT_SETTING: &str = "it is a setting of Tailscale's clients";
-/// Names in lower case, and why there is no equivalent.
+    "CVLAN has no SSH server; a rule for tcp/22 allows access to the machine's own";
+const NO_POSTURE: &str = "access rules do not support device posture checks";
+const CLIENT_SETTING: &str = "it is a Tailscale client setting";
+/// Lower-case section names, with the reason why each has no equivalent.
 const SECTIONS: [(&str, &str); 12] = [
     ("ssh", NO_SSH),
     ("sshtests", NO_SSH),
@@ -20,18 +20,18 @@ const SECTIONS: [(&str, &str); 12] = [
     ("disableipv4", CLIENT_SETTING),
     ("onecgnatroute", CLIENT_SETTING),
     ("randomizeclientport", CLIENT_SETTING),
-    ("derpmap", "the controllers relay packets"),
-    ("autoapprovers", "a person adds each route, with `cvlanctl route add`"),
-    ("tagowners", "every user with the role member may give any tag to any machine"),
+    ("derpmap", "the controllers act as relays"),
+    ("autoapprovers", "an administrator adds each route with `cvlanctl route add`"),
+    ("tagowners", "any user with the role member may assign any tag to any machine"),
 ];
 
-/// Why a section has no equivalent. `None`: Tailscale has no section of this name.
+/// Returns why a section has no equivalent, or `None` if Tailscale has no such section.
 pub fn reason(section: &str) -> Option<&'static str> {
     let found = SECTIONS.iter().find(|(name, _)| section.eq_ignore_ascii_case(name));
     found.map(|(_, why)| *why)
 }
 
-/// A sentence about each entry of a section, with its line.
+/// Returns a note for each entry of a section, with its line number.
 pub fn entries(name: &str, section: &Part, why: &str) -> Vec<(u64, String)> {
     let note = |part: &Part, entry: &str| {
         (part.place.line, format!("{entry}{name} has no equivalent: {why}"))

@@ -1,6 +1,7 @@
 //! Converts the selectors of a Tailscale policy, and collects the groups and subnets that they need.
 //!
-//! Addresses in Tailscale's own ranges become groups. Machines get other addresses here, so a prefix could match the wrong ones.
+//! Addresses in Tailscale's own ranges become groups. Machines get different addresses in CVLAN, so
+//! a prefix could match the wrong ones.
 
 use crate::hujson::Part;
 use crate::tailscale_addresses::{Addresses, GLOBAL, INTERNET, Resolver};
@@ -11,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Sections that define names. An entry is read when a rule or a test uses it.
 pub const NAMED_SECTIONS: [&str; 3] = ["groups", "hosts", "ipsets"];
-/// The beginnings of selectors without an equivalent, each with the reason.
+/// Prefixes of selectors that have no equivalent, each with the reason.
 const NO_EQUIVALENT: [(&str, &str); 2] = [
-    ("autogroup:shared", "a tenant shares no machines with others"),
-    ("svc:", "name the machines that offer the service"),
+    ("autogroup:shared", "tenants cannot share machines"),
+    ("svc:", "list the machines that provide the service"),
 ];
 /// Leaves space for a numeric suffix.
 const PLAIN_NAME_MAX: usize = NAME_MAX - 6;
@@ -36,7 +37,7 @@ pub struct Subnet {
     pub line: u64,
 }
 
-/// Assigns names. Two words never share one: a rule about the first would also open the second.
+/// Assigns unique names. If two selectors shared a name, a rule for one would also match the other.
 #[derive(Default)]
 struct Names {
     known: BTreeMap<String, String>,
@@ -72,7 +73,7 @@ pub struct Selectors<'p> {
     resolver: Resolver<'p>,
     group_names: Names,
     subnet_names: Names,
-    /// The description of each group: the users or addresses that it stands for.
+    /// The description of each group: the users or addresses that it represents.
     pub groups: BTreeMap<String, String>,
     pub subnets: BTreeMap<String, Subnet>,
     /// Lines of the report, each with its line in the file.
@@ -84,14 +85,15 @@ impl<'p> Selectors<'p> {
         let resolver = Resolver::new(section(root, "hosts")?, section(root, "ipsets")?);
         let (group_names, subnet_names, groups, subnets, notes) = Default::default();
         let mut new = Self { root, resolver, group_names, subnet_names, groups, subnets, notes };
-        // The groups of the file keep their names, whatever else becomes a group.
+        // Reserve the names of the file's own groups first, so that generated groups cannot take
+        // them.
         for (group, _) in section(root, "groups")? {
             new.group_name(group);
         }
         Ok(new)
     }
 
-    /// Converts one selector. The report names whatever the result lacks.
+    /// Converts one selector, and reports anything that is lost.
     pub fn convert(&mut self, part: &Part, word: &str, side: Side) -> Vec<String> {
         if let Some((_, why)) = NO_EQUIVALENT.iter().find(|(begin, _)| word.starts_with(begin)) {
             self.note(part, format!("{word} has no equivalent: {why}"));
@@ -102,7 +104,7 @@ impl<'p> Selectors<'p> {
             // As a source, `*` is every node and every approved subnet. No other source reaches a CVLAN.
             "*" | "autogroup:danger-all" => vec!["any".to_owned()],
             "autogroup:self" => {
-                let why = "is same-user, which matches no machine while machines have no owners";
+                let why = "becomes same-user, which matches nothing as long as machines have no owners";
                 self.note(part, format!("{word} {why}"));
                 vec!["same-user".to_owned()]
             }
@@ -112,7 +114,7 @@ impl<'p> Selectors<'p> {
                 None => vec![self.group(word)],
                 Some(Ok(addresses)) => self.addresses(part, word, side, &addresses),
                 Some(Err(why)) => {
-                    self.note(part, format!("{word} is left out: {why}"));
+                    self.note(part, format!("{word} is skipped: {why}"));
                     Vec::new()
                 }
             },
@@ -126,7 +128,7 @@ impl<'p> Selectors<'p> {
                 let group = self.group_names.known.get(word);
                 let is_group = group.is_some_and(|group| self.groups.contains_key(group));
                 if !is_group && !self.resolver.is_used(word) {
-                    self.note(part, format!("{word} is left out: no rule and no test names it"));
+                    self.note(part, format!("{word} is skipped: no rule or test uses it"));
                 }
             }
         }
@@ -164,15 +166,15 @@ impl<'p> Selectors<'p> {
             None => external.iter().map(|prefix| format!("subnet:{prefix}")).collect(),
         };
         if side == Side::Source && !external.is_empty() {
-            self.note(part, format!("{word} can open connections only if its route has --inbound"));
+            self.note(part, format!("{word} can initiate connections only if its route has --inbound"));
         }
         if !nodes.is_empty() {
             let group = self.group(word);
             // A single address is a node. A prefix may also be a subnet in the shared address space.
             if nodes.iter().any(|prefix| prefix.prefix_len() < prefix.max_prefix_len()) {
                 let note = format!(
-                    "{word} has addresses in Tailscale's own range, which become {group}; \
-                     write subnet:PREFIX for those behind a router"
+                    "{word} has addresses in Tailscale's own range, which become {group}; write \
+                     subnet:PREFIX for those behind a subnet router"
                 );
                 self.note(part, note);
             }
@@ -182,7 +184,7 @@ impl<'p> Selectors<'p> {
             let why = "write subnet:PREFIX with the IPv4 prefix of the site";
             self.note(part, format!("the 4via6 addresses of {word} have no equivalent: {why}"));
         } else if selectors.is_empty() {
-            self.note(part, format!("{word} is left out: it has no address"));
+            self.note(part, format!("{word} is skipped: it has no address"));
         }
         selectors
     }
@@ -206,7 +208,7 @@ impl<'p> Selectors<'p> {
         self.group_names.name(word, word.strip_prefix("group:").unwrap_or(word))
     }
 
-    /// The selector of the group that stands for `word`.
+    /// Returns the selector of the group that represents `word`.
     fn group(&mut self, word: &str) -> String {
         let word = word.strip_prefix("host:").unwrap_or(word);
         let name = self.group_name(word);

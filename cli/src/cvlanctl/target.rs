@@ -1,5 +1,5 @@
-//! Which thing a command is about: by id, name or address, or the start of a name where only one
-//! thing begins so. A change without a question needs the whole name.
+//! Resolves a command's target by id, name, address or unique name prefix. A change without a
+//! confirmation prompt requires the full name.
 
 use crate::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
 use crate::failure::Failure;
@@ -9,29 +9,30 @@ use clap::Args;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// Candidates that an error lists.
+/// Maximum number of candidates listed in an error.
 const CANDIDATES_MAX: usize = 10;
 
-/// One thing.
+/// The resource that a command operates on.
 #[derive(Args)]
 pub struct Target {
-    /// Its name, id or address; the start of a name is enough where nothing is changed
+    /// Name, id or address; read-only commands also accept a unique name prefix
     #[arg(add = crate::complete::targets())]
     pub target: String,
 }
 
-/// One thing, to be deleted.
+/// The resource to delete.
 #[derive(Args)]
 pub struct DeleteArgs {
-    /// Its name, id or address; the start of a name is enough where you are asked
+    /// Name, id or address; a unique name prefix is accepted if you confirm at the prompt
     #[arg(add = crate::complete::targets())]
     pub target: String,
-    /// Delete it without a question
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
 }
 
-/// Finds it below `home` ("/tenants/acme", or "" for what belongs to no tenant).
+/// Finds a resource under a tenant path ("/tenants/acme", or "" for global resources). Accepts a
+/// unique prefix.
 pub async fn find(
     client: &mut Client,
     noun: &Noun,
@@ -41,7 +42,7 @@ pub async fn find(
     resolve(client, noun, home, wanted, true).await
 }
 
-/// How the controller is told where a connection goes: a node's id, or an address, which may be behind a node.
+/// Resolves a destination to a node id, or to an address that may be in a routed subnet.
 pub async fn find_destination(
     client: &mut Client,
     noun: &Noun,
@@ -57,7 +58,7 @@ pub async fn find_destination(
     }
 }
 
-/// Finds what a command changes, or makes something in, without a question: by its whole name.
+/// Finds a resource by its full name, for commands that make changes without confirmation.
 pub async fn find_whole(
     client: &mut Client,
     noun: &Noun,
@@ -67,8 +68,8 @@ pub async fn find_whole(
     resolve(client, noun, home, wanted, false).await
 }
 
-/// Finds what is to be deleted. The start of a name is enough only if a person confirms it:
-/// otherwise a script that deletes web-1 twice would delete web-10.
+/// Finds a resource to delete. A prefix is accepted only with interactive confirmation; otherwise a
+/// script that deletes web-1 twice would delete web-10.
 pub async fn find_sure(
     client: &mut Client,
     noun: &Noun,
@@ -79,7 +80,7 @@ pub async fn find_sure(
     resolve(client, noun, home, wanted, !yes && is_dialogue()).await
 }
 
-/// The only thing of its kind. `option` is how a command names one of several.
+/// Returns the only resource of this type. `option` is the flag that selects one of several.
 pub async fn only(
     client: &mut Client,
     noun: &Noun,
@@ -90,19 +91,20 @@ pub async fn only(
     let (one, name) = (noun.title(), noun.name);
     match (found.len(), found.pop()) {
         (1, Some(item)) => Ok(item),
-        (_, None) => Err(Failure::usage(format!("there is no {one} yet"))
-            .hint(format!("`cvlanctl {name} create NAME` makes one"))),
+        (_, None) => Err(Failure::usage(format!("no {one} exists yet"))
+            .hint(format!("create one with `cvlanctl {name} create NAME`"))),
         (count, Some(last)) => {
             let mut names: Vec<_> = found.iter().map(|item| noun.name_of(item)).collect();
             let last = if count > CANDIDATES_MAX { "more".to_owned() } else { noun.name_of(&last) };
             names.push(last);
-            let detail = format!("which {one}? There are {}; say {option}", names.join(", "));
+            let detail = format!("more than one {one} exists ({}); select one with {option}", names.join(", "));
             Err(Failure::usage(detail))
         }
     }
 }
 
-/// True for a controller whose computer has this name: the first one is called `founder` everywhere.
+/// Returns true if this is the host name of the controller. Needed because the first controller is
+/// always named `founder`.
 fn is_host(item: &Value, wanted: &str) -> bool {
     let address = text(item, "address");
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -127,8 +129,8 @@ async fn resolve(
     }
     let address = wanted.parse::<IpAddr>().ok();
     let asked = address.map_or_else(|| wanted.to_owned(), |address| address.to_string());
-    // The search finds parts of names, addresses and starts of ids. Only names, ids and whole
-    // addresses count here.
+    // The search also matches substrings of names and addresses. Only name prefixes, id prefixes
+    // and full addresses count here.
     let found = client.list(&format!("{base}?q={}", encoded(&asked)), LIST_MAX).await?;
     let is_exact = |item: &&Value| {
         let has = |field| address.is_some() && text(item, field).parse::<IpAddr>().ok() == address;
@@ -143,7 +145,8 @@ async fn resolve(
         [] => Err(unknown(client, noun, home, wanted, failure).await),
         [one] if !near && !is_whole => {
             let hint = format!(
-                "{} begins so; without a question the whole name or id is needed",
+                "{} matches this prefix, but without a confirmation prompt the full name or id \
+                 is required",
                 noun.name_of(one)
             );
             Err(named(noun, home, wanted, None, failure).hint(&hint))
@@ -153,7 +156,7 @@ async fn resolve(
     }
 }
 
-/// An unknown name, repeated, with the most similar one that there is.
+/// Builds the error for an unknown name, and suggests the most similar existing one.
 pub async fn unknown(
     client: &mut Client,
     noun: &Noun,
@@ -176,14 +179,14 @@ fn named(
     let place = home.strip_prefix("/tenants/").map(|tenant| format!(" in tenant {tenant}"));
     let guess = nearest.map(|name| format!("; did you mean {name}?"));
     let detail = format!(
-        "there is no {} {wanted:?}{}{}",
+        "{} {wanted:?} not found{}{}",
         noun.title(),
         place.unwrap_or_default(),
         guess.unwrap_or_default()
     );
     let list =
         if noun.name == "member" { "cluster status" } else { &format!("{} list", noun.name) };
-    Failure { detail, names_target: true, ..failure }.hint(format!("`cvlanctl {list}` shows them"))
+    Failure { detail, names_target: true, ..failure }.hint(format!("`cvlanctl {list}` lists them"))
 }
 
 fn ambiguous(noun: &Noun, wanted: &str, several: &[&Value]) -> Failure {
@@ -199,8 +202,8 @@ fn ambiguous(noun: &Noun, wanted: &str, several: &[&Value]) -> Failure {
         named.push(format!("{} more", several.len() - named.len()));
     }
     let (count, nouns) = (several.len(), noun.plural());
-    let detail = format!("{wanted:?} may be {count} {nouns}: {}", named.join(", "));
-    Failure::new("name_ambiguous", detail).hint("say more of the name, or the id")
+    let detail = format!("{wanted:?} matches {count} {nouns}: {}", named.join(", "));
+    Failure::new("name_ambiguous", detail).hint("use a longer prefix or the id")
 }
 
 #[cfg(test)]

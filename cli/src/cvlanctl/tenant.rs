@@ -11,48 +11,48 @@ use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
 use serde_json::json;
 
-/// What can be done with tenants.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a tenant: cvlanctl tenant create acme --display-name "ACME Inc."
     Create {
         /// Short name of the tenant, which never changes: a-z, 0-9 and -
         slug: String,
-        /// Name of the tenant for people, for example "ACME Inc."
+        /// Display name of the tenant, for example "ACME Inc."
         #[arg(long, value_name = "TEXT")]
         display_name: Option<String>,
     },
-    /// List the tenants that you may see
+    /// List the tenants visible to you
     List(Filter),
-    /// Show all fields of one tenant
+    /// Show the details of a tenant
     Get(Target),
-    /// Give a tenant another name for people
+    /// Change the display name of a tenant
     Rename {
         #[command(flatten)]
         target: Target,
-        /// New name of the tenant for people
+        /// New display name of the tenant
         display_name: String,
     },
     /// Delete a tenant that has no CVLANs and no users
     Delete(DeleteArgs),
 }
 
-/// Flags of every list.
+/// Flags common to all list commands.
 #[derive(clap::Args, Default)]
 pub struct Filter {
     /// Show only items with this text in their name, address or id
     #[arg(short, long, value_name = "TEXT")]
     pub q: Option<String>,
-    /// Sort by this field: name, created, updated, status, ipv4, ipv6, seen; a - in front reverses
+    /// Sort by this field: name, created, updated, status, ipv4, ipv6, seen; prefix it with - for
+    /// descending order
     #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
     pub sort: Option<String>,
-    /// Show at most this number of items
+    /// Maximum number of items to show
     #[arg(long, value_name = "N", default_value_t = LIST_MAX, hide_default_value = true, value_parser = limit_range())]
     pub limit: usize,
 }
 
 impl Filter {
-    /// As a query, with more parameters of the noun's own.
+    /// Builds the query string, including the resource-specific parameters in `more`.
     pub fn query(&self, more: &[(&str, Option<&str>)]) -> String {
         let own = [("q", self.q.as_deref()), ("sort", self.sort.as_deref())];
         let set = own.iter().chain(more).filter_map(|(name, value)| Some((name, (*value)?)));
@@ -67,7 +67,7 @@ pub fn limit_range() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=LIST_MAX as u64)
 }
 
-/// A tenant, as people see it.
+/// Table columns of a tenant.
 pub const NOUN: Noun = Noun {
     name: "tenant",
     path: "tenants",
@@ -84,36 +84,35 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-// Here and not in `client.rs`, which knows no noun.
+// Defined here because `client.rs` is independent of resource types.
 impl Client {
-    /// The path of the tenant that the command is about: the named one, or the only one.
+    /// Returns the API path of the selected tenant, or of the only tenant if none is selected.
     pub async fn tenant_path(&mut self, global: &Global) -> Result<String, Failure> {
         if self.tenant(global).is_empty() {
             let found =
                 only(self, &NOUN, "", "-t TENANT").await.map_err(|failure| {
                     match failure.hint.as_str() {
                         "" => {
-                            failure.hint("`cvlanctl context tenant TENANT` makes one the default")
+                            failure.hint("set a default with `cvlanctl context tenant TENANT`")
                         }
                         _ => failure,
                     }
                 })?;
-            // For this command alone.
+            // Applies to this command only; the context is not changed.
             self.context.tenant = text(&found, "slug");
         }
         Ok(format!("/tenants/{}", segment(self.tenant(global))?))
     }
 
-    /// -t, else the context's; empty = none.
+    /// Returns the tenant from -t, or else from the context; empty if there is none.
     pub fn tenant<'a>(&'a self, global: &'a Global) -> &'a str {
         global.tenant.as_deref().filter(|t| !t.is_empty()).unwrap_or(&self.context.tenant)
     }
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
@@ -145,7 +144,7 @@ impl Verb {
                 Consequences::of(&mut client, &path).await?.warn();
                 confirm(&format!("delete tenant {slug}"), yes)?;
                 client.delete(&path).await?;
-                talk(&format!("tenant {slug} is deleted"));
+                talk(&format!("deleted tenant {slug}"));
                 Ok(())
             }
         }

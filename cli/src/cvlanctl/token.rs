@@ -14,10 +14,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use cvlan_core::name::plural;
 use serde_json::{Value, json};
 
-/// The life of the token in a line for machines, unless `--expires` says otherwise.
+/// Default lifetime of the token in an install command.
 const INSTALL_EXPIRES_S: u64 = 24 * 3600;
 
-/// What can be done with tokens.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a token: cvlanctl token create --cvlan office --expires 24h --max-uses 10
@@ -33,9 +32,9 @@ pub enum Verb {
         #[arg(long, value_enum)]
         status: Option<Status>,
     },
-    /// Show all fields of one token, except its secret
+    /// Show the details of a token, except its secret
     Get(Target),
-    /// Delete a token, so that it admits no more machines; nodes that came with it stay
+    /// Delete a token, so that no more machines can enrol with it; enrolled nodes are not affected
     Delete(DeleteArgs),
 }
 
@@ -43,43 +42,43 @@ pub enum Verb {
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  cvlanctl token create --install --expires 24h  a line that joins a machine
+  cvlanctl token create --install --expires 24h  print the install command
 
-The secret is shown once. -o name prints it alone:
+The secret is shown only once. -o name prints just the secret:
   cvlanctl token create --cvlan office --expires 1h -o name |
     ssh web-1 cvlan-ctrl --token-file /dev/stdin")]
 pub struct Create {
-    /// The CVLAN that machines join with it; not needed if there is only one
+    /// The CVLAN that machines enrol in; optional if there is only one
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
-    /// How long the token admits machines: 90s, 30m, 24h, 7d, 1d12h [default with --install: 24h]
+    /// Lifetime of the token: 90s, 30m, 24h, 7d, 1d12h [default with --install: 24h]
     #[arg(long, value_name = "TIME", value_parser = seconds_parse, required_unless_present = "install")]
     expires: Option<u64>,
-    /// How many machines the token admits
+    /// Maximum number of machines that can enrol with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     max_uses: u32,
-    /// A tag that those machines get; repeat the option for more
+    /// Tag to apply to the enrolled machines; repeat the option for more
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// Print one line that installs CVLAN on a machine and brings it in
+    /// Print a command that installs CVLAN on a machine and enrols it
     #[arg(long)]
     install: bool,
-    /// A note for people: what the token is for
+    /// Description of the token's purpose
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 }
 
-/// Whether a token admits machines.
+/// Status of a registration token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Status {
-    /// The token admits machines
+    /// Machines can enrol with the token
     Active,
-    /// The time of the token is over
+    /// The token has expired
     Expired,
-    /// All machines that the token admits have come
+    /// The token has reached its maximum number of uses
     #[value(name = "used_up", alias = "used-up")]
     UsedUp,
-    /// The CVLAN of the token is deleted, so it admits no machine
+    /// The token's CVLAN has been deleted, so it cannot be used
     #[value(name = "cvlan_deleted", alias = "cvlan-deleted")]
     CvlanDeleted,
 }
@@ -95,7 +94,7 @@ impl Status {
     }
 }
 
-/// A token, as people see it.
+/// Table columns of a token.
 pub const NOUN: Noun = Noun {
     name: "token",
     path: "tokens",
@@ -118,7 +117,7 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
-/// The login name of the user who made a thing, or the API key that did.
+/// Returns the name of the user or API key that created a resource.
 pub fn maker(thing: &Value) -> String {
     let maker = thing.get("createdBy").unwrap_or(&Value::Null);
     let name = Some(text(maker, "name")).filter(|name| !name.is_empty());
@@ -128,9 +127,8 @@ pub fn maker(thing: &Value) -> String {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let mut client = Client::open(global)?;
         let home = client.tenant_path(global).await?;
@@ -154,7 +152,7 @@ impl Verb {
                 let id = NOUN.name_of(&item);
                 confirm(&format!("delete token {id}"), yes)?;
                 client.delete(&format!("{home}/tokens/{}", segment(&id)?)).await?;
-                talk(&format!("token {id} is deleted; nodes that came with it stay"));
+                talk(&format!("deleted token {id}; nodes enrolled with it are not affected"));
                 Ok(())
             }
         }
@@ -169,7 +167,7 @@ impl Create {
                 cvlan::NOUN.name_of(&only(&mut client, &cvlan::NOUN, home, "--cvlan CVLAN").await?)
             }
         };
-        // Before a token is made that would be of no use.
+        // Fetch the script first, so that a failure leaves no unused token behind.
         let script = match self.install {
             true => Some(install::script(&mut client).await?),
             false => None,
@@ -195,8 +193,8 @@ impl Create {
             Format::Json | Format::Yaml => document(global.output, &made),
             Format::Table | Format::Wide => {
                 talk(&format!(
-                    "a token for {} into CVLAN {}, good until {}. Its secret is shown this once.\n\
-                     On each machine, as root:\n",
+                    "created a token for {} in CVLAN {}, valid until {}. Its secret is shown \
+                     only once.\nRun on each machine, as root:\n",
                     plural(self.max_uses as usize, "machine"),
                     cvlan,
                     made.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
@@ -209,7 +207,8 @@ impl Create {
                     format!("echo {secret} | cvlan-ctrl --token-file /dev/stdin"),
                 ])?;
                 talk(
-                    "\nWith the package cvlan, put the token into /etc/cvlan/token, and restart cvlan-ctrl.",
+                    "\nIf the cvlan package is installed, write the token to /etc/cvlan/token \
+                     and restart cvlan-ctrl.",
                 );
                 Ok(())
             }
@@ -217,9 +216,9 @@ impl Create {
     }
 }
 
-/// 90s, 30m, 24h, 7d, 1d12h → seconds.
+/// Parses a duration such as 90s, 30m, 24h, 7d or 1d12h into seconds.
 pub fn seconds_parse(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no time; say 90s, 30m, 24h, 7d or 1d12h");
+    let wrong = || format!("{text:?} is not a valid duration; use 90s, 30m, 24h, 7d or 1d12h");
     let (mut total, mut digits) = (0u64, String::new());
     for c in text.chars() {
         let unit = match c {

@@ -11,14 +11,13 @@ use crate::tenant::Filter;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 
-/// What can be done with users.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a user: cvlanctl -t acme user create ada --role tenantadmin
     Create {
         /// Login name of the user: a-z, 0-9 and . _ @ -
         name: String,
-        /// What the user may do
+        /// Role of the user
         #[arg(long, value_enum)]
         role: Role,
         /// Read the password from stdin, one line
@@ -34,18 +33,18 @@ pub enum Verb {
         #[command(flatten)]
         whose: Whose,
     },
-    /// Show all fields of one user
+    /// Show the details of a user
     Get {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         whose: Whose,
     },
-    /// Give a user another role; all sessions of the user end
+    /// Change a user's role; this ends all of the user's sessions
     Role {
         #[command(flatten)]
         target: Target,
-        /// What the user may do from now on
+        /// New role of the user
         #[arg(value_enum)]
         role: Role,
         #[command(flatten)]
@@ -56,7 +55,8 @@ pub enum Verb {
         #[command(flatten)]
         whose: Whose,
     },
-    /// Give a user another password; all sessions end, and so does a lock after failed logins
+    /// Set a user's password; this ends all of the user's sessions and clears a lockout after
+    /// failed logins
     Passwd {
         #[command(flatten)]
         target: Target,
@@ -66,7 +66,7 @@ pub enum Verb {
         #[command(flatten)]
         whose: Whose,
     },
-    /// Delete a user; all sessions of the user end
+    /// Delete a user; this ends all of the user's sessions
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
@@ -77,23 +77,23 @@ pub enum Verb {
     },
 }
 
-/// What a user or an API key may do.
+/// The role of a user or an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// May do everything, everywhere; always global
+    /// Full access to all tenants and the cluster; always global
     Superadmin,
-    /// May do everything in its tenant
+    /// Full access to one tenant
     Tenantadmin,
-    /// May change networks and machines of its tenant
+    /// May change the tenant's networks and machines
     Member,
-    /// May see networks and machines of its tenant
+    /// May view the tenant's networks and machines
     Readonly,
-    /// May see everything with the log, in its tenant or, if global, everywhere
+    /// May view everything, including the event log, in one tenant or, if global, in all
     Auditor,
 }
 
 impl Role {
-    /// What a user loses the right to make by getting this role.
+    /// Returns the credentials that a user with this role may not create.
     fn ends(self) -> Option<Scope> {
         match self {
             Self::Superadmin | Self::Tenantadmin => None,
@@ -102,7 +102,7 @@ impl Role {
         }
     }
 
-    /// As the API has it.
+    /// The role's name in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Superadmin => "superadmin",
@@ -114,16 +114,16 @@ impl Role {
     }
 }
 
-/// A tenant's or nobody's.
+/// Selects tenant users or global users.
 #[derive(Args)]
 pub struct Whose {
-    /// The user belongs to the cluster, not to a tenant; this is so too if no tenant is named
+    /// Operate on global users instead of a tenant's; this is the default if no tenant is selected
     #[arg(long)]
     pub global: bool,
 }
 
 impl Whose {
-    /// The path that such users are below.
+    /// Returns the API path prefix of these users.
     pub async fn home(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
         match self.global || client.tenant(global).is_empty() {
             true => Ok(String::new()),
@@ -131,19 +131,19 @@ impl Whose {
         }
     }
 
-    /// Says of a user who was not found that no tenant was looked at. `command`: the verb and the user.
+    /// Adds a hint that only global users were searched. `command` is the verb and the user.
     fn explained(&self, home: &str, command: &str, failure: Failure) -> Failure {
         if self.global || !home.is_empty() || failure.code != "user_not_found" {
             return failure;
         }
         failure.hint(format!(
-            "no tenant is named, so this looked for global users alone; for a user of a tenant: `cvlanctl -t TENANT user \
-             {command}`"
+            "no tenant is selected, so only global users were searched; for a tenant's user, run \
+             `cvlanctl -t TENANT user {command}`"
         ))
     }
 }
 
-/// A user, as people see it.
+/// Table columns of a user.
 pub const NOUN: Noun = Noun {
     name: "user",
     path: "users",
@@ -169,9 +169,8 @@ async fn password_of(name: &str, stdin: bool) -> Result<String, Failure> {
 }
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
@@ -204,7 +203,7 @@ impl Verb {
                 let creator = Creator::new(&home, NOUN.path, &item)?;
                 if let Some(scope) = role.ends() {
                     let question =
-                        format!("give user {} the role {}", NOUN.name_of(&item), role.name());
+                        format!("change the role of user {} to {}", NOUN.name_of(&item), role.name());
                     revoke = creator
                         .confirm_demotion(&mut client, global, (&question, scope), (revoke, yes))
                         .await?;
@@ -227,7 +226,7 @@ impl Verb {
                         Some(body),
                     )
                     .await?;
-                talk(&format!("user {name} has another password, and is logged out everywhere"));
+                talk(&format!("changed the password of user {name} and ended all of the user's sessions"));
                 Ok(())
             }
             Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
@@ -237,7 +236,7 @@ impl Verb {
                 let item = found.map_err(|f| whose.explained(&home, &command, f))?;
                 let name = NOUN.name_of(&item);
                 let question = format!("delete user {name} ({})", text(&item, "role"));
-                let done = format!("user {name} is deleted");
+                let done = format!("deleted user {name}");
                 let creator = Creator::new(&home, NOUN.path, &item)?;
                 creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
             }

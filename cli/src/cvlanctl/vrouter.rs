@@ -11,33 +11,32 @@ use crate::token::seconds_parse;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-/// What can be done with vrouters.
 #[derive(Subcommand)]
 #[command(after_help = "\
-A gateway for phones, in three steps:
+To set up a gateway for phones:
   cvlanctl vrouter add edge1                 prints how to start vrouterd
   cvlanctl gateway set --cvlan office edge1
-  cvlanctl node create phone --cvlan office  settings that stay good
+  cvlanctl node create phone --cvlan office  a configuration that stays valid
 
-Before you stop a vrouter for a while:
-  cvlanctl vrouter drain edge1        its gateways move to second vrouters
-  cvlanctl vrouter drain edge1 --off  it may get gateways again")]
+Before you stop a vrouter for maintenance:
+  cvlanctl vrouter drain edge1        its gateways fail over to the standbys
+  cvlanctl vrouter drain edge1 --off  it can host gateways again")]
 pub enum Verb {
-    /// Admit a vrouter: prints its join token, once
+    /// Add a vrouter; its join token is printed only once
     Add(Add),
     /// List the vrouters
     List,
-    /// Show all fields of one vrouter
+    /// Show the details of a vrouter
     Get(Target),
-    /// Move the gateways of a vrouter to their second vrouters, and give it no new ones
+    /// Fail over a vrouter's gateways to their standby vrouters, and assign it no new ones
     Drain {
         #[command(flatten)]
         target: Target,
-        /// End it: the vrouter may get gateways again
+        /// Stop draining, so that the vrouter can host gateways again
         #[arg(long)]
         off: bool,
     },
-    /// Remove a vrouter for good, with the gateways that no second vrouter plays
+    /// Permanently remove a vrouter, and its gateways that have no standby
     Remove(DeleteArgs),
 }
 
@@ -46,12 +45,12 @@ pub enum Verb {
 pub struct Add {
     /// Name of the new vrouter, unique in the cluster: a-z, 0-9 and -
     name: String,
-    /// How long the vrouter may join: 60s to 7d
+    /// Lifetime of the join token: 60s to 7d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds_parse)]
     expires: u64,
 }
 
-/// A vrouter, as people see it.
+/// Table columns of a vrouter.
 pub const NOUN: Noun = Noun {
     name: "vrouter",
     path: "vrouters",
@@ -72,9 +71,8 @@ pub const NOUN: Noun = Noun {
 };
 
 impl Verb {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Before anything is done.
+        // Validate --columns before making any change.
         NOUN.chosen(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
@@ -96,7 +94,7 @@ fn state(vrouter: &Value) -> String {
     }
 }
 
-/// Whether it is connected; empty where the controller does not know.
+/// Whether the vrouter is connected; empty if the controller does not know.
 fn presence(vrouter: &Value) -> String {
     match (vrouter.get("online").and_then(Value::as_bool), time(vrouter, "lastSeenAt").as_str()) {
         (None, _) => String::new(),
@@ -106,7 +104,7 @@ fn presence(vrouter: &Value) -> String {
     }
 }
 
-/// The gateways that this vrouter plays alone.
+/// Returns the gateways of this vrouter that have no standby.
 async fn alone(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
     let mut gateways = client.list(&format!("{path}/gateways"), LIST_MAX).await?;
     gateways.retain(|gateway| {
@@ -115,7 +113,7 @@ async fn alone(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
     Ok(gateways)
 }
 
-/// The CVLANs that these gateways are of.
+/// Lists the CVLANs of these gateways.
 fn cvlans(gateways: &[Value]) -> String {
     let cvlan = |gateway| format!("{} of {}", text(gateway, "cvlan"), text(gateway, "tenant"));
     gateways.iter().map(cvlan).collect::<Vec<_>>().join(", ")
@@ -126,17 +124,18 @@ async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failur
     let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
     client.patch(&path, json!({ "draining": !off })).await?;
     if off {
-        talk(&format!("vrouter {name} may get gateways again"));
+        talk(&format!("vrouter {name} can host gateways again"));
         return Ok(());
     }
     talk(&format!(
-        "vrouter {name} gets no new gateway, and its gateways move to their second vrouters"
+        "vrouter {name} is draining: it accepts no new gateways, and its gateways fail over to \
+         their standby vrouters"
     ));
     let alone = cvlans(&alone(&mut client, &path).await?);
     if !alone.is_empty() {
         talk(&format!(
-            "warning: these have no second vrouter, and stay: {alone}. `cvlanctl gateway set --cvlan CVLAN {name} OTHER` \
-             adds one"
+            "warning: these gateways have no standby and will not move: {alone}. Add one with \
+             `cvlanctl gateway set --cvlan CVLAN {name} OTHER`"
         ));
     }
     Ok(())
@@ -147,9 +146,9 @@ async fn remove(mut client: Client, DeleteArgs { target, yes }: DeleteArgs) -> R
     let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
     let consequences = Consequences::of(&mut client, &path).await?;
     consequences.warn();
-    confirm(&format!("remove vrouter {name} for good"), yes)?;
+    confirm(&format!("permanently remove vrouter {name}"), yes)?;
     client.delete(&path).await?;
-    talk(&format!("vrouter {name} is removed{}", consequences.ending("")));
+    talk(&format!("removed vrouter {name}{}", consequences.ending("")));
     Ok(())
 }
 
@@ -167,8 +166,9 @@ impl Add {
             Format::Table | Format::Wide => {
                 let until = vrouter.map(|vrouter| time(vrouter, "expiresAt")).unwrap_or_default();
                 talk(&format!(
-                    "vrouter {} may join until {until}. Its token is shown this once.\n\
-                     On its machine, with HOST as phones and machines reach it by UDP:\n",
+                    "vrouter {} can join until {until}. Its token is shown only once.\nRun this \
+                     on its host, where HOST is the address at which phones and machines reach \
+                     it over UDP:\n",
                     self.name
                 ));
                 lines([
@@ -176,8 +176,9 @@ impl Add {
                     "  vrouterd --endpoint HOST:51820".to_owned(),
                 ])?;
                 talk(
-                    "\nWith the package cvlan-gateway, write CVLAN_JOIN_TOKEN=… and CVLAN_ENDPOINT=HOST:51820\n\
-                     into /etc/cvlan/vrouter.env, and run: systemctl enable --now vrouterd",
+                    "\nIf the cvlan-gateway package is installed, write CVLAN_JOIN_TOKEN=… and \
+                     CVLAN_ENDPOINT=HOST:51820\nto /etc/cvlan/vrouter.env, and run: systemctl \
+                     enable --now vrouterd",
                 );
                 Ok(())
             }

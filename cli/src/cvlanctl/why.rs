@@ -1,4 +1,5 @@
-//! `cvlanctl why A B`: all that a connection between two endpoints goes through, and what to do where it is broken.
+//! `cvlanctl why A B`: checks each step of a connection between two endpoints, and suggests a fix
+//! for any that fails.
 
 use crate::client::{Client, encoded};
 use crate::complete::nodes;
@@ -50,7 +51,6 @@ fn what(link: &Value) -> String {
 }
 
 impl Why {
-    /// Does it.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         LINK.chosen(global)?;
         let mut client = Client::open(global)?;

@@ -1,4 +1,4 @@
-//! API keys: a script works with one where a person logs in.
+//! API keys, which scripts use instead of logging in.
 
 use crate::common::{Controller, Shell, cells};
 
@@ -12,7 +12,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     let lines: Vec<_> = created.out.lines().collect();
     let key = lines[0].strip_prefix("export CVLAN_API_KEY=").unwrap();
 
-    // A script needs no more than the lines that were printed.
+    // A script needs only the printed lines.
     let script = Shell::new();
     let said = script.with_key(key, lines[1].strip_prefix("cvlanctl ").unwrap()).ok().err;
     assert!(said.contains(" as API key ci (member); "), "{said}");
@@ -22,7 +22,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     assert!(!script.contexts().to_string().contains("cvk_"), "the key is not kept");
     script.run("cvlan list").fails(1, "(not_logged_in)");
 
-    // It may do what its role says, and nothing that takes a person.
+    // The key may do what its role allows, and nothing that requires a user.
     for (line, exit, words) in [
         ("-t acme user list", 1, "(forbidden)"),
         ("api-key create more --role member", 1, "(forbidden)"),
@@ -32,7 +32,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     }
     script.with_key(&key[..30], "status").fails(2, "CVLAN_API_KEY: ");
 
-    // The record names it.
+    // The audit log names the key.
     let actor = admin.run("history cvlan office --columns actor --no-headers").ok().out;
     assert_eq!(actor, "API key ci\n");
     let listed = cells(&admin.run("api-key list").ok().out);
@@ -41,7 +41,7 @@ fn a_script_works_with_a_key_until_it_is_deleted() {
     assert_eq!(listed[1][5], "admin");
     assert!(listed[1][4].starts_with("20"), "used: {listed:?}");
 
-    // A person's session stays beside a key.
+    // A user's session is unaffected by a key.
     admin.with_key(key, "login").ok();
     admin.run("tenant list").ok();
     admin.run("api-key delete ci --yes").ok();

@@ -1,5 +1,5 @@
-//! A backup of the running controller, and what becomes of it: the drill of docs/backup.md, without systemd.
-//! The `packages` stage runs it with `setup`.
+//! Backs up and restores a running controller, following the drill in docs/backup.md without
+//! systemd. The `packages` stage runs it with `setup`.
 
 use crate::common::{Controller, Shell, binary};
 use cvlan_testkit::{Process, until_blocking};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The lines to type below a heading of docs/backup.md, block by block.
+/// Returns the commands under a heading of docs/backup.md, block by block.
 fn drill() -> Vec<Vec<String>> {
     let text =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/backup.md")).unwrap();
@@ -20,7 +20,8 @@ fn drill() -> Vec<Vec<String>> {
     blocks.map(lines).collect()
 }
 
-/// The manual's command for a controller that is no service. The session from before the backup needs no login.
+/// Adapts the manual's command to a controller that is not a service. The session from before the
+/// backup needs no login.
 fn without_systemd(line: &str) -> Option<String> {
     let line = line.trim_start_matches("sudo ");
     if line.starts_with("cvlan-api setup ") {
@@ -102,13 +103,13 @@ fn the_drill_of_the_docs_brings_everything_back() {
         }
     }
     assert!(runs.is_some());
-    // The session of before is good, and all but what came after the backup is there.
+    // The old session is still valid, and everything up to the backup is restored.
     assert_eq!(shell.run("tenant list -o name").ok().out, "acme\n");
     let token = shell.run("-t acme token list -o json").json();
     assert_eq!(token["items"].as_array().unwrap().len(), 1);
     let status = shell.run("status -o json").json();
     assert_ne!(status["epoch"].as_str(), Some(epoch.as_str()));
-    // Its secrets are open: it signs for a tenant that is from before.
+    // The secrets can be decrypted: the controller signs for a tenant from before the backup.
     shell.run("-t acme token create --cvlan office --expires 1h --max-uses 1").ok();
     let events = shell.run("events --from 1 -o json").ok().out;
     assert!(
@@ -116,7 +117,7 @@ fn the_drill_of_the_docs_brings_everything_back() {
             && events.contains("epochBegun")
             && !events.contains("afterwards")
     );
-    // And it can be backed up again, with the keys that it has now.
+    // The controller can be backed up again with its current keys.
     type_in("cvlanctl log keys -o name > now.keys", &at, &shell, ports);
     type_in("cvlanctl cluster backup --to again.cvbackup --keys now.keys", &at, &shell, ports);
 }
@@ -144,7 +145,7 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
             assert_eq!(std::fs::read(file("cut")).unwrap(), whole, "{cut}");
         }
     }
-    // What is damaged in the part is fetched anew.
+    // Corrupt data in the partial file is downloaded again.
     let mut bad = whole.clone();
     bad[whole.len() / 2] ^= 1;
     std::fs::write(file("mended.part"), &bad).unwrap();
@@ -168,7 +169,7 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
         assert!(left.into_iter().all(|name| name == "lock"), "nothing is left behind");
     };
     std::fs::write(file("bad"), &bad).unwrap();
-    // What was flipped may be the checksum's, or a length.
+    // The flipped bit may be in a checksum or a length.
     refused(restore("bad", &keys, "none", None), "bad: record ");
     std::fs::write(file("short"), &whole[..whole.len() / 2]).unwrap();
     refused(restore("short", &keys, "none", None), "cut off");
@@ -180,7 +181,7 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
     let peter = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
     std::fs::write(file("peter"), peter).unwrap();
     refused(restore("whole", &keys, "none", Some(&file("peter"))), "no majority");
-    // Another cluster's keys, and a copy without the CA's.
+    // Another cluster's keys, and a copy without the CA key.
     let other = Controller::start();
     let others = other.data().join("keys").display().to_string();
     refused(restore("whole", &others, "none", None), "another cluster");
@@ -191,7 +192,7 @@ fn a_backup_goes_on_where_it_was_cut_off_and_what_is_wrong_is_refused() {
     refused(restore("whole", &file("few"), "none", None), "lacks ca.key");
     let (done, said) = restore("whole", &keys, "none", None);
     assert!(done, "{said}");
-    // One that is not a superadmin gets none.
+    // Only a superadmin can create a backup.
     shell.with_stdin(
         &["-t", "acme", "user", "create", "chief", "--role", "tenantadmin", "--password-stdin"],
         "a long password",
@@ -237,7 +238,7 @@ fn a_part_of_another_log_is_not_gone_on_with() {
     std::fs::remove_dir_all(controller.data()).unwrap();
     std::fs::rename(&saved, controller.data()).unwrap();
     controller.again();
-    // Where it was last is no place of this history.
+    // The partial file's last position does not exist in this history.
     let shell = Shell::admin(&controller);
     let backup = |flags: &[&str]| {
         shell.args(&[&["cluster", "backup", "--to", &file("mine")], flags].concat())
@@ -255,7 +256,8 @@ fn a_part_of_another_log_is_not_gone_on_with() {
     for n in 0..15 {
         shell.run(&format!("tenant create that-{n}")).ok();
     }
-    // Whole but for its end, half, and older than what is gone on with.
+    // Partial files: complete except for the end record, half complete, and older than the resumed
+    // one.
     refused(&this[..this.len() - 4], "of another history");
     refused(&this[..this.len() * 2 / 3], "of another history");
     let part = std::fs::File::options().append(true).open(file("mine.part")).unwrap();
@@ -300,7 +302,7 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     let refused = |said: (bool, String), words: &str| {
         assert!(!said.0 && said.1.contains(words), "{words}: {}", said.1)
     };
-    // Read once, to see that it is whole; then again, entry by entry: there it waits.
+    // The backup is read once to validate it, then again entry by entry, where the restore blocks.
     let mut running = restore(&pipe).stdout(Stdio::null()).spawn().unwrap();
     std::fs::write(&pipe, &whole).unwrap();
     let key = data.join(".restoring/keys/member.key");
@@ -314,7 +316,7 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     running.kill().unwrap();
     running.wait().unwrap();
 
-    // It left a part.
+    // The restore left a partial directory.
     refused(start(&[]), "has not finished");
     assert!(
         !data.join("keys").exists() && data.join(".restoring").exists(),
@@ -322,17 +324,17 @@ fn a_folder_into_which_is_restored_is_locked_and_does_not_start_before_it_is_who
     );
     assert!(restore(&at.join("whole")).output().unwrap().status.success());
     assert!(!data.join(".restoring").exists() && data.join("keys/identity").exists());
-    // As a crash leaves it that comes between log and keys.
+    // The state after a crash between writing the log and the keys.
     std::fs::create_dir(data.join(".restoring")).unwrap();
     std::fs::rename(data.join("keys"), data.join(".restoring/keys")).unwrap();
-    // A log that begins with a state has this too.
+    // A log that starts from a base state has this too.
     std::fs::create_dir_all(data.join("tiles")).unwrap();
     refused(start(&[]), "`cvlan-api restore` with the same backup");
     refused(start(&["log", "verify"]), "has not finished");
     assert!(restore(&at.join("whole")).output().unwrap().status.success());
     let (good, said) = start(&["log", "verify"]);
     assert!(good, "{said}");
-    // What is no restore's is not touched.
+    // Files that do not belong to a restore are left alone.
     std::fs::create_dir(data.join(".restoring")).unwrap();
     let again = restore(&at.join("whole")).output().unwrap();
     refused((again.status.success(), String::from_utf8(again.stderr).unwrap()), "is not empty");

@@ -1,4 +1,5 @@
-//! What is asked the wrong way: one line, a code, the right exit status, and nothing in the log.
+//! Invalid input yields one error line with a code and the right exit status, and writes nothing to
+//! the log.
 
 use crate::common::{Controller, Shell, wg_key};
 
@@ -51,7 +52,7 @@ fn bad_input_is_one_line_and_changes_nothing() {
     shell.args(&["node", "delete", "a", "--yes", "--reason", &long]).fails(1, "(text_invalid)");
     shell.args(&["node", "get", &long]).fails(1, "(search_too_long)");
 
-    // clap's own: usage on stderr, exit status 2.
+    // Errors from clap: usage on stderr, exit status 2.
     for line in [
         "",
         "nonsense",

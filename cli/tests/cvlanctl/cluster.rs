@@ -1,4 +1,4 @@
-//! Members, from the command line; and one controller taking another's place.
+//! Managing cluster members from the command line, and client failover between controllers.
 
 use crate::common::{Controller, Shell, cells};
 use cvlan_testkit::until_blocking;
@@ -35,7 +35,7 @@ fn members_come_and_go() {
         (&json!("m2"), &json!("admitted"), &json!(false))
     );
 
-    // Admitted is not in: there is nobody to promote, nor to hand over to.
+    // An admitted member has not joined yet, so it can be neither promoted nor made the leader.
     shell.run("cluster promote m2").fails(1, "member_not_found");
     shell.run("cluster transfer m2").fails(1, "member_not_voter");
     shell.run("cluster transfer").fails(1, "quorum_would_be_lost");
@@ -60,7 +60,7 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     shell.tamper("urls", json!([controller.url]));
     let said = shell.run("tenant create acme").ok();
     assert!(
-        said.err.contains(&format!("{away} does not answer; asking {}", controller.url)),
+        said.err.contains(&format!("{away} is not responding; trying {}", controller.url)),
         "{}",
         said.err
     );
@@ -70,7 +70,7 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     );
     assert_eq!(shell.run("tenant list -o name").ok().out, "acme\n");
 
-    // What is read piece by piece, and a login, which needs no pin at another one of the same
+    // Streamed reads, and a login, which needs no new pin for another controller of the same
     // cluster.
     let (to, out) = (shell.dir.path().join("backup"), shell.dir.path().join("export"));
     let (backup, export) =
@@ -89,7 +89,7 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     shell.with_stdin(&["login", &controller.url, "--password-stdin"], &controller.password).ok();
     assert_eq!(shell.current("url"), json!(controller.url));
 
-    // It is there, and says nothing.
+    // The controller accepts connections but does not respond.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let mute = format!("https://{}", silent.local_addr().unwrap());
     shell.tamper("url", json!(mute));
@@ -102,14 +102,14 @@ fn where_one_controller_does_not_answer_the_next_is_asked() {
     );
     assert_eq!(shell.run("tenant list -o name").ok().out, "acme\nbeta\n");
 
-    // Nobody answers.
+    // No controller responds.
     shell.tamper("url", json!(away));
     shell.tamper("urls", json!([away]));
     let said = shell.run("tenant list");
     assert!(said.exit == 1 && said.err.contains("(unreachable)"), "{said:?}");
 }
 
-/// Copies until one side ends; what comes once `swallow` is set goes nowhere.
+/// Copies until one side closes. Data is discarded once `swallow` is set.
 fn copy(
     mut from: TcpStream,
     mut to: TcpStream,
@@ -130,8 +130,8 @@ fn copy(
 fn a_write_whose_answer_is_lost_is_sent_again_and_has_one_effect() {
     let controller = Controller::start();
     let (shell, other) = (Shell::admin(&controller), Shell::admin(&controller));
-    // In between: a request goes through, its answer does not. After the greeting the client speaks
-    // a second time.
+    // A proxy that forwards a request but drops its response. The request is the client's second
+    // write, after the handshake.
     let between = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", between.local_addr().unwrap());
     let door = ("127.0.0.1", controller.ports[0]);

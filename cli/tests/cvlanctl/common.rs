@@ -1,4 +1,4 @@
-//! The real controller and the real command, each with folders of its own.
+//! Runs the real controller and the real command, each in its own directories.
 
 pub use cvlan_testkit::wg_key_of as wg_key;
 
@@ -41,7 +41,7 @@ impl Controller {
         self.member.dir.clone()
     }
 
-    /// A machine with this name wants to register, and does it wrongly.
+    /// Sends an invalid registration for a machine with this name.
     pub async fn refuse_machine(&self, hostname: &str, token: &str) {
         let _ = cvlan_testkit::crypto_provider().install_default();
         let ca = std::fs::read(self.data().join("ca.pem")).unwrap();
@@ -53,24 +53,24 @@ impl Controller {
         assert!(answer.status().is_client_error());
     }
 
-    /// Dies at once.
+    /// Kills the controller immediately.
     pub fn kill(&mut self) {
         self.member.kill();
     }
 
-    /// Starts again on its folder and ports, after [`Controller::kill`].
+    /// Restarts the controller with the same directory and ports, after [`Controller::kill`].
     pub fn again(&mut self) {
         self.member.flags.clone_from(&self.more);
         self.member.again();
     }
 }
 
-/// Someone at a shell: contexts of their own.
+/// A user's shell, with its own contexts.
 pub struct Shell {
     pub dir: TempDir,
 }
 
-/// What a command said.
+/// The output of a command.
 #[derive(Debug)]
 pub struct Said {
     pub exit: i32,
@@ -85,7 +85,7 @@ impl Said {
         self
     }
 
-    /// One line with the code, a hint at most, nothing on stdout.
+    /// Asserts a failure: one line with the code, at most one hint, and nothing on stdout.
     #[track_caller]
     pub fn fails(self, exit: i32, words: &str) -> Self {
         assert_eq!(self.exit, exit, "{}{}", self.out, self.err);
@@ -135,17 +135,17 @@ impl Shell {
 
     pub fn with_stdin(&self, args: &[&str], input: &str) -> Said {
         let mut child = self.command(args).stdin(Stdio::piped()).spawn().unwrap();
-        // A command that refuses before it reads has closed it.
+        // A command that fails before reading has already closed its stdin.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         said(child.wait_with_output().unwrap())
     }
 
-    /// Words split at spaces.
+    /// Runs a command line, split at spaces.
     pub fn run(&self, line: &str) -> Said {
         self.args(&line.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// The same, with an API key in the environment.
+    /// Like `run`, with an API key in the environment.
     pub fn with_key(&self, key: &str, line: &str) -> Said {
         let args: Vec<_> = line.split_whitespace().collect();
         said(self.command(&args).env("CVLAN_API_KEY", key).output().unwrap())
@@ -160,7 +160,7 @@ impl Shell {
             .unwrap()
     }
 
-    /// Changes the current context behind the command's back.
+    /// Edits the current context's file directly.
     pub fn tamper(&self, field: &str, value: Value) {
         let mut contexts = self.contexts();
         let current = contexts["current"].as_str().unwrap().to_owned();
@@ -183,7 +183,7 @@ fn said(output: std::process::Output) -> Said {
     }
 }
 
-/// Cells of a table, split at two or more spaces.
+/// Returns the cells of a table, split at two or more spaces.
 pub fn cells(table: &str) -> Vec<Vec<String>> {
     let cells = |line: &str| {
         line.split("  ").map(str::trim).filter(|c| !c.is_empty()).map(str::to_owned).collect()

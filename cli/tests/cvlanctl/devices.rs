@@ -1,4 +1,4 @@
-//! Phones, printers and whole lists of them, as a person adds them without reading much.
+//! Adding devices such as phones and printers, singly or from lists, with minimal input.
 
 use crate::common::{Controller, Shell, wg_key};
 use cvlan_testkit::{Machine, VRouter, random, until_blocking};
@@ -49,7 +49,7 @@ fn a_phone_gets_its_settings(shell: &Shell) {
     let settings = std::fs::read_to_string(&file).unwrap();
     let key = settings.lines().find_map(|line| line.strip_prefix("PrivateKey = ")).unwrap();
     assert!(settings.contains("\n# phone\n[Peer]\n"), "{settings}");
-    // The file is not written over, and the key in it is the node's.
+    // The file is not overwritten, and the key in it is the node's.
     shell
         .args(&["node", "create", "tv2", "--config-file", file.to_str().unwrap()])
         .fails(2, "exists");
@@ -61,7 +61,7 @@ fn a_phone_gets_its_settings(shell: &Shell) {
     assert!(made["config"].as_str().unwrap().contains("PrivateKey"), "{made}");
     assert_eq!((&made["cvlan"], &made["cvlanName"]), (&json!("office"), &json!("office")));
     shell.run("node create clock -o name").fails(2, "--config-file");
-    // A key that the device made: nothing secret is printed, as before.
+    // With a key that the device generated, no secret is printed.
     let said = shell.run(&format!("node create old --wg-public-key {}", wg_key(9))).ok();
     assert!(said.out.contains("old") && !said.out.contains("PrivateKey") && said.err.is_empty());
     shell.run("node delete old --yes").ok();
@@ -199,7 +199,7 @@ fn a_new_route_outdates_a_file_until_it_is_issued_again() {
         assert!(chain.contains(words), "{chain}");
     }
 
-    // Neither a look at the settings nor a failed rotation changes the device.
+    // Neither viewing the settings nor a failed rotation changes the device.
     let before = shell.run("node get phone -o json").json();
     shell.run("node config phone").ok();
     shell.args(&["node", "config", "phone", "--new-key", "--config-file", old]).fails(2, "exists");

@@ -1,4 +1,4 @@
-//! Gateways, as a person sets one up for a phone.
+//! Setting up a gateway for a phone.
 
 use crate::common::{Controller, Shell};
 use cvlan_testkit::{VRouter, random};
@@ -22,7 +22,7 @@ fn a_phone_has_one_peer() {
     shell.run("gateway set edge1 edge2 edge3").fails(1, "one or two play a gateway");
     shell.run("gateway set edge1").ok();
 
-    // The vrouter has not made the gateway's key yet: the command waits for it.
+    // The vrouter has not generated the gateway's key yet, so the command waits for it.
     let mut create = shell.command(&["node", "create", "phone"]).spawn().unwrap();
     let (mut said, mut line) = (BufReader::new(create.stderr.take().unwrap()), String::new());
     said.read_line(&mut line).unwrap();

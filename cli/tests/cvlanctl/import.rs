@@ -21,7 +21,7 @@ fn devices_come_from_a_file() {
     shell.args(&["node", "import", path]).fails(2, "line 1, device \"dev-0\": which CVLAN?");
     let said = shell.args(&["node", "import", path, "--cvlan", "warehouse"]).ok();
     assert_eq!((said.out.as_str(), said.err.as_str()), ("", "nodes added: 620\n"));
-    // The second time nothing is added, and it says why.
+    // A second import adds nothing and explains why.
     let said =
         shell.args(&["node", "import", path, "--cvlan", "warehouse"]).fails(1, "(node_exists)");
     assert!(

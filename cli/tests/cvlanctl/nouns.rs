@@ -1,4 +1,4 @@
-//! Every noun, every verb, every form of output.
+//! Exercises every noun, verb and output format.
 
 use crate::common::{Controller, Shell, cells, wg_key};
 use serde_json::json;
@@ -152,7 +152,7 @@ fn nodes(shell: &Shell) {
     assert_eq!(shell.run("node list --status disabled -o name").ok().out, "web-1\n");
     let filtered = "node list not state disabled web --sort -name -o name";
     assert_eq!(shell.run(filtered).ok().out, "web-2\n");
-    shell.run("node list off 30").fails(2, "off: write a unit behind the number: off 30 days");
+    shell.run("node list off 30").fails(2, "off: expected a unit after the number, for example: off 30 days");
     let revision = disabled["revision"].as_str().unwrap();
     shell.run(&format!("node enable web-1 --if-revision {revision}")).ok();
     shell
@@ -178,7 +178,7 @@ fn nodes(shell: &Shell) {
     several_nodes(shell);
 }
 
-/// All of them are changed, or none.
+/// A bulk change is atomic.
 fn several_nodes(shell: &Shell) {
     let tagged = || shell.run("node list --tag lab -o name").ok().out;
     shell.run("node update web-2 none --add-tag lab").fails(1, "(node_not_found)");
@@ -201,7 +201,7 @@ fn targets(shell: &Shell) {
     let said = shell.run("node get web").fails(1, "\"web\" may be 2 nodes: web-2 (");
     assert!(said.err.contains("web-3 (") && said.err.contains("(name_ambiguous)"), "{}", said.err);
     shell.run("node delete web --yes").fails(1, "(name_ambiguous)");
-    // The start of one name is enough to look at it, not for a script that changes it.
+    // A name prefix is enough to show a node, but not for a script that changes it.
     for line in
         ["node delete pri --yes", "node disable pri", "token create --cvlan off --expires 1h"]
     {
@@ -214,7 +214,7 @@ fn targets(shell: &Shell) {
     shell.args(&["node", "get", ".."]).fails(2, "is no name");
     shell.args(&["node", "get", "a/../b"]).fails(1, "(node_not_found)");
 
-    // The same name in two CVLANs: its exact name is not enough, its id is.
+    // If two CVLANs have the same name, the exact name is ambiguous and the id is required.
     let key = wg_key(4);
     let twin = shell
         .args(&[

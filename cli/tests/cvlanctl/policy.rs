@@ -1,4 +1,4 @@
-//! Access rules, as a person writes, tries and asks them.
+//! Tests writing, previewing and querying access rules with `cvlanctl`.
 
 use crate::common::{Controller, Shell, cells, wg_key};
 
@@ -76,7 +76,7 @@ fn a_policy_is_tried_before_it_is_applied() {
     assert_eq!(shell.run("policy who far -o name").ok().out, "");
     shell.run("policy delete everywhere --yes").ok();
 
-    // What is shown can be applied again.
+    // The printed policy can be applied again.
     std::fs::write(file, shell.run("policy show -o yaml").ok().out).unwrap();
     let again = shell.args(&["policy", "apply", "-f", file]).ok().err;
     assert!(again.starts_with("the policy has 2 rules and 1 test\n"), "{again}");
@@ -140,7 +140,7 @@ tests:
 
 #[test]
 fn a_policy_of_tailscale_becomes_rules() {
-    // No controller is needed to read it.
+    // The conversion needs no controller.
     let shell = Shell::new();
     let file = shell.dir.path().join("acl.hujson");
     let path = file.to_str().unwrap();

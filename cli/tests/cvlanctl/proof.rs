@@ -1,4 +1,4 @@
-//! The record as a file: exported, checked without a controller, and what was done to it is named.
+//! Tests exporting the log to a file, verifying it offline, and detecting tampering.
 
 use crate::common::{Controller, Shell};
 use cvlan_testkit::until_blocking;
@@ -11,7 +11,8 @@ struct Place {
 }
 
 impl Place {
-    /// Two tenants with a few nodes each, the voters' keys in a file, a note held from half-way.
+    /// Sets up two tenants with a few nodes each, a file of the voters' keys, and a signed note
+    /// saved halfway.
     fn new() -> Self {
         let controller = Controller::start();
         let shell = Shell::admin(&controller);
@@ -45,7 +46,7 @@ impl Place {
         std::fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// Words split at spaces; @NAME is a file.
+    /// Splits a command line at spaces; @NAME expands to a file path.
     fn args(&self, line: &str) -> Vec<String> {
         let word = |word: &str| match word.strip_prefix('@') {
             Some(name) => self.path(name).display().to_string(),
@@ -120,7 +121,7 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     );
     place.fails(&format!("log verify @late.ndjson --from {last} --held @held.note"), "--since");
 
-    // Nobody's secret is in it, and another tenant's events are not in acme's.
+    // The export contains no secrets, and acme's export has no events of another tenant.
     let all = place.lines("all.ndjson");
     let redacted = all.iter().filter(|line| line["event"]["redacted"] == true).count();
     assert!(redacted >= 3, "the bootstrap, two tenants' keys: {redacted}");
@@ -136,7 +137,7 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     assert_eq!(tenants.len(), 1);
     assert!(events("all.ndjson").len() > events("acme.ndjson").len() + 5);
 
-    // As someone does who has the file alone.
+    // Tamper with it as someone who has only the file.
     let verify = |lines: &[Value], words: &str| {
         let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
         place.write("bad.ndjson", &text);
@@ -160,17 +161,17 @@ fn an_export_is_checked_offline_and_what_was_done_to_it_is_named() {
     place.write("cut.ndjson", &place.read("all.ndjson")[..2000]);
     place.fails("log verify @cut.ndjson", "cut off");
     let mut bytes = std::fs::read(place.path("all.cvx")).unwrap();
-    // Within an event: a flipped length would be reported differently.
+    // Flip a bit within an event: a flipped length would be reported differently.
     let at = bytes.windows(6).rposition(|window| window == b"office").unwrap();
     bytes[at] ^= 1;
     std::fs::write(place.path("bad.cvx"), bytes).unwrap();
-    place.fails("log verify @bad.cvx", "its checksum is wrong");
+    place.fails("log verify @bad.cvx", "the record's checksum does not match");
     place.fails("log verify @held.note", "does not begin with CVLANEXP");
     place.fails("log verify @all.ndjson --keys @held.note", "is no verifier key");
     place.fails("log verify @all.ndjson --held @voters.keys", "this is no signed note");
     place.fails("log verify @nothing", "No such file");
 
-    // The key of somebody else; a note of another history.
+    // A foreign key, and a note from a different history.
     let key = "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW";
     place.write("others.keys", key);
     place.fails("log verify @all.ndjson --keys @others.keys", "no majority");
@@ -216,7 +217,7 @@ fn the_running_log_is_proven_against_what_was_held() {
     place.fails("log export @no/such/folder", "No such file");
     let table = place.run("log keys");
     assert!(table.contains("founder") && table.contains("true"), "{table}");
-    // The checkpoint that was made is signed by and by, and kept.
+    // The new checkpoint is eventually signed and stored.
     until_blocking("the checkpoint is signed", || {
         let list = place.run("log checkpoints -o json");
         if list.contains("\\u2014 cvlan/") || list.contains("— cvlan/") {

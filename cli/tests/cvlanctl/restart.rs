@@ -25,7 +25,7 @@ impl Balancer {
         Self { listener, backend_port: controller.ports[0] }
     }
 
-    /// The next client, and a new connection to the controller.
+    /// Accepts the next client and opens a connection to the controller.
     async fn accept(&self) -> (TcpStream, TcpStream) {
         let (client, _) = self.listener.accept().await.unwrap();
         (client, TcpStream::connect(("127.0.0.1", self.backend_port)).await.unwrap())
@@ -54,7 +54,7 @@ impl Balancer {
         })
     }
 
-    /// Forwards all further connections until `command` ends, which must succeed.
+    /// Forwards all further connections until `command` exits, which it must do successfully.
     async fn forward_until_done(&self, command: Child) {
         let output = self.output(command).await;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! Routes, as a person makes a network behind a machine reachable.
+//! Tests the `route` commands: subnet routers and exit nodes.
 
 use crate::common::{Controller, Shell, cells};
 use cvlan_testkit::Machine;
@@ -26,14 +26,14 @@ fn a_network_behind_a_machine() {
 
     shell.run("route add 192.168.1.9/24 --via nas").fails(1, "did you mean 192.168.1.0/24?");
     shell.run("route add 192.168.2.0/24 --via tv").fails(1, "plain WireGuard device");
-    // An exit: no other machine uses it by itself.
+    // An exit node: other machines do not use it automatically.
     let table = cells(&shell.run("route add 0.0.0.0/0 --via nas").ok().out);
     assert_eq!(table[1][..4], ["0.0.0.0/0", "office", "nas", "offline"]);
     shell.run("route delete 0.0.0.0/0 --yes").ok();
     shell.run("route get 192.168.1.0/24").fails(1, "--via NODE");
     shell.run("route delete 192.168.1.0/24 --via tv --yes").fails(1, "cvlanctl route list");
 
-    // A file with all machines has the network at its router alone.
+    // A full-mesh WireGuard file lists the subnet only under its router.
     let settings = shell.run("node config tv").ok().out;
     assert_eq!(settings.matches("192.168.1.0/24").count(), 1, "{settings}");
     assert!(settings.contains("AllowedIPs = 10.20.0.2/32, 192.168.1.0/24\n"), "{settings}");
@@ -56,7 +56,7 @@ fn a_network_behind_a_machine() {
     let said = shell.run("route delete 192.168.1.0/24 --yes").ok().err;
     assert_eq!(said, "the route to 192.168.1.0/24 via nas-2 is deleted\n");
 
-    // A device has an exit, until the machine is deleted.
+    // A device keeps its exit node until that machine is deleted.
     shell.run("route add 0.0.0.0/0 --via nas").ok();
     shell.run("node update tv --exit nas-2").fails(1, "(node_no_exit)");
     assert!(shell.run("node update tv --exit nas").ok().err.contains("tv needs a new file"));

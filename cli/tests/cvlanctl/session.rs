@@ -1,4 +1,4 @@
-//! Contexts, sessions, the pinned CA, passwords from a real terminal.
+//! Tests contexts, sessions, CA pinning, and password prompts on a real terminal.
 
 use crate::common::{Controller, Shell};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -27,7 +27,7 @@ fn a_session_lives_in_its_context() {
         "the password is not kept"
     );
 
-    // Read your writes: the newest checkpoint stays with the context.
+    // Read-your-writes: the context stores the latest checkpoint.
     shell.run("tenant create acme").ok();
     let written = shell.current("checkpoint");
     shell.run("tenant list").ok();
@@ -35,14 +35,14 @@ fn a_session_lives_in_its_context() {
     shell.run("tenant create other").ok();
     assert_ne!(shell.current("checkpoint"), written);
 
-    // An access token that has ended, and one that the controller does not know: both are replaced.
+    // Both an expired access token and one that the controller does not recognise are replaced.
     for (field, value) in [("access_expires_s", json!(1)), ("access_token", json!("nonsense"))] {
         shell.tamper(field, value.clone());
         shell.run("tenant list").ok();
         assert_ne!(shell.current(field), value, "{field}");
     }
 
-    // What is known of another log is forgotten; what this log lost is not passed over.
+    // A checkpoint of another log is discarded, but data loss in this log is not ignored.
     let here = shell.current("checkpoint");
     shell.tamper("checkpoint", json!(format!("{}.5", "ab".repeat(16))));
     shell.run("tenant list").ok();
@@ -61,7 +61,7 @@ fn a_session_lives_in_its_context() {
     shell.tamper("access_token", json!("x"));
     shell.run("tenant list").fails(1, "(session_invalid)");
 
-    // Again, without URL and pin; the environment brings the password.
+    // Log in again without URL and pin, with the password from the environment.
     let said =
         shell.command(&["login"]).env("CVLAN_PASSWORD", &controller.password).output().unwrap();
     assert!(said.status.success(), "{said:?}");
@@ -71,7 +71,8 @@ fn a_session_lives_in_its_context() {
     shell.run("status").fails(1, "(not_logged_in)");
 }
 
-/// An HTTP proxy that knows `controller.test`, for a few connections. Returns its address.
+/// Starts an HTTP proxy that resolves `controller.test` and serves a few connections. Returns its
+/// address.
 fn proxy_to(controller: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -140,8 +141,8 @@ async fn browsers_are_shown_a_certificate_that_they_know_and_cvlanctl_the_pinned
     let _ = cvlan_testkit::crypto_provider().install_default();
     let own = std::fs::read_to_string(controller.data().join("ca.pem")).unwrap();
     let by_name = controller.url.replace("127.0.0.1", "localhost");
-    // Under its name the page is the browsers'; by its address, which is not in their certificate,
-    // the cluster's.
+    // By name, the listener presents the web UI's certificate. By address, which that certificate
+    // lacks, it presents the cluster's.
     for (url, trusted, opens) in [
         (&by_name, made.pem(), true),
         (&by_name, own.clone(), false),
@@ -197,7 +198,7 @@ fn a_tenants_user_sees_its_tenant() {
     let events = shell.run("events --columns what --no-headers").ok().out;
     assert!(events.contains("CVLAN office created") && !events.contains("other"), "{events}");
 
-    // A new password: the session goes on, the old password is worth nothing.
+    // After a password change the session continues and the old password is invalid.
     shell
         .with_stdin(&["passwd", "--password-stdin"], "not the old one\nanother long password")
         .fails(1, "(password_wrong)");
@@ -240,13 +241,13 @@ fn nobody_else_is_talked_to() {
     shell.run(&format!("login {}", controller.url)).fails(2, "--ca-pin");
     shell.run("login").fails(2, "which controller?");
 
-    // A context that someone else's controller answers.
+    // A context whose URL is served by a foreign controller.
     let shell = Shell::admin(&controller);
     shell.tamper("url", json!(other.url));
     shell.run("status").fails(1, "(ca_pin_mismatch)");
 }
 
-/// A terminal, and a command in a session of its own on it.
+/// A pseudo-terminal with a command running in its own session.
 pub struct Terminal {
     slave: File,
     pub master: File,
@@ -279,7 +280,7 @@ impl Terminal {
         tcgetattr(&self.slave).unwrap().local_modes.contains(LocalModes::ECHO)
     }
 
-    /// Reads until the terminal shows this.
+    /// Reads until the terminal shows `wanted`.
     pub fn shows(&mut self, wanted: &str) -> String {
         let mut shown = String::new();
         while !shown.contains(wanted) {

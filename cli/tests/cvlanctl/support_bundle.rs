@@ -1,14 +1,14 @@
-//! `cvlanctl support-bundle` has what others need to find a fault, and none of the secrets.
+//! Tests that `cvlanctl support-bundle` contains what troubleshooting needs, and no secrets.
 
 use crate::common::{Controller, Shell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-/// In the settings of the controller.
+/// A secret in the controller's settings.
 const SINK_PASSWORD: &str = "hush-4711";
 
-/// Files of an archive, without its folder.
+/// The files of an archive, without the top-level directory.
 fn unpacked(archive: &Path) -> BTreeMap<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
@@ -29,7 +29,7 @@ fn unpacked(archive: &Path) -> BTreeMap<String, String> {
     files
 }
 
-/// What the files in a controller's `keys/` have, as text: lines of PEM, and other content as hex.
+/// The contents of a controller's `keys/` as text: PEM lines, and anything else as hex.
 fn private_keys(data: &Path) -> Vec<String> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(data.join("keys")).unwrap() {
@@ -49,7 +49,7 @@ fn private_keys(data: &Path) -> Vec<String> {
 #[tokio::test]
 async fn a_support_bundle_has_no_secret() {
     let mut controller = Controller::start();
-    // Nothing listens there: the sink fails, and the log says so.
+    // Nothing listens on this port, so the sink fails and logs the failure.
     controller.more =
         vec!["--sink".to_owned(), format!("http://ann:{SINK_PASSWORD}@127.0.0.1:9/in")];
     controller.kill();
@@ -96,6 +96,6 @@ async fn a_support_bundle_has_no_secret() {
             assert!(!text.contains(secret.as_str()), "{name} has the secret {secret}: {text}");
         }
     }
-    // A file that is there stays.
+    // An existing file is not overwritten.
     shell.args(&["support-bundle", "--to", to]).fails(1, "exists");
 }

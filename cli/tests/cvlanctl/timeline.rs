@@ -1,4 +1,4 @@
-//! What happened: pages, live, and of one thing.
+//! Tests the event timeline: paging, following, and the history of one resource.
 
 use crate::common::{Controller, Shell, wg_key};
 use cvlan_testkit::PATIENCE;
@@ -49,14 +49,14 @@ fn events_are_sentences() {
     assert!(lines[lines.len() - 2].starts_with("node web-2 disabled"), "{what}");
     assert!(lines[lines.len() - 1].starts_with("node web-2 deleted from office"), "{what}");
 
-    // Names from before the first event shown are looked up, as they were then.
+    // Names defined before the first listed event are resolved as they were at the time.
     let last = shell.run("events --limit 2 --columns what --no-headers").ok().out;
     assert_eq!(last, "node web-2 disabled\nnode web-2 deleted from office\n");
     let renamed =
         shell.run("events --from 9 --limit 1 --columns seq,tenant,what --no-headers").ok().out;
     assert_eq!(renamed, "9  acme  node web-1 renamed to web-2\n");
 
-    // -t narrows, the default tenant does not.
+    // -t filters by tenant; the default tenant does not.
     assert!(what.contains("tenant other created"));
     let acme = shell.run("-t acme events --from 1 -o json").json();
     let tenants: Vec<_> =
@@ -74,7 +74,8 @@ fn a_thing_has_a_history_even_when_it_is_gone() {
 
     let of_c = "node c was added to office as 10.0.0.2\nnode c deleted from office\n";
     let history = |line: &str| shell.run(&format!("history {line} --columns what --no-headers"));
-    // Gone, named as it was; "cam-1" is the only one there is that starts so, but c is c.
+    // A deleted node is found by its former name. The exact match "c" wins over "cam-1", the only
+    // existing node with that prefix.
     let said = history("node c");
     let live = "node cam-1 was added to office as 10.0.0.3\n";
     assert_eq!(said.ok().out, of_c);
@@ -87,7 +88,7 @@ fn a_thing_has_a_history_even_when_it_is_gone() {
         "user admin created with the role superadmin\n"
     );
 
-    // A second thing of the same name that is gone as well: never guessed.
+    // Two deleted resources with the same name are ambiguous; the command never guesses.
     node(&shell, "c", 3);
     shell.run("node delete c --yes").ok();
     let said = history("node c").fails(1, "2 nodes are or were once called \"c\": ");

@@ -1,4 +1,4 @@
-//! People who leave, and what they made.
+//! Tests what happens to the tokens and API keys of a departing user.
 
 use crate::common::{Controller, Shell};
 
@@ -24,7 +24,7 @@ fn the_tokens_of_a_user_who_leaves_are_named_and_ended() {
     let makers = || shell.run("token list --columns maker --no-headers --sort created").ok().out;
     assert_eq!(makers(), "admin\nbob\n");
 
-    // Who may make tokens keeps them.
+    // A user who may still create tokens keeps them.
     assert_eq!(shell.run("user role bob tenantadmin").ok().err, "");
     let end = format!("\n    cvlanctl -t acme token delete {id} --yes\n");
     for line in ["user role bob readonly", "user delete bob --yes"] {
@@ -32,7 +32,7 @@ fn the_tokens_of_a_user_who_leaves_are_named_and_ended() {
         let is_told = said.contains("3 more machines into office") && said.contains(&end);
         assert!(is_told && said.contains("--with-tokens"), "{line}: {said}");
     }
-    // The record knows a user who has gone.
+    // The log still identifies a deleted user.
     assert_eq!(makers(), "admin\nbob (deleted)\n");
 
     shell.with_stdin(&create, PASSWORD).ok();
@@ -63,14 +63,14 @@ fn the_api_keys_of_a_user_who_leaves_are_named_and_ended() {
     let key = bob.run("api-key create deploy --role member -o name").ok().out;
     bob.with_key(&key, "token create --expires 1h --max-uses 2").ok();
 
-    // A member may make tokens, and no API keys.
+    // The role `member` may create tokens, but not API keys.
     let said = shell.run("user role bob member").ok().err;
     let end = "\n    cvlanctl -t acme api-key delete deploy --yes\n";
     assert!(said.contains("API key deploy (member)") && said.contains(end), "{said}");
     assert!(said.contains("--with-tokens") && !said.contains("more machine"), "{said}");
     bob.with_key(&key, "cvlan list").ok();
 
-    // What the key made is bob's, too.
+    // Resources created with the key also count as bob's.
     let said = shell.run("user delete bob --yes --with-tokens").ok().err;
     let ended = "API keys of bob that ended: 1\ntokens of bob that ended: 1\n";
     assert_eq!(said, format!("user bob is deleted\n{ended}"));

@@ -1,6 +1,6 @@
-//! A backup of the log: every entry from the first, verbatim, so that a member can be made of it,
-//! and whoever reads it computes the tree's root and compares it with a signed note. Where history
-//! does not begin with the first event any more, it begins with the state after what is gone.
+//! The log's backup format. It holds every entry verbatim, so that a member can be restored from it
+//! and a reader can check the Merkle root against a signed note. If history has been pruned, the
+//! backup starts with a snapshot of the state at that point.
 //!
 //! ```text
 //! header {epoch, to, note, base?} ─► state … ─► entry │ members │ entry … each with the root of all before it ─► end {entries, events}
@@ -18,66 +18,62 @@ use cvlan_proto::v1::{
     BackupBase, BackupEnd, BackupEntry, BackupHeader, BackupRecord, BackupState,
 };
 
-/// What a backup begins with.
+/// The first bytes of a backup.
 pub const MAGIC: &[u8; 8] = b"CVLANBAK";
 
-/// Version of the file, the byte after [`MAGIC`].
+/// File format version, the byte after [`MAGIC`].
 pub const FORMAT: u8 = 1;
 
-/// A record of this kind.
 pub fn record(kind: Kind) -> BackupRecord {
     BackupRecord { kind: Some(kind) }
 }
 
-/// What is wrong with a backup, and where.
+/// A verification error in a backup, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("record {record}, after event {after}: {what}")]
 pub struct BackupFault {
     /// Number of the record, from 1.
     pub record: u64,
-    /// The last event that is in order.
+    /// The last valid event.
     pub after: Seq,
-    /// What is wrong.
     pub what: String,
-    /// A newer version made the file: this one does not know what comes next.
+    /// True if a newer version wrote the file and this version cannot read the rest.
     pub is_newer: bool,
 }
 
-/// What a backup that is in order holds.
+/// Summary of a verified backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupReport {
-    /// What it says of itself.
     pub header: BackupHeader,
-    /// Its log.
+    /// The epoch of its log.
     pub epoch: Epoch,
-    /// The first event in it: 1, or the one after the state that it begins with.
+    /// The first event: 1, or the one after the base snapshot.
     pub from: Seq,
-    /// Entries.
     pub entries: u64,
     /// The last event.
     pub events: u64,
-    /// Root of their tree.
+    /// Merkle root of the events.
     pub root: Hash,
-    /// Voters whose keys are known and who signed that root; `None` where no keys were given.
+    /// The known voters that signed the root; `None` if no keys were given.
     pub signers: Option<Vec<String>>,
 }
 
-/// What a member is made of.
+/// The data from which a member is restored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Part {
-    /// A piece of the state that it begins with, in order.
+    /// The next chunk of the base snapshot.
     State(Bytes),
-    /// An entry of its log.
+    /// A log entry.
     Entry(BackupEntry),
 }
 
-/// Checks a backup, record by record.
+/// Verifies a backup, record by record.
 #[derive(Default)]
 pub struct Checker {
     known: Vec<Verifier>,
     header: Option<BackupHeader>,
     tree: CompactRange,
-    /// Bytes of the state that are still to come.
+    /// Remaining bytes of the base snapshot.
     state: u64,
     records: u64,
     entries: u64,
@@ -85,65 +81,63 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// `known`: the voters' keys; none = signatures are not looked at.
+    /// Takes the voters' keys. If there are none, signatures are not verified.
     pub fn new(known: Vec<Verifier>) -> Self {
         Self { known, ..Self::default() }
     }
 
-    /// Events so far, and in all.
+    /// Returns the number of events processed, and the total.
     pub fn progress(&self) -> (u64, u64) {
         (self.tree.size(), self.header.as_ref().map_or(0, |header| header.to_seq))
     }
 
-    /// Entries so far.
     pub fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// Root of the tree of the events so far.
+    /// Merkle root of the events so far.
     pub fn root(&self) -> Hash {
         self.tree.root()
     }
 
-    /// What it says of itself.
     pub fn header(&self) -> Option<&BackupHeader> {
         self.header.as_ref()
     }
 
-    /// The state that it begins with is here, if it has one: entries can follow.
+    /// Returns true once the base snapshot, if any, is complete and entries can follow.
     pub fn has_state(&self) -> bool {
         self.header.is_some() && self.state == 0
     }
 
-    /// Something is wrong where it is now.
+    /// Builds an error at the current position.
     pub fn fault(&self, what: impl Into<String>) -> BackupFault {
         let (record, after) = (self.records, Seq(self.tree.size()));
         BackupFault { record, after, what: what.into(), is_newer: false }
     }
 
-    /// This version does not know what comes next.
+    /// Builds an error for data written by a newer version.
     pub fn unknown(&self, what: impl Into<String>) -> BackupFault {
         BackupFault { is_newer: true, ..self.fault(what) }
     }
 
-    /// Takes the next record.
+    /// Verifies the next record.
     pub fn record(&mut self, record: BackupRecord) -> Result<Option<Part>, BackupFault> {
         self.records += 1;
         if self.ended {
-            return Err(self.fault("there is something behind the end"));
+            return Err(self.fault("unexpected data after the end record"));
         }
         match (record.kind, &self.header) {
             (Some(Kind::Header(header)), None) => {
                 let last = u64::MAX >> 1;
                 if header.epoch.parse::<Epoch>().is_err() || !(1..=last).contains(&header.to_seq) {
-                    return Err(self.fault("the header is none"));
+                    return Err(self.fault("the header is invalid"));
                 }
                 if let Some(base) = &header.base {
                     self.tree = begins(base)
                         .filter(|tree| tree.size() <= header.to_seq)
                         .ok_or_else(|| {
                             self.fault(
-                                "the header says of the state that it begins with what cannot be",
+                                "the header's description of the base snapshot is invalid",
                             )
                         })?;
                     self.state = base.packed_length;
@@ -151,19 +145,19 @@ impl Checker {
                 self.header = Some(header);
                 Ok(None)
             }
-            (Some(Kind::Header(_)), Some(_)) => Err(self.fault("a second header")),
-            (None, _) => Err(self.unknown("a record of a kind that this version does not know")),
-            (Some(_), None) => Err(self.fault("a backup begins with a header")),
+            (Some(Kind::Header(_)), Some(_)) => Err(self.fault("duplicate header")),
+            (None, _) => Err(self.unknown("this version does not support the record's kind")),
+            (Some(_), None) => Err(self.fault("the backup does not start with a header")),
             (Some(Kind::State(BackupState { piece })), Some(_)) => {
                 let more = piece.len() as u64;
                 if more == 0 || more > self.state {
-                    return Err(self.fault("more of a state than is due"));
+                    return Err(self.fault("the base snapshot is longer than the header declares"));
                 }
                 self.state -= more;
                 Ok(Some(Part::State(piece)))
             }
             (Some(_), Some(_)) if self.state > 0 => {
-                Err(self.fault("the state that it begins with is not whole"))
+                Err(self.fault("the base snapshot is incomplete"))
             }
             (Some(Kind::Entry(entry)), Some(header)) => {
                 let to = header.to_seq;
@@ -174,7 +168,8 @@ impl Checker {
                 if events != header.to_seq || (end.events, end.entries) != (events, entries) {
                     let (wanted, announced) = (header.to_seq, (end.events, end.entries));
                     return Err(self.fault(format!(
-                        "{wanted} events are due, {announced:?} events and entries are announced, {events} and {entries} are here"
+                        "expected {wanted} events; the end record declares {announced:?} events \
+                         and entries, but the file has {events} and {entries}"
                     )));
                 }
                 self.ended = true;
@@ -186,7 +181,7 @@ impl Checker {
     fn entry(&mut self, given: BackupEntry, to: u64) -> Result<BackupEntry, BackupFault> {
         match (&given.members, given.frame.is_empty()) {
             (Some(_), true) => return Ok(given),
-            (Some(_), false) => return Err(self.fault("an entry with events and members at once")),
+            (Some(_), false) => return Err(self.fault("an entry contains both events and members")),
             (None, _) => {}
         }
         let entry = entry_decode(&given.frame).map_err(|error| match error {
@@ -195,15 +190,15 @@ impl Checker {
         })?;
         let due = self.tree.size() + 1;
         if entry.first_seq != due {
-            return Err(self.fault(format!("event {} follows: {due} is due", entry.first_seq)));
+            return Err(self.fault(format!("found event {}, expected {due}", entry.first_seq)));
         }
         if entry.prev_root != self.tree.root() {
             return Err(self
-                .fault("what follows continues another history: an event before it was altered"));
+                .fault("the entry continues a different history: an earlier event was altered"));
         }
         if entry.events.is_empty() || entry.events.len() as u64 > to + 1 - due {
             return Err(self.fault(format!(
-                "an entry of {} events, and the last one is {to}",
+                "invalid entry of {} events; the backup ends at event {to}",
                 entry.events.len()
             )));
         }
@@ -212,19 +207,19 @@ impl Checker {
         Ok(given)
     }
 
-    /// After the last record.
+    /// Completes verification after the last record.
     pub fn finish(self) -> Result<BackupReport, BackupFault> {
         let Some(header) = self.header.clone().filter(|_| self.ended) else {
-            return Err(self.fault("the file ends here, without its end: it was cut off"));
+            return Err(self.fault("the file is truncated: the end record is missing"));
         };
-        let epoch: Epoch = header.epoch.parse().map_err(|_| self.fault("the header is none"))?;
+        let epoch: Epoch = header.epoch.parse().map_err(|_| self.fault("the header is invalid"))?;
         let note = Note::parse(header.note.as_bytes())
-            .map_err(|e| self.fault(format!("its note: {e}")))?;
+            .map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
         let head =
-            TreeHead::parse(note.text()).map_err(|e| self.fault(format!("its note: {e}")))?;
+            TreeHead::parse(note.text()).map_err(|e| self.fault(format!("invalid signed note: {e}")))?;
         let root = self.tree.root();
         if head != (TreeHead { origin: origin(epoch), size: header.to_seq, root }) {
-            return Err(self.fault("the root of its events is not the one that was signed"));
+            return Err(self.fault("the root of the events does not match the signed root"));
         }
         let signers = match self.known.as_slice() {
             [] => None,
@@ -236,7 +231,7 @@ impl Checker {
     }
 }
 
-/// The tree of the events before the first one of a backup.
+/// The Merkle tree of the events that precede the backup's first event.
 pub fn begins(base: &BackupBase) -> Option<CompactRange> {
     let roots = base
         .roots
@@ -247,7 +242,7 @@ pub fn begins(base: &BackupBase) -> Option<CompactRange> {
     CompactRange::new(base.seq, roots).filter(|_| good)
 }
 
-/// The end of a backup of so much.
+/// Builds the end record.
 pub fn end(entries: u64, events: u64) -> BackupRecord {
     record(Kind::End(BackupEnd { entries, events }))
 }
@@ -334,7 +329,7 @@ mod tests {
         assert_eq!(found, frames);
     }
 
-    /// Files that were written are read for ever: what changes here needs another format.
+    /// Existing files must stay readable forever, so any change here needs a new format version.
     #[test]
     fn golden_bytes() {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
@@ -345,7 +340,7 @@ mod tests {
         );
     }
 
-    /// The same backup, whose first `gone` entries are a state of 700 bytes.
+    /// The same backup, with its first entries replaced by a 700-byte snapshot.
     fn late(sizes: &[u64], gone: usize) -> Vec<BackupRecord> {
         let (mut records, _) = backup(sizes);
         let is_frame = |record: &BackupRecord| matches!(&record.kind, Some(Kind::Entry(e)) if e.members.is_none());
@@ -377,7 +372,7 @@ mod tests {
         let (report, frames) = check(&records).unwrap();
         assert_eq!((report.from, report.entries, report.events), (Seq(7), 2, 308));
         assert_eq!(frames.len(), 2);
-        // Nothing but the state.
+        // Only the snapshot.
         assert_eq!(check(&late(&[1, 5], 2)).unwrap().0.from, Seq(7));
         type Change<'a> = &'a dyn Fn(&mut Vec<BackupRecord>);
         fn base(records: &mut [BackupRecord]) -> &mut BackupBase {
@@ -390,8 +385,8 @@ mod tests {
         let cases: &[(&str, Change)] = &[
             ("is not whole", &|r| drop(r.remove(2))),
             ("is not whole", &|r| drop(r.drain(1..3))),
-            ("more of a state than is due", &|r| r.insert(3, r[2].clone())),
-            ("more of a state than is due", &|r| {
+            ("the base snapshot is longer than the header declares", &|r| r.insert(3, r[2].clone())),
+            ("the base snapshot is longer than the header declares", &|r| {
                 r.insert(1, record(Kind::State(BackupState::default())))
             }),
             ("what cannot be", &|r| base(r).seq = 309),
@@ -421,13 +416,13 @@ mod tests {
             ("(11, 4) events and entries are announced, 9 and 3", 9, &|r| drop(r.remove(5))),
             ("behind the end", 11, &|r| r.push(r[0].clone())),
             ("begins with a header", 0, &|r| drop(r.remove(0))),
-            ("a second header", 1, &|r| r.insert(2, r[0].clone())),
+            ("duplicate header", 1, &|r| r.insert(2, r[0].clone())),
             ("at once", 1, &|r| {
                 let Some(Kind::Entry(entry)) = &mut r[3].kind else { panic!() };
                 entry.members = Some(BackupMembers::default());
             }),
             ("continues another history", 9, &|r| {
-                // The same number of events, and what follows fits by number.
+                // The same number of events, so the following sequence numbers still match.
                 let Some(Kind::Entry(old)) = &r[4].kind else { panic!() };
                 let old = entry_decode(&old.frame).unwrap();
                 let mut entry =

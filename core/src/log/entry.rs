@@ -1,4 +1,4 @@
-//! The frame and the entry in it.
+//! Encodes and decodes log entries and their checksummed frames.
 
 use crate::id::{Epoch, Seq};
 use bytes::Bytes;
@@ -12,36 +12,34 @@ pub const FORMAT: u8 = 1;
 /// Bytes before the entry: length, checksum, format.
 pub const FRAME_HEADER_BYTES: usize = 9;
 
-/// The longest frame that is written or read: 8 MiB.
+/// Maximum size of a frame, for writing and reading: 8 MiB.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
 
-/// Why bytes are no entry.
+/// Why a frame cannot be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum EntryError {
-    /// Fewer bytes than the frame's length says.
-    #[error("the frame is cut off: {have} bytes of {need}")]
+    /// Fewer bytes than the frame's length field declares.
+    #[error("the frame is truncated: {have} of {need} bytes")]
     Short {
-        /// Bytes there.
         have: usize,
-        /// Bytes needed.
         need: usize,
     },
     /// Longer than [`MAX_FRAME_BYTES`].
-    #[error("a frame of {0} bytes is longer than any that is ever written")]
+    #[error("a frame of {0} bytes exceeds the maximum size")]
     Oversized(usize),
-    /// The bytes were changed.
-    #[error("the frame's checksum is wrong")]
+    /// The bytes are corrupt.
+    #[error("the frame's checksum does not match")]
     Checksum,
     /// Written by a newer version.
-    #[error("format {0} is not known to this version")]
+    #[error("this version does not support format {0}")]
     Format(u8),
-    /// The checksum is right and yet it does not parse.
-    #[error("the entry does not parse: {0}")]
+    /// The checksum matches, but the entry does not parse.
+    #[error("cannot parse the entry: {0}")]
     Malformed(String),
 }
 
 impl EntryError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Short { .. } => "entry_short",
@@ -53,13 +51,13 @@ impl EntryError {
     }
 }
 
-/// Frames an entry while its events are made: each is written once, to where it stays.
+/// Builds a frame incrementally, appending each event as it is produced.
 #[derive(Debug)]
 pub struct EntryWriter {
     out: Vec<u8>,
-    /// Where each event lies in `out`.
+    /// The range of each event in `out`.
     events: Vec<Range<usize>>,
-    /// One event, before its length is known.
+    /// Scratch buffer for one event, until its length is known.
     event: Vec<u8>,
 }
 
@@ -67,7 +65,7 @@ pub struct EntryWriter {
 const EVENT_TAG: u8 = 5 << 3 | 2;
 
 impl EntryWriter {
-    /// An entry without events; `events` and `bytes` (of all events) are what is expected.
+    /// Starts an empty entry. `events` and `bytes` (of all events) are capacity hints.
     pub fn new(
         epoch: Epoch,
         first_seq: Seq,
@@ -90,7 +88,7 @@ impl EntryWriter {
         Self { out, events: Vec::with_capacity(events), event: Vec::new() }
     }
 
-    /// Bytes that an event of `len` bytes takes in an entry.
+    /// Encoded size in an entry of an event of `len` bytes.
     pub fn event_bytes(len: usize) -> usize {
         1 + length_delimiter_len(len) + len
     }

@@ -1,15 +1,14 @@
-//! The record as a file that proves itself: events in order, and for what is left out the roots of
-//! subtrees that stand for it, so that whoever reads it computes the tree's root, and compares it
-//! with a signed note.
+//! The self-verifying export format of the log. It holds events in order, with subtree roots in
+//! place of omitted events, so that a reader can check the Merkle root against a signed note.
 //!
 //! ```text
 //! header {epoch, tenant, from, to, note} ─► event │ hidden subtree │ event … ─► end {events, hidden}
 //!                                              └──── leaf by leaf ────┘──► root at `to` = the note's, signed by a majority
 //! ```
-//! Binary: `CVLANEXP` │ u8 format │ records ([`super::records`]). As NDJSON the records are lines.
-//! A tenant's own running numbers show an event that is hidden though it is the tenant's. What is
-//! not shown: that the last events of a tenant are hidden (and, where what is shown begins later,
-//! the first), unless one holds an export from then; what a redacted event said.
+//! Binary: `CVLANEXP` │ u8 format │ records ([`super::records`]). In NDJSON each record is a line.
+//! Per-tenant sequence numbers reveal a tenant's event that was wrongly hidden. They cannot reveal
+//! that a tenant's last events are hidden (or its first, if the export starts later), unless the
+//! reader has an export from that time. The content of a redacted event is not proven.
 
 use super::merkle::{CompactRange, Hash, leaf_hash, node_hash};
 use super::note::{Note, NoteError, TreeHead, Verifier};
@@ -25,28 +24,28 @@ use cvlan_proto::v1::{
 };
 use std::collections::{BTreeSet, HashMap};
 
-/// What a binary export begins with.
+/// The first bytes of a binary export.
 pub const MAGIC: &[u8; 8] = b"CVLANEXP";
 
 /// Version of the binary form, the byte after [`MAGIC`].
 pub const FORMAT: u8 = 1;
 
-/// The fault of a held tree head whose origin is not that of the log of `epoch`. A head of an
-/// earlier epoch may still be continued, so only heads that do not fit are looked at.
+/// Returns an error if a trusted tree head's origin is not the log of `epoch`. A head from an
+/// earlier epoch may still be continued, so this is called only for heads that do not match.
 fn foreign(held: &TreeHead, epoch: &str) -> Option<TrustedHeadError> {
     let here = epoch.parse().map(origin).ok()?;
     (held.origin != here).then(|| TrustedHeadError::foreign(held, &here))
 }
 
-/// The fault of voters' keys that are all of another log than this note.
+/// Returns an error if all the given voter keys belong to a different log than this note.
 fn foreign_keys(note: &Note, known: &[Verifier]) -> Option<String> {
     let here = TreeHead::parse(note.text()).ok()?.origin;
     let of = |key: &Verifier| key.name().rsplit_once('/').map(|(origin, _)| origin.to_owned());
     let other = of(known.first()?)?;
     known.iter().all(|key| of(key).is_some_and(|origin| origin != here)).then(|| {
         format!(
-            "the voters' keys that you gave are of another log, {other}, and this one is {here}; \
-             `cvlanctl log keys -o name` prints the keys of the log that runs"
+            "the given voter keys belong to the log {other}, but this one is {here}; `cvlanctl \
+             log keys -o name` prints the keys of the running log"
         )
     })
 }
@@ -56,17 +55,16 @@ pub fn origin(epoch: Epoch) -> String {
     format!("cvlan/{epoch}")
 }
 
-/// Under which name a member signs.
+/// The key name under which a member signs.
 pub fn signer(epoch: Epoch, member: u64) -> String {
     format!("{}/{member}", origin(epoch))
 }
 
-/// A record of this kind.
 pub fn record(kind: Kind) -> ExportRecord {
     ExportRecord { kind: Some(kind) }
 }
 
-/// Makes the records between the header and the end, of each event in turn.
+/// Produces the records that follow the header, event by event.
 #[derive(Debug)]
 pub struct Exporter {
     since: Vec<u64>,
@@ -75,12 +73,12 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// `since`: sizes at which the tree is to be seen as it was.
+    /// `since`: earlier tree sizes whose roots the reader must be able to compute.
     pub fn new(since: Vec<u64>) -> Self {
         Self { since, gap: Gap::default(), end: ExportEnd::default() }
     }
 
-    /// Hides 2^level events at once; none of those before are still to be written.
+    /// Hides 2^level events at once. No earlier hidden events may be pending.
     pub fn hide_subtree(&mut self, level: u32, root: Hash) -> ExportRecord {
         self.end.hidden += 1 << level;
         record(Kind::Hidden(hidden(level, root)))
@@ -95,7 +93,7 @@ impl Exporter {
         }
     }
 
-    /// Shows the next event.
+    /// Includes the next event.
     pub fn show(&mut self, event: ExportEvent, out: &mut Vec<ExportRecord>) {
         self.flush(out);
         self.end.events += 1;
@@ -107,22 +105,21 @@ impl Exporter {
         out.extend(gap.map(|(level, root)| record(Kind::Hidden(hidden(level, root)))));
     }
 
-    /// The end.
+    /// Flushes and appends the end record.
     pub fn end(mut self, out: &mut Vec<ExportRecord>) {
         self.flush(out);
         out.push(record(Kind::End(self.end)));
     }
 }
 
-/// Leaves in a row that are to be hidden, as the fewest subtrees: level and root, from left to
-/// right.
+/// A run of hidden leaves as the fewest possible subtrees: level and root, from left to right.
 #[derive(Debug, Default)]
 struct Gap {
     roots: Vec<(u32, Hash)>,
 }
 
 impl Gap {
-    /// Adds the leaf at `index`, which follows the one before, if there is one.
+    /// Adds the leaf at `index`, which must directly follow the previous one.
     fn push(&mut self, index: u64, leaf: Hash) {
         let (mut level, mut hash) = (0, leaf);
         while let Some((left, root)) =
@@ -138,7 +135,7 @@ fn hidden(level: u32, root: Hash) -> ExportHidden {
     ExportHidden { level, root: Bytes::copy_from_slice(&root) }
 }
 
-/// What of an event the proof is about.
+/// The fields of an event that verification needs.
 #[derive(Clone, PartialEq, prost::Message)]
 struct EventHead {
     #[prost(uint64, tag = "1")]
@@ -151,53 +148,51 @@ struct EventHead {
     system: Option<SystemEvent>,
 }
 
-/// What an export that is in order shows.
+/// Summary of a verified export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportReport {
-    /// The log.
+    /// The epoch of the log.
     pub epoch: String,
-    /// Whose events are shown; empty = all.
+    /// The tenant whose events are shown; empty = all.
     pub tenant_id: String,
     /// The last event, shown or hidden.
     pub to: Seq,
-    /// The first event that may be shown: those before are hidden.
+    /// The first event that may be shown. Earlier ones are hidden.
     pub from: Seq,
-    /// Events shown.
+    /// Number of events shown.
     pub events: u64,
-    /// Of which secrets were taken out: that something is in the log there is proven, what is shown
-    /// of it is not.
+    /// Events with secrets removed. Their presence in the log is proven, but their content is not.
     pub redacted: Vec<Seq>,
-    /// Events hidden.
+    /// Number of events hidden.
     pub hidden: u64,
-    /// Root of the tree.
+    /// Merkle root.
     pub root: Hash,
-    /// Voters whose keys are known and who signed that root; `None` where no keys were given.
+    /// The known voters that signed the root; `None` if no keys were given.
     pub signers: Option<Vec<String>>,
-    /// Checkpoints in the log that were compared.
+    /// Number of the log's checkpoints that were verified.
     pub checkpoints: u64,
-    /// Tree heads held from before that it continues.
+    /// Number of trusted earlier tree heads that the export is consistent with.
     pub held: u64,
 }
 
-/// What is wrong with an export, and where.
+/// A verification error in an export, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{what}", place(self.record, self.seq))]
 pub struct ExportFault {
-    /// Number of the record, or line, from 1; 0 = it is about the whole.
+    /// Record or line number, from 1; 0 = the whole file.
     pub record: u64,
-    /// The event that it is about.
+    /// The affected event.
     pub seq: Option<Seq>,
-    /// What is wrong.
     pub what: String,
-    /// Stable: [`DIFFERS`], [`NEWER`], or `note_of_other_log` and `keys_of_other_log` if the file was compared
-    /// with what is of another log.
+    /// Stable code: [`DIFFERS`], [`NEWER`], or `note_of_other_log` and `keys_of_other_log` if the
+    /// trusted note or keys belong to another log.
     pub code: &'static str,
 }
 
-/// The file is not what the log was.
+/// The file does not match the log.
 pub const DIFFERS: &str = "log_differs";
 
-/// A newer version made the file, and this one does not know all that is in it.
+/// A newer version wrote the file, and this version cannot read all of it.
 pub const NEWER: &str = "newer_version";
 
 fn place(record: u64, seq: Option<Seq>) -> String {
@@ -209,33 +204,33 @@ fn place(record: u64, seq: Option<Seq>) -> String {
     }
 }
 
-/// Checks an export, record by record.
+/// Verifies an export, record by record.
 pub struct Checker {
     known: Vec<Verifier>,
-    /// By size.
+    /// Sorted by size.
     held: Vec<TreeHead>,
     header: Option<ExportHeader>,
     ended: bool,
     records: u64,
     tree: CompactRange,
-    /// What the header is to say that is shown first.
+    /// The first shown event, which the header must declare.
     from: u64,
     events: u64,
     redacted: Vec<Seq>,
     hidden: u64,
-    /// Running numbers.
+    /// The last sequence number of each tenant.
     numbers: HashMap<Bytes, u64>,
     /// Roots at the checkpoints that were opened and not yet attested.
     opened: Vec<(u64, Hash)>,
     checkpoints: u64,
     continued: u64,
-    /// Up to here the tree is what it was: by what was held, or attested.
+    /// Tree size verified so far, by a trusted head or an attested checkpoint.
     sure: u64,
 }
 
 impl Checker {
-    /// `known`: the voters' keys; none = signatures are not looked at. `held`: tree heads from
-    /// before. `from`: the first event that is to be shown.
+    /// Takes the voters' keys (if there are none, signatures are not verified), trusted earlier
+    /// tree heads, and the first event that must be shown.
     pub fn new(known: Vec<Verifier>, mut held: Vec<TreeHead>, from: Seq) -> Self {
         held.sort_by_key(|head| head.size);
         Self {
@@ -257,12 +252,12 @@ impl Checker {
         }
     }
 
-    /// Events so far, shown or hidden, and in all.
+    /// Returns the number of events processed, shown or hidden, and the total.
     pub fn progress(&self) -> (u64, u64) {
         (self.tree.size(), self.header.as_ref().map_or(0, |header| header.to_seq))
     }
 
-    /// A record that could not be read.
+    /// Builds the error for an unreadable record.
     pub fn unreadable(&self, what: &str) -> ExportFault {
         ExportFault {
             record: self.records + 1,
@@ -272,7 +267,7 @@ impl Checker {
         }
     }
 
-    /// A record with something that this version does not know.
+    /// Builds the error for a record written by a newer version.
     pub fn unknown(&self, what: &str) -> ExportFault {
         ExportFault { code: NEWER, ..self.unreadable(what) }
     }
@@ -289,20 +284,20 @@ impl Checker {
         ExportFault { seq: Some(Seq(seq)), ..self.fault(what) }
     }
 
-    /// Takes the next record.
+    /// Verifies the next record.
     pub fn record(&mut self, record: ExportRecord) -> Result<(), ExportFault> {
         self.records += 1;
         if self.ended {
-            return Err(self.fault("there is something behind the end"));
+            return Err(self.fault("unexpected data after the end record"));
         }
         match (record.kind, &self.header) {
             (Some(Kind::Header(header)), None) => self.begin(header),
-            (Some(Kind::Header(_)), Some(_)) => Err(self.fault("a second header")),
+            (Some(Kind::Header(_)), Some(_)) => Err(self.fault("duplicate header")),
             (None, _) => {
-                let what = "a record of a kind that this version does not know";
+                let what = "this version does not support the record's kind";
                 Err(ExportFault { code: NEWER, ..self.fault(what) })
             }
-            (Some(_), None) => Err(self.fault("an export begins with a header")),
+            (Some(_), None) => Err(self.fault("the export does not start with a header")),
             (Some(Kind::Event(event)), Some(_)) => self.event(&event),
             (Some(Kind::Hidden(hidden)), Some(_)) => self.hide(&hidden),
             (Some(Kind::End(end)), Some(_)) => self.end(&end),
@@ -315,15 +310,16 @@ impl Checker {
             || header.to_seq > last
             || header.epoch.parse::<Epoch>().is_err()
         {
-            return Err(self.fault("the header is none"));
+            return Err(self.fault("the header is invalid"));
         }
         if !header.tenant_id.is_empty() && TenantId::of(&header.tenant_id).is_nil() {
-            return Err(self.fault("the header's tenant is none"));
+            return Err(self.fault("the header's tenant ID is invalid"));
         }
         if header.from_seq != self.from {
             let (from, wanted) = (header.from_seq, self.from);
             let what = format!(
-                "what is before event {from} is hidden, and not event {wanted}: say so with --from {from}"
+                "the export starts at event {from}, not at event {wanted}; if that is intended, \
+                 pass --from {from}"
             );
             return Err(self.fault_at(from, what));
         }
@@ -333,7 +329,7 @@ impl Checker {
             }
             let (held, to) = (head.size, header.to_seq);
             let what = format!(
-                "the checkpoint that you hold has {held} events, and here are {to}: the end was cut off, or the export asked for no more"
+                "your checkpoint has {held} events, but the export has only {to}: it was truncated, or requested with an earlier end"
             );
             return Err(self.fault_at(to + 1, what));
         }
@@ -342,7 +338,7 @@ impl Checker {
     }
 
     fn header(&self) -> Result<&ExportHeader, ExportFault> {
-        self.header.as_ref().ok_or_else(|| self.fault("an export begins with a header"))
+        self.header.as_ref().ok_or_else(|| self.fault("the export does not start with a header"))
     }
 
     fn event(&mut self, event: &ExportEvent) -> Result<(), ExportFault> {
@@ -351,11 +347,11 @@ impl Checker {
         let (first, whole) = (header.from_seq, header.tenant_id.is_empty());
         let head = EventHead::decode(event.event.clone());
         let head =
-            head.map_err(|e| self.fault_at(due, format!("the event does not parse: {e}")))?;
+            head.map_err(|e| self.fault_at(due, format!("cannot parse the event: {e}")))?;
         match head.seq {
             seq if due < first => {
                 return Err(
-                    self.fault_at(seq, format!("it comes where event {due} should be hidden"))
+                    self.fault_at(seq, format!("found in place of event {due}, which should be hidden"))
                 );
             }
             seq if seq > due => {
@@ -364,10 +360,10 @@ impl Checker {
                 } else {
                     format!("events {due} to {} are missing", seq - 1)
                 };
-                return Err(self.fault_at(due, format!("{what}: event {seq} follows")));
+                return Err(self.fault_at(due, format!("{what}: the next event is {seq}")));
             }
             seq if seq < due => {
-                return Err(self.fault_at(seq, format!("it comes where event {due} should be")));
+                return Err(self.fault_at(seq, format!("found in place of event {due}")));
             }
             _ => {}
         }
@@ -376,7 +372,7 @@ impl Checker {
         {
             return Err(self.fault_at(
                 due,
-                "it was altered: what is written to be read is not what its bytes say",
+                "the event was altered: its decoded form does not match its bytes",
             ));
         }
         let leaf: Hash = match (event.redacted, <[u8; 32]>::try_from(event.leaf.as_ref())) {
@@ -384,20 +380,20 @@ impl Checker {
                 self.redactable(due, event)?;
                 leaf
             }
-            (true, Err(_)) => return Err(self.fault_at(due, "it is redacted and has no hash")),
+            (true, Err(_)) => return Err(self.fault_at(due, "the event is redacted but has no hash")),
             (false, given) => {
                 let found = leaf_hash(&event.event);
                 if given.ok() != Some(found) {
                     return Err(self.fault_at(
                         due,
-                        "it was altered: its bytes have another hash than is written beside them",
+                        "the event was altered: its bytes do not match the accompanying hash",
                     ));
                 }
                 found
             }
         };
         if !whole && head.tenant_id != header.tenant_id.as_bytes() {
-            return Err(self.fault_at(due, "it is another tenant's"));
+            return Err(self.fault_at(due, "the event belongs to another tenant"));
         }
         self.number(due, &head, first)?;
         self.events += 1;
@@ -411,28 +407,30 @@ impl Checker {
         self.grown()
     }
 
-    /// Only an event that has a secret is shown without it: any other shows all that its leaf
-    /// stands for.
+    /// Only an event that contains a secret may be redacted. Any other must show all the bytes of
+    /// its leaf.
     fn redactable(&self, seq: u64, event: &ExportEvent) -> Result<(), ExportFault> {
         let read = Event::decode(event.event.clone());
         let mut shown =
-            read.map_err(|e| self.fault_at(seq, format!("the event does not parse: {e}")))?;
+            read.map_err(|e| self.fault_at(seq, format!("cannot parse the event: {e}")))?;
         let before = shown.clone();
         if redact(&mut shown) && shown == before {
             return Ok(());
         }
-        // Encoded again, it lacks the fields that this version does not know. One of them may have had the secret.
+        // Re-encoding drops fields unknown to this version, and one of them may have held the
+        // secret.
         if before.encode_to_vec() != event.event {
-            let what = "it has fields that this version does not know";
+            let what = "the event has fields that this version does not support";
             return Err(ExportFault { code: NEWER, ..self.fault_at(seq, what) });
         }
         Err(self.fault_at(
             seq,
-            "it was altered: it is marked as redacted, and has no secret, or has it still",
+            "the event was altered: it is marked as redacted, but it has no secret field or \
+             still contains the secret",
         ))
     }
 
-    /// A tenant's own running number goes up by one.
+    /// Checks that the tenant's sequence number increases by one.
     fn number(&mut self, seq: u64, head: &EventHead, first: u64) -> Result<(), ExportFault> {
         if head.tenant_id.is_empty() {
             return Ok(());
@@ -440,13 +438,13 @@ impl Checker {
         let last = self.numbers.get_mut(&head.tenant_id);
         let wanted = match &last {
             Some(last) => Some(last.saturating_add(1)),
-            // From the first event on nothing of it may lack.
+            // An export from the first event must contain all of the tenant's events.
             None => (first == 1).then_some(1),
         };
         if wanted.is_none_or(|wanted| wanted == head.tenant_seq) {
             match last {
                 Some(last) => *last = head.tenant_seq,
-                // A copy: a slice would keep the whole piece that was read.
+                // Copy it, because a slice would keep the whole read buffer alive.
                 None => drop(
                     self.numbers.insert(Bytes::copy_from_slice(&head.tenant_id), head.tenant_seq),
                 ),
@@ -455,14 +453,14 @@ impl Checker {
             let (tenant, found) =
                 (String::from_utf8_lossy(&head.tenant_id).into_owned(), head.tenant_seq);
             let what = format!(
-                "tenant {tenant} has its number {found} here, and {wanted} is due: one of its events is missing or hidden"
+                "tenant {tenant} has sequence number {found}, expected {wanted}: one of its events is missing or hidden"
             );
             return Err(self.fault_at(seq, what));
         }
         Ok(())
     }
 
-    /// The log's own checkpoints name the root as it was.
+    /// Verifies the root that one of the log's own checkpoints attests.
     fn attested(&mut self, seq: u64, system: SystemEvent) -> Result<(), ExportFault> {
         match system.kind {
             Some(system_event::Kind::CheckpointOpened(_)) => {
@@ -473,7 +471,8 @@ impl Checker {
                     let (_, root) = self.opened.swap_remove(at);
                     if c.root != root {
                         let what = format!(
-                            "it attests another root at event {}: one of the events {} to {} was altered",
+                            "the checkpoint attests a different root at event {}: one of the \
+                             events {} to {} was altered",
                             c.seq,
                             self.sure + 1,
                             c.seq
@@ -493,31 +492,32 @@ impl Checker {
         let leaves = 1u64.checked_shl(hidden.level).unwrap_or_default();
         let end = (due - 1).checked_add(leaves).filter(|end| *end <= header.to_seq);
         if header.tenant_id.is_empty() && end.is_none_or(|end| end >= header.from_seq) {
-            return Err(self.fault_at(due, "it is hidden, in an export of every tenant's"));
+            return Err(self.fault_at(due, "the event is hidden, but the export covers all tenants"));
         }
         let root = <[u8; 32]>::try_from(hidden.root.as_ref());
         let (Some(end), Ok(root)) = (end, root) else {
-            return Err(self.fault_at(due, "what stands for hidden events from here on is none"));
+            return Err(self.fault_at(due, "the record for the hidden events that start here is invalid"));
         };
         if let Some(held) =
             self.held.iter().map(|head| head.size).find(|size| (due..end).contains(size))
         {
             let what = format!(
-                "events are hidden across {held}, of which you hold a checkpoint: export with --since {held}"
+                "a hidden range spans event {held}, for which you have a checkpoint; export with \
+                 --since {held}"
             );
             return Err(self.fault_at(due, what));
         }
         if !self.tree.push_subtree(hidden.level, root) {
             return Err(self.fault_at(
                 due,
-                "no such number of hidden events can begin here: one before it is missing, or one too many",
+                "a hidden range of this size cannot start here: an earlier event is missing or extra",
             ));
         }
         self.hidden += leaves;
         self.grown()
     }
 
-    /// The tree has this size now: is it the one that was held?
+    /// Compares the tree with any trusted head of its current size.
     fn grown(&mut self) -> Result<(), ExportFault> {
         let size = self.tree.size();
         let next = self.held.get(self.continued as usize..).unwrap_or_default();
@@ -536,7 +536,8 @@ impl Checker {
                     });
                 }
                 let what = format!(
-                    "history was rewritten: with event {size} the root is not that of the checkpoint that you hold; events {} to {size}",
+                    "history was rewritten: the root at event {size} does not match your \
+                     checkpoint; the change is in events {} to {size}",
                     known + 1
                 );
                 return Err(self.fault_at(size, what));
@@ -554,13 +555,14 @@ impl Checker {
         if due > to + 1 {
             return Err(self.fault_at(
                 due - 1,
-                format!("it is here, though the header says that {to} is the last"),
+                format!("the event is present, but the header declares {to} as the last"),
             ));
         }
         if (end.events, end.hidden) != (self.events, self.hidden) {
             let (events, hidden) = (self.events, self.hidden);
             return Err(self.fault(format!(
-                "{} events and {} hidden are announced, {events} and {hidden} are here",
+                "the end record declares {} shown and {} hidden events, but the file has \
+                 {events} and {hidden}",
                 end.events, end.hidden
             )));
         }
@@ -568,28 +570,28 @@ impl Checker {
         Ok(())
     }
 
-    /// After the last record.
+    /// Completes verification after the last record.
     pub fn finish(mut self) -> Result<ExportReport, ExportFault> {
         if !self.ended {
             let seq = self.header.as_ref().map(|_| self.due());
-            let what = "the file ends here, without its end: it was cut off".to_owned();
+            let what = "the file is truncated: the end record is missing".to_owned();
             return Err(ExportFault { record: self.records + 1, seq, what, code: DIFFERS });
         }
         self.records = 0;
         let header = self.header()?;
-        let whole = |e: NoteError| self.fault(format!("its note: {e}"));
+        let whole = |e: NoteError| self.fault(format!("invalid signed note: {e}"));
         let note = Note::parse(header.note.as_bytes()).map_err(whole)?;
         let head = TreeHead::parse(note.text()).map_err(whole)?;
         let ours = header.epoch.parse().map(origin).is_ok_and(|origin| origin == head.origin);
         if !ours || head.size != header.to_seq {
             return Err(
-                self.fault(format!("its note is of {} with {} events", head.origin, head.size))
+                self.fault(format!("the signed note does not match the export: it is for {} with {} events", head.origin, head.size))
             );
         }
         let root = self.tree.root();
         if head.root != root {
             let what = format!(
-                "one of the events {} to {} was altered, or the note: the root that they have is not the one that was signed",
+                "the computed root does not match the signed root: the note or one of the events {} to {} was altered",
                 self.sure + 1,
                 head.size
             );
@@ -620,8 +622,8 @@ impl Checker {
     }
 }
 
-/// An event to be read, as its bytes have it. Some versions show that a node has no description by an empty one, which
-/// the bytes lack.
+/// Normalizes a decoded event to match its bytes. Some versions show a node's absent description as
+/// an empty string, which the bytes lack.
 fn as_written(shown: &Event) -> Event {
     let mut shown = shown.clone();
     if let Some(Body::Node(NodeEvent { kind: Some(node_event::Kind::Created(made)) })) =
@@ -632,10 +634,9 @@ fn as_written(shown: &Event) -> Event {
     shown
 }
 
-/// Who of the voters whose keys are `known` signed this note; the error says why they are not more
-/// than half of them.
+/// Returns the known voters that signed this note, or an error if they are not a majority.
 pub fn majority(note: &Note, known: &[Verifier]) -> Result<Vec<String>, String> {
-    let signers = note.signers(known).map_err(|e| format!("its note: {e}"))?;
+    let signers = note.signers(known).map_err(|e| format!("invalid signed note: {e}"))?;
     let names: Vec<String> = signers.iter().map(|v| v.name().to_owned()).collect();
     // One key under two names is one voter.
     let keys = |of: &mut dyn Iterator<Item = &[u8; 32]>| of.copied().collect::<BTreeSet<_>>().len();
@@ -647,7 +648,8 @@ pub fn majority(note: &Note, known: &[Verifier]) -> Result<Vec<String>, String> 
         return Err(what);
     }
     let who = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    Err(format!("of {all} voters whose keys you gave, {who} signed its note: that is no majority"))
+    Err(format!("the note is not signed by a majority of the {all} voters whose keys you gave; signers: \
+         {who}"))
 }
 
 #[cfg(test)]
@@ -662,8 +664,8 @@ mod tests {
     const TENANTS: [&str; 2] =
         ["11111111-1111-4111-8111-111111111111", "22222222-2222-4222-8222-222222222222"];
 
-    /// A log of `count` events: of two tenants in no order, some of nobody, and checkpoints that
-    /// are attested.
+    /// A log of `count` events: two tenants interleaved, some cluster events, and attested
+    /// checkpoints.
     struct Log {
         events: Vec<Bytes>,
         roots: Vec<Hash>,
@@ -861,7 +863,7 @@ mod tests {
             ("begins with a header", None, &|r| drop(r.remove(0))),
             ("its note", None, &|r| header(&mut r[0], &|h| h.note = h.note.replace("300", "301"))),
             ("no majority", None, &|r| header(&mut r[0], &|h| h.note = log.note(300, &[2]))),
-            // As one voter would who rewrites history: the leaf fits, the root does not.
+            // Like a single voter that rewrites history: the leaf matches, but the root does not.
             ("attests another root at event 20", Some(25), &|r| {
                 event(&mut r[16], &|e| {
                     flip(e);
@@ -884,7 +886,7 @@ mod tests {
                 "{what}: {fault:?}"
             );
         }
-        // What is shown begins later than was asked for.
+        // The export starts later than requested.
         let mut checker = Checker::new(voters(), Vec::new(), Seq(1));
         let late = log.export("", 2, &[]).remove(0);
         assert!(checker.record(late).unwrap_err().what.contains("--from 2"));
@@ -897,15 +899,16 @@ mod tests {
         assert_eq!(check(&records, &[]).unwrap_err().code, NEWER);
         let unknown = [all[0].clone(), ExportRecord::default()];
         assert_eq!(check(&unknown, &[]).unwrap_err().code, NEWER);
-        // Marked as redacted, so that nobody looks at its bytes: only what has a secret may be.
+        // Marked as redacted to evade the check of its bytes. Only events with a secret may be
+        // redacted.
         let mut records = all.clone();
         event(&mut records[17], &|e| {
             flip(e);
             (e.redacted, e.decoded) = (true, None);
         });
         assert!(check(&records, &[]).unwrap_err().what.contains("has no secret"));
-        // A tenant's event among the hidden ones, with everything made to fit: the tenant's own
-        // number tells.
+        // A tenant's event is hidden and all hashes match, but the tenant's sequence number reveals
+        // it.
         let shown = one.iter().filter(|r| matches!(r.kind, Some(Kind::Event(_))));
         let third = shown.clone().nth(2).unwrap().clone();
         let Some(Kind::Event(third)) = third.kind else { panic!() };
@@ -928,7 +931,7 @@ mod tests {
         exporter.end(&mut records);
         let fault = check(&records, &[]).unwrap_err();
         assert!(fault.what.contains("has its number 4 here, and 3 is due"), "{fault}");
-        // Another tenant's event in it.
+        // The export contains another tenant's event.
         let mut records = one.clone();
         header(&mut records[0], &|h| h.tenant_id = TENANTS[1].to_owned());
         assert!(check(&records, &[]).unwrap_err().what.contains("another tenant's"));
@@ -943,7 +946,7 @@ mod tests {
             fault.what.contains("has 250 events, and here are 200") && fault.seq == Some(Seq(201)),
             "{fault}"
         );
-        // All voters together, with another event 30, and all that follows from it.
+        // All voters collude to replace event 30 and recompute everything after it.
         let mut event = Event::decode(other.events[29].clone()).unwrap();
         event.reason = "another".into();
         other.events[29] = event.encode_to_vec().into();
@@ -969,14 +972,14 @@ mod tests {
         );
         let fault = check(&log.export("", 270, &[]), &[log.head(100)]).unwrap_err();
         assert!(fault.what.contains("--since 100"), "{fault}");
-        // A note of another cluster is a mistake of the person who checks, not of the log.
+        // A note from another cluster is a user error, not a fault of the log.
         for size in [100, 400] {
             let stranger = TreeHead { origin: origin(Epoch([9; 16])), size, root: [9; 32] };
             let fault = check(&log.export("", 1, &[]), &[stranger]).unwrap_err();
             assert!(fault.what.contains("another log") && fault.seq.is_none(), "{fault}");
             assert_eq!(fault.code, "note_of_other_log");
         }
-        // So are the keys of another cluster, or of the time before a restore.
+        // So are keys from another cluster, or from before a restore.
         let stranger = signer(Epoch([9; 16]), 1);
         let stranger = Verifier::new(&stranger, key(1).verifying_key().as_bytes()).unwrap();
         let mut checker = Checker::new(vec![stranger], Vec::new(), Seq(1));
@@ -986,7 +989,7 @@ mod tests {
         assert_eq!(fault.code, "keys_of_other_log");
     }
 
-    /// Files that were written are read for ever: what changes here needs another format.
+    /// Existing files must stay readable forever, so any change here needs a new format version.
     #[test]
     fn golden_bytes() {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
@@ -1000,8 +1003,8 @@ mod tests {
         );
     }
 
-    /// 1,000 changes at random, each of which an attacker makes fit as far as it can: with one
-    /// voter's key of three.
+    /// 1,000 random changes, each concealed as well as possible by an attacker with one of three
+    /// voter keys.
     #[test]
     fn no_tamper_is_missed_at_scale() {
         let tampers = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 150 };
@@ -1033,7 +1036,7 @@ mod tests {
                     records.insert(if to == at { to % last + 1 } else { to }, moved);
                 }
                 4 | 2 => {
-                    // A cut tail, with an end and a note that fit it, by one voter.
+                    // A truncated tail, with a matching end record and a note signed by one voter.
                     let size = rng.below(1_500);
                     let cut = Log {
                         events: log.events[..size as usize].to_vec(),

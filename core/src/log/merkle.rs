@@ -1,5 +1,5 @@
-//! The append-only Merkle tree over events, exactly as RFC 9162 §2.1 has it, so that standard tools
-//! work.
+//! The append-only Merkle tree over events. It follows RFC 9162 §2.1 exactly, so that standard
+//! tools work.
 //!
 //! The state carries only the compact range: the roots of the full subtrees that make up the tree,
 //! biggest first, one for each set bit of its size. Appending n leaves costs n + O(log n) hashes;
@@ -7,7 +7,6 @@
 
 use sha2::{Digest, Sha256};
 
-/// One hash of the tree.
 pub type Hash = [u8; 32];
 
 /// Hash of a leaf: SHA-256(0x00 ‖ bytes).
@@ -20,7 +19,8 @@ pub fn node_hash(left: &Hash, right: &Hash) -> Hash {
     Sha256::new().chain_update([1u8]).chain_update(left).chain_update(right).finalize().into()
 }
 
-/// Roots of the full subtrees, biggest first. Two of equal size and equal content are equal.
+/// A compact range: the roots of the full subtrees, biggest first. Ranges over the same leaves
+/// compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct CompactRange {
     size: u64,
@@ -28,12 +28,11 @@ pub struct CompactRange {
 }
 
 impl CompactRange {
-    /// Takes up a saved range; `None` unless there is one root for each set bit of `size`.
+    /// Restores a saved range; `None` unless there is one root for each set bit of `size`.
     pub fn new(size: u64, roots: Vec<Hash>) -> Option<Self> {
         (roots.len() as u32 == size.count_ones()).then_some(Self { size, roots })
     }
 
-    /// Leaves so far.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -53,8 +52,8 @@ impl CompactRange {
         self.carry(0, leaf);
     }
 
-    /// Appends 2^level leaves by the root of their subtree; false where such a subtree cannot begin
-    /// here, or is none.
+    /// Appends 2^level leaves by their subtree root. Returns false if the subtree would be
+    /// misaligned or too large.
     pub fn push_subtree(&mut self, level: u32, root: Hash) -> bool {
         let leaves = 1u64.checked_shl(level);
         let fits = leaves.is_some_and(|leaves| {
@@ -67,7 +66,8 @@ impl CompactRange {
     }
 
     fn carry(&mut self, level: u32, mut hash: Hash) {
-        // As many merges as the size has trailing ones from there on: a carry in binary.
+        // Like a binary carry: one merge for each trailing one bit of the size, starting at
+        // `level`.
         for _ in 0..(self.size >> level).trailing_ones() {
             if let Some(left) = self.roots.pop() {
                 hash = node_hash(&left, &hash);
@@ -77,7 +77,7 @@ impl CompactRange {
         self.size += 1 << level;
     }
 
-    /// The tree's root; of no leaves, SHA-256 of nothing.
+    /// The tree's root. The root of an empty tree is the SHA-256 of the empty string.
     pub fn root(&self) -> Hash {
         let mut roots = self.roots.iter().rev();
         let Some(last) = roots.next() else { return Sha256::digest([]).into() };
@@ -89,7 +89,7 @@ impl CompactRange {
 mod tests {
     use super::*;
 
-    /// RFC 9162 §2.1.1, word for word: recursion on the largest power of two below n.
+    /// RFC 9162 §2.1.1, implemented literally: recursion on the largest power of two below n.
     fn reference(leaves: &[Vec<u8>]) -> Hash {
         match leaves {
             [] => Sha256::digest([]).into(),

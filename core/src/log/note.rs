@@ -1,6 +1,6 @@
-//! Signed notes and the tree heads in them, as others write and check them: C2SP `signed-note` and
-//! `tlog-checkpoint` (<https://c2sp.org/signed-note>, <https://c2sp.org/tlog-checkpoint>); Go has
-//! them in `golang.org/x/mod/sumdb/note`.
+//! Signed notes and their tree heads, in the standard formats C2SP `signed-note` and
+//! `tlog-checkpoint` (<https://c2sp.org/signed-note>, <https://c2sp.org/tlog-checkpoint>). Go
+//! implements them in `golang.org/x/mod/sumdb/note`.
 //!
 //! ```text
 //! cvlan/0123…ef                        origin: the log, one for each epoch
@@ -9,8 +9,8 @@
 //!
 //! — cvlan/0123…ef/1 base64(key id ‖ signature)      one line a voter that signed
 //! ```
-//! Key id: the first 4 bytes of SHA-256(name ‖ "\n" ‖ 0x01 ‖ Ed25519 public key). The signature is
-//! over the text with its last newline, without the empty line.
+//! Key id: the first 4 bytes of SHA-256(name ‖ "\n" ‖ 0x01 ‖ Ed25519 public key). The signature
+//! covers the text including its final newline, but not the empty line.
 
 use super::merkle::Hash;
 use base64::Engine as _;
@@ -19,41 +19,39 @@ use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use sha2::{Digest, Sha256};
 use std::fmt::{Display, Formatter};
 
-/// The longest note that is read, bytes: as Go's.
+/// Maximum size of a note in bytes, as in Go.
 pub const NOTE_MAX: usize = 1 << 20;
 
-/// Signatures of a note that are read, at most: as Go's.
+/// Maximum number of signatures in a note, as in Go.
 pub const SIGNATURES_MAX: usize = 100;
 
-/// Ed25519, in keys and key ids.
+/// The algorithm identifier of Ed25519 in keys and key IDs.
 const ALGORITHM: u8 = 1;
 
-/// What begins a line with a signature.
+/// The prefix of a signature line.
 const DASH: &str = "\u{2014} ";
 
-/// Why bytes are no note, or not one that counts.
+/// Why a note or key cannot be parsed or verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoteError {
-    /// Not in the form of a signed note.
-    #[error("this is no signed note: {0}")]
+    #[error("not a valid signed note: {0}")]
     Malformed(&'static str),
-    /// The text is no tree head.
-    #[error("this is no tree head: {0}")]
+    #[error("not a valid tree head: {0}")]
     NoTreeHead(&'static str),
-    /// A known key's signature that is not its own.
-    #[error("the signature of {0} is wrong")]
+    /// A known key's signature does not verify.
+    #[error("the signature of {0} is invalid")]
     Signature(String),
-    /// A file that should have keys.
-    #[error("there is no key in it (`cvlanctl log keys -o name` prints them)")]
+    /// A key file is empty.
+    #[error("the file contains no keys (`cvlanctl log keys -o name` prints them)")]
     NoKey,
-    /// Not in the form NAME+HASH+KEY.
     #[error(
-        "{0:?} is no verifier key: it has the form NAME+HASH+KEY, as `cvlanctl log keys` prints it"
+        "{0:?} is not a valid verifier key; expected NAME+HASH+KEY, as printed by `cvlanctl log \
+         keys`"
     )]
     Key(String),
 }
 
-/// A public key under the name that its holder signs with, written `NAME+HASH+KEY`.
+/// A named public key, formatted as `NAME+HASH+KEY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verifier {
     name: String,
@@ -70,29 +68,27 @@ fn key_id(name: &str, key: &VerifyingKey) -> [u8; 4] {
     [a, b, c, d]
 }
 
-/// Names are not empty and have neither blanks nor a plus.
+/// A name must be non-empty and contain neither whitespace nor a plus sign.
 fn name_good(name: &str) -> bool {
     !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || c == '+')
 }
 
 impl Verifier {
-    /// The key of this name; `None` where the name is none, or the bytes are no point on the curve.
+    /// Returns `None` if the name is invalid or the key is not a point on the curve.
     pub fn new(name: &str, key: &[u8; 32]) -> Option<Self> {
         let key = VerifyingKey::from_bytes(key).ok()?;
         name_good(name).then(|| Self { name: name.to_owned(), key })
     }
 
-    /// Who signs with it.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its public key.
     pub fn key(&self) -> &[u8; 32] {
         self.key.as_bytes()
     }
 
-    /// Reads a file of them, one a line, each once; lines that begin with # are left alone.
+    /// Parses a file with one key per line. Ignores duplicates and lines that start with #.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, NoteError> {
         let mut all = Vec::new();
         for line in
@@ -106,7 +102,7 @@ impl Verifier {
         if all.is_empty() { Err(NoteError::NoKey) } else { Ok(all) }
     }
 
-    /// Reads `NAME+HASH+KEY`.
+    /// Parses `NAME+HASH+KEY`.
     pub fn parse(text: &str) -> Result<Self, NoteError> {
         let read = || {
             let (name, rest) = text.split_once('+')?;
@@ -134,14 +130,13 @@ impl Display for Verifier {
     }
 }
 
-/// A log, how long it is, and the root of its tree.
+/// A log's origin, size and Merkle root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeHead {
-    /// Names the log; one line.
+    /// Identifies the log; a single line.
     pub origin: String,
-    /// Leaves.
+    /// Number of leaves.
     pub size: u64,
-    /// Root.
     pub root: Hash,
 }
 
@@ -151,22 +146,22 @@ impl TreeHead {
         format!("{}\n{}\n{}\n", self.origin, self.size, BASE64.encode(self.root))
     }
 
-    /// Reads a note's text. Further lines (extensions) are left alone.
+    /// Parses a note's text. Additional lines (extensions) are ignored.
     pub fn parse(text: &str) -> Result<Self, NoteError> {
         let mut lines = text.lines();
         let mut line =
             |what| lines.next().filter(|line| !line.is_empty()).ok_or(NoteError::NoTreeHead(what));
         let (origin, size, root) = (line("no origin")?, line("no size")?, line("no root")?);
-        // As it is written: no sign, no zeros before it.
+        // Accept only the canonical form: no sign and no leading zeros.
         let number = size.parse().ok().filter(|n: &u64| n.to_string() == size);
         let root = BASE64.decode(root).ok().and_then(|root| root.try_into().ok());
-        let size = number.ok_or(NoteError::NoTreeHead("its size is no number"))?;
+        let size = number.ok_or(NoteError::NoTreeHead("its size is not a number"))?;
         let root = root.ok_or(NoteError::NoTreeHead("its root is not 32 bytes in base64"))?;
         Ok(Self { origin: origin.to_owned(), size, root })
     }
 }
 
-/// A note: its text and the lines of signatures, as they are.
+/// A note's text and its unverified signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     text: String,
@@ -181,17 +176,17 @@ struct Line {
 }
 
 impl Note {
-    /// A note that nobody has signed yet. The text ends with a newline.
+    /// Creates an unsigned note. The text must end with a newline.
     pub fn new(text: String) -> Self {
         Self { text, signatures: Vec::new() }
     }
 
-    /// What is signed.
+    /// The signed text.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Signs it under this name, in place of an earlier signature of the same key.
+    /// Signs the note under this name, replacing any earlier signature by the same key.
     pub fn sign(&mut self, name: &str, key: &SigningKey) {
         let id = key_id(name, &key.verifying_key());
         let signature = key.sign(self.text.as_bytes()).to_bytes().to_vec();
@@ -203,35 +198,35 @@ impl Note {
         self.signatures.push(line);
     }
 
-    /// Takes the signatures of another note with the same text.
+    /// Merges the signatures of another note with the same text.
     pub fn merge(&mut self, other: &Self) {
         if self.text == other.text {
             other.signatures.iter().for_each(|line| self.add(line.clone()));
         }
     }
 
-    /// Reads a note; nothing is checked yet.
+    /// Parses a note without verifying its signatures.
     pub fn parse(bytes: &[u8]) -> Result<Self, NoteError> {
         let malformed = NoteError::Malformed;
         if bytes.len() > NOTE_MAX {
             return Err(malformed("it is longer than 1 MiB"));
         }
-        let note = std::str::from_utf8(bytes).map_err(|_| malformed("it is no UTF-8"))?;
+        let note = std::str::from_utf8(bytes).map_err(|_| malformed("it is not valid UTF-8"))?;
         if note.contains(|c: char| c < ' ' && c != '\n') {
-            return Err(malformed("it has control characters"));
+            return Err(malformed("it contains control characters"));
         }
         let (text, lines) =
             note.rsplit_once("\n\n").ok_or(malformed("no empty line before the signatures"))?;
         let lines = lines.strip_suffix('\n').ok_or(malformed("no newline at the end"))?;
         let signatures = lines.split('\n').map(Line::parse).collect::<Option<Vec<_>>>();
-        let signatures = signatures.ok_or(malformed("a line of a signature"))?;
+        let signatures = signatures.ok_or(malformed("malformed signature line"))?;
         if signatures.len() > SIGNATURES_MAX {
             return Err(malformed("more than 100 signatures"));
         }
         Ok(Self { text: format!("{text}\n"), signatures })
     }
 
-    /// It with this key's signature alone; `None` where that is not there, or wrong.
+    /// Returns the note with only this key's signature; `None` if that is missing or invalid.
     pub fn only(&self, key: &Verifier) -> Option<Self> {
         let by = |line: &&Line| line.name == key.name && line.id == key_id(&key.name, &key.key);
         let signatures = self.signatures.iter().filter(by).cloned().collect();
@@ -241,8 +236,8 @@ impl Note {
             .then_some(own)
     }
 
-    /// Those of `known` that have signed it. A signature of a known key that is wrong is an error,
-    /// whoever else has signed; those of others are left alone.
+    /// Returns the keys in `known` that signed the note. An invalid signature by a known key is
+    /// always an error; signatures by unknown keys are ignored.
     pub fn signers<'v>(&self, known: &'v [Verifier]) -> Result<Vec<&'v Verifier>, NoteError> {
         let mut signers: Vec<&Verifier> = Vec::new();
         for line in &self.signatures {
@@ -335,7 +330,7 @@ mod tests {
         let own = read.only(&first).unwrap();
         assert_eq!((own.signers(&known), own.text()), (Ok(vec![&known[2]]), read.text()));
         assert_eq!((read.only(&third), read.only(&verifier("cvlan/00ff/1", 9))), (None, None));
-        // The same key under another name, another key under the same name: unknown.
+        // The same key under another name, and another key under the same name, are both unknown.
         assert_eq!(
             read.signers(&[verifier("cvlan/00ff/9", 1), verifier("cvlan/00ff/1", 9)]),
             Ok(Vec::new())

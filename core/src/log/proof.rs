@@ -1,24 +1,22 @@
-//! Proofs about the tree (RFC 9162 §2.1.3 and §2.1.4): that an event is in it, that a later tree
-//! continues an earlier one.
+//! Merkle inclusion and consistency proofs (RFC 9162 §2.1.3 and §2.1.4).
 //!
 //! ```text
 //! subtree(level, index) of full subtrees ─► inclusion(index, size), consistency(old, size) ─► hashes
 //! hashes ─► included(leaf, index, head), continued(old head, head): the verifier needs nothing else
 //! ```
-//! Proofs are made from roots of full subtrees alone, as raft/ keeps them.
+//! Proofs are built only from the roots of full subtrees, which raft/ stores.
 
 use super::merkle::{Hash, node_hash};
 
-/// Root of the full subtree of 2^level leaves that begins at leaf index × 2^level.
+/// Provides the root of the full subtree of 2^level leaves that starts at leaf index × 2^level.
 pub trait Subtrees {
-    /// Why one cannot be had.
     type Error;
 
-    /// The root; asked for subtrees within the tree alone.
+    /// Returns the root. Called only for subtrees within the tree.
     fn subtree(&self, level: u32, index: u64) -> Result<Hash, Self::Error>;
 }
 
-/// Root of the leaves from `from` to before `to`, of which there is one at least.
+/// Root of the leaves `from..to`. The range must not be empty.
 fn root_of<S: Subtrees + ?Sized>(tree: &S, from: u64, to: u64) -> Result<Hash, S::Error> {
     let leaves = to - from;
     if leaves.is_power_of_two() {
@@ -29,18 +27,17 @@ fn root_of<S: Subtrees + ?Sized>(tree: &S, from: u64, to: u64) -> Result<Hash, S
     Ok(node_hash(&root_of(tree, from, from + left)?, &root_of(tree, from + left, to)?))
 }
 
-/// The largest power of two below `leaves`, which are two at least.
+/// The largest power of two below `leaves`, which must be at least two.
 fn split(leaves: u64) -> u64 {
     1 << (u64::BITS - 1 - (leaves - 1).leading_zeros())
 }
 
-/// Root of the first `size` leaves; `None` of none.
+/// Root of the first `size` leaves; `None` if `size` is 0.
 pub fn root<S: Subtrees + ?Sized>(tree: &S, size: u64) -> Result<Option<Hash>, S::Error> {
     if size == 0 { Ok(None) } else { root_of(tree, 0, size).map(Some) }
 }
 
-/// The full subtrees, as level and index, that the leaves from `from` to before `to` are made of,
-/// from left to right.
+/// Splits the leaves `from..to` into full subtrees, as level and index, from left to right.
 pub fn subtrees(from: u64, to: u64) -> Vec<(u32, u64)> {
     let (mut at, mut found) = (from, Vec::new());
     while at < to {
@@ -53,7 +50,7 @@ pub fn subtrees(from: u64, to: u64) -> Vec<(u32, u64)> {
 }
 
 /// Audit path of leaf `index` (from 0) in the tree of the first `size` leaves: PATH(m, D\[n\]) of
-/// RFC 9162 §2.1.3.1. Empty where there is no such leaf.
+/// RFC 9162 §2.1.3.1. Empty if the leaf does not exist.
 pub fn inclusion<S: Subtrees + ?Sized>(
     tree: &S,
     index: u64,
@@ -74,9 +71,8 @@ pub fn inclusion<S: Subtrees + ?Sized>(
     Ok(path)
 }
 
-/// Proof that the tree of the first `size` leaves continues that of the first `old`: PROOF(m,
-/// D\[n\]) of RFC 9162 §2.1.4.1. Empty where there is nothing to prove: `old` is 0, or `size`, or
-/// beyond it.
+/// Consistency proof between the trees of the first `old` and `size` leaves: PROOF(m, D\[n\]) of
+/// RFC 9162 §2.1.4.1. Empty if `old` is 0 or at least `size`.
 pub fn consistency<S: Subtrees + ?Sized>(
     tree: &S,
     old: u64,
@@ -96,7 +92,7 @@ pub fn consistency<S: Subtrees + ?Sized>(
             from = middle;
         }
     }
-    // The verifier knows the old root where its leaves are one full subtree.
+    // The verifier already has the old root if the old tree is a single full subtree.
     if from > 0 {
         path.push(root_of(tree, from, to)?);
     }
@@ -104,7 +100,8 @@ pub fn consistency<S: Subtrees + ?Sized>(
     Ok(path)
 }
 
-/// Is this leaf at `index` (from 0) of the tree of `size` leaves with this root? RFC 9162 §2.1.3.2.
+/// Verifies that the leaf is at `index` (from 0) in the tree of `size` leaves with this root. RFC
+/// 9162 §2.1.3.2.
 pub fn included(leaf: Hash, index: u64, size: u64, root: &Hash, path: &[Hash]) -> bool {
     if index >= size {
         return false;
@@ -127,9 +124,9 @@ pub fn included(leaf: Hash, index: u64, size: u64, root: &Hash, path: &[Hash]) -
     last == 0 && hash == *root
 }
 
-/// Does the tree of `size` leaves with root `new` continue the one of `old_size` leaves with root
-/// `old`? RFC 9162 §2.1.4.2. Every tree continues the empty one, which is to be asked for without a
-/// path.
+/// Verifies that the tree of `size` leaves with root `new` extends the tree of `old_size` leaves
+/// with root `old`. RFC 9162 §2.1.4.2. Every tree extends the empty tree, for which the path must
+/// be empty.
 pub fn continued(old_size: u64, old: &Hash, size: u64, new: &Hash, path: &[Hash]) -> bool {
     if old_size > size {
         return false;

@@ -1,4 +1,4 @@
-//! Records of a file: how exports and backups are cut.
+//! Length-prefixed, checksummed record framing for exports and backups.
 //!
 //! ```text
 //! file = 8 bytes that say which │ u8 format │ record, record, …        record = u32 LE length │ u32 LE CRC32C │ protobuf
@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use cvlan_proto::Message;
 
-/// The longest record, bytes: an entry's frame and what is around it.
+/// Maximum record size in bytes: an entry's frame plus overhead.
 pub const RECORD_MAX: usize = 9 << 20;
 
 const HEADER: usize = 8;
@@ -20,12 +20,11 @@ pub fn record_write(record: &impl Message, out: &mut Vec<u8>) {
     out.extend_from_slice(&body);
 }
 
-/// Length of the record at the front, its header included; `None` where more bytes are needed. The
-/// error says what is wrong.
+/// Returns the length of the first record including its header; `None` if more bytes are needed.
 fn length(bytes: &[u8]) -> Result<Option<usize>, String> {
     let Some((length, _)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     match HEADER + u32::from_le_bytes(*length) as usize {
-        end if end > RECORD_MAX => Err("its length is none that is ever written".to_owned()),
+        end if end > RECORD_MAX => Err("the record's length exceeds the maximum".to_owned()),
         end => Ok((end <= bytes.len()).then_some(end)),
     }
 }
@@ -33,16 +32,16 @@ fn length(bytes: &[u8]) -> Result<Option<usize>, String> {
 /// Reads a record that fills `bytes` exactly.
 fn read<R: Message + Default>(bytes: &Bytes) -> Result<R, String> {
     let Some((checksum, _)) = bytes.get(4..).and_then(|rest| rest.split_first_chunk::<4>()) else {
-        return Err("it is cut off".to_owned());
+        return Err("the record is truncated".to_owned());
     };
     let body = bytes.slice(HEADER..);
     if crc32c::crc32c(&body) != u32::from_le_bytes(*checksum) {
-        return Err("its checksum is wrong".to_owned());
+        return Err("the record's checksum does not match".to_owned());
     }
-    R::decode(body).map_err(|e| format!("it does not parse: {e}"))
+    R::decode(body).map_err(|e| format!("cannot parse the record: {e}"))
 }
 
-/// Cuts what comes, in pieces of any length, into records.
+/// Splits a stream of arbitrarily sized chunks into records.
 #[derive(Debug)]
 pub struct Splitter {
     magic: &'static [u8; 8],
@@ -52,30 +51,30 @@ pub struct Splitter {
 }
 
 impl Splitter {
-    /// Of a file that begins with these.
+    /// Creates a splitter for a file with this magic and format version.
     pub fn new(magic: &'static [u8; 8], format: u8) -> Self {
         Self { magic, format, begun: false, rest: BytesMut::new() }
     }
 
-    /// More bytes.
+    /// Appends input.
     pub fn push(&mut self, piece: &[u8]) {
         self.rest.extend_from_slice(piece);
     }
 
-    /// The next record that is whole, and its bytes.
+    /// Returns the next complete record and its bytes.
     pub fn take<R: Message + Default>(&mut self) -> Result<Option<(R, Bytes)>, String> {
         if !self.begun {
             let Some((magic, rest)) = self.rest.split_first_chunk::<8>() else { return Ok(None) };
             if magic != self.magic {
                 return Err(format!(
-                    "this does not begin with {}",
+                    "the file does not start with {}",
                     String::from_utf8_lossy(self.magic)
                 ));
             }
             match rest.first() {
                 None => return Ok(None),
                 Some(format) if *format != self.format => {
-                    return Err(format!("format {format} is not known to this version"));
+                    return Err(format!("this version does not support format {format}"));
                 }
                 Some(_) => {
                     self.begun = true;
@@ -88,14 +87,14 @@ impl Splitter {
         Ok(Some((read(&bytes)?, bytes)))
     }
 
-    /// True if the file has a later format than this version reads.
+    /// Returns true if the file's format is newer than this version supports.
     pub fn is_newer(&self) -> bool {
         !self.begun
             && self.rest.starts_with(self.magic)
             && self.rest.get(self.magic.len()).is_some_and(|format| *format > self.format)
     }
 
-    /// True where nothing is left that is no record.
+    /// Returns true if the file header was read and no partial record remains.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty() && self.begun
     }

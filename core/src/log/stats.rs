@@ -1,17 +1,18 @@
-//! What is said of a log in numbers: the same words for one that runs and for a folder.
+//! Formats log statistics, identically for a running log and for a data directory.
 
 use crate::event::timestamp_ms as ms_of;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::LogStats;
 
-/// Names and values, one a line. `now_ms`: of whoever reads it, for ages.
+/// Returns the labels and values, one pair per line. `now_ms` is the reader's clock, for computing
+/// ages.
 pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
     let at = |time: &Option<Timestamp>| time.as_ref().map(ms_of);
     let old = |time: &Option<Timestamp>| {
         at(time).map_or_else(String::new, |ms| format!(", {} old", age(now_ms, ms)))
     };
     let first = match at(&stats.first_time) {
-        None => "none can be read".to_owned(),
+        None => "none readable".to_owned(),
         Some(ms) => format!("{}, {} old", stats.first_seq, age(now_ms, ms)),
     };
     let mut facts = vec![
@@ -22,7 +23,7 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
         (
             "log",
             format!(
-                "{} bytes in {} segments, kept by {}",
+                "{} bytes in {} segments, stored by {}",
                 stats.log_bytes, stats.segments, stats.store
             ),
         ),
@@ -38,9 +39,9 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
         let to = if backup.seq > 0 {
             format!("event {}", backup.seq)
         } else {
-            "made before the start".to_owned()
+            "made before startup".to_owned()
         };
-        let file = if backup.file.is_empty() { "sent to a caller" } else { &backup.file };
+        let file = if backup.file.is_empty() { "downloaded by a client" } else { &backup.file };
         facts.push(("last backup", format!("{to}, {file}{}", old(&backup.time))));
     }
     for sink in &stats.sinks {
@@ -49,7 +50,7 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
             behind => format!(", {behind} behind"),
         };
         let skipped = if sink.skipped > 0 {
-            format!(", {} gone before it had them", sink.skipped)
+            format!(", {} pruned before delivery", sink.skipped)
         } else {
             String::new()
         };
@@ -58,13 +59,13 @@ pub fn facts(stats: &LogStats, now_ms: u64) -> Vec<(&'static str, String)> {
         let number = if sink.number > 0 { format!("{} ", sink.number) } else { String::new() };
         facts.push((
             "sink",
-            format!("{number}{} has {}{behind}{skipped}{problem}", sink.sink, sink.seq),
+            format!("{number}{} is at event {}{behind}{skipped}{problem}", sink.sink, sink.seq),
         ));
     }
     facts
 }
 
-/// In the two largest units that there are.
+/// Formats an age in its two largest units.
 fn age(now_ms: u64, at_ms: u64) -> String {
     let seconds = now_ms.saturating_sub(at_ms) / 1000;
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
@@ -113,6 +114,6 @@ mod tests {
             assert!(said.iter().any(|s| s == line), "{line}: {said:?}");
         }
         let none = facts(&LogStats::default(), 0);
-        assert!(none.contains(&("first event", "none can be read".to_owned())));
+        assert!(none.contains(&("first event", "none readable".to_owned())));
     }
 }

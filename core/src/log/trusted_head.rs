@@ -1,30 +1,30 @@
-//! What a tree head that someone kept says of a log that is looked at later.
+//! Checks a log against a trusted tree head that was saved earlier.
 
 use super::merkle::Hash;
 use super::note::{Note, NoteError, TreeHead};
 
-/// How a log fails to continue what was kept.
+/// How a log is inconsistent with a trusted tree head.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TrustedHeadError {
-    /// It is shorter.
-    #[error("the note that you hold has {held} events, the log {here}: its end was cut off")]
+    /// The log is shorter than the tree head.
+    #[error("your note covers {held} events, but the log has only {here}: the log was truncated")]
     Cut {
-        /// Events of the note.
+        /// Number of events that the note covers.
         held: u64,
-        /// Events of the log.
+        /// Number of events in the log.
         here: u64,
     },
-    /// It has other events.
+    /// The log has different events.
     #[error(
-        "history was rewritten: the log does not continue the {size} events of the note that you hold"
+        "history was rewritten: the log is inconsistent with the {size} events of your note"
     )]
     Rewritten {
-        /// Events of the note.
+        /// Number of events that the note covers.
         size: u64,
     },
-    /// The note does not fit, and is of another log.
+    /// The note does not match and belongs to another log.
     #[error(
-        "the note that you hold is of another log, {held}, and this one is {here}; check it with the note of this cluster"
+        "your note belongs to the log {held}, but this one is {here}; use a note from this cluster"
     )]
     Foreign {
         /// Origin of the note.
@@ -35,17 +35,17 @@ pub enum TrustedHeadError {
 }
 
 impl TrustedHeadError {
-    /// For a note that does not fit the log of origin `here`.
+    /// Builds the error for a note whose origin differs from the log's.
     pub fn foreign(held: &TreeHead, here: &str) -> Self {
         Self::Foreign { held: held.origin.clone(), here: here.to_owned() }
     }
 
-    /// The same failure, or its cause if the note is of another log than the one of origin `here`.
+    /// Returns `Foreign` instead if the note's origin differs from the log's.
     pub fn explained(self, held: &TreeHead, here: &str) -> Self {
         if held.origin == here { self } else { Self::foreign(held, here) }
     }
 
-    /// Stable.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Cut { .. } | Self::Rewritten { .. } => "log_differs",
@@ -54,17 +54,18 @@ impl TrustedHeadError {
     }
 }
 
-/// Reads the tree head of a note; who signed it is not looked at: whoever kept it knew.
+/// Parses a note's tree head. Signatures are not verified, because the caller already trusts the
+/// note.
 pub fn held_read(bytes: &[u8]) -> Result<TreeHead, NoteError> {
     TreeHead::parse(Note::parse(bytes)?.text())
 }
 
-/// A log of `here` events can continue it.
+/// Checks that the log has at least as many events as the tree head.
 pub fn reaches(held: &TreeHead, here: u64) -> Result<(), TrustedHeadError> {
     if held.size > here { Err(TrustedHeadError::Cut { held: held.size, here }) } else { Ok(()) }
 }
 
-/// A log with this root at the note's size continues it. A tree of nothing has one root alone.
+/// Checks that the log's root at the note's size matches the note. An empty tree always matches.
 pub fn same(held: &TreeHead, root: &Hash) -> Result<(), TrustedHeadError> {
     let size = held.size;
     if size > 0 && held.root != *root { Err(TrustedHeadError::Rewritten { size }) } else { Ok(()) }

@@ -1,10 +1,10 @@
-//! API keys: what scripts prove themselves by, in the place of a user's session. A key belongs to a
-//! tenant, or to the cluster, and has a role as a user has one. It outlives the user who made it.
+//! API keys, which scripts authenticate with instead of a user session. A key belongs to a tenant
+//! or to the cluster, has a role like a user, and outlives the user who created it.
 //!
 //! ```text
 //! cvk_ + base64url( 32 random bytes ‖ their CRC-32C )        the log has a SHA-256 of the bytes
 //! ```
-//! The bytes are random, so that a fast hash is enough: nobody can guess them from it.
+//! Secrets are random, so a fast hash is enough to prevent brute force.
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
@@ -31,48 +31,44 @@ use uuid::Uuid;
 
 pub use crate::api_key_record::{ApiKey, ApiKeys};
 
-/// What every key starts with.
 pub const PREFIX: &str = "cvk_";
-/// The longest text that is read as a key, bytes.
+/// Maximum length in bytes of the text that is parsed as a key.
 pub const API_KEY_MAX: usize = 256;
-/// Keys of a tenant, those that have expired among them.
+/// Maximum number of keys per tenant, including expired ones.
 pub const API_KEYS_MAX: usize = 1_000;
-/// The shortest and longest life of a key, milliseconds.
+/// Minimum and maximum key lifetime in milliseconds.
 pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
-/// Keys that one report of uses names.
+/// Maximum number of keys in one usage report.
 pub const REPORTED_MAX: usize = 1_000;
 
 const DOMAIN: &[u8] = b"cvlan-api-key-v1\0";
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Commands about API keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ApiKeyCommand {
-    /// A new one.
     Create {
         /// Nil = global.
         tenant: TenantId,
-        /// New.
         id: ApiKeyId,
         /// Unique in the tenant.
         name: String,
-        /// One of [`Role`]'s words.
+        /// The name of a [`Role`].
         role: String,
-        /// As [`secret_hash`] makes it.
+        /// Computed by [`secret_hash`].
         secret_hash: [u8; 32],
-        /// From the event's time on.
+        /// Counted from the event's time.
         life_ms: u64,
     },
-    /// Refused from now on, by every member.
+    /// Revokes a key; every cluster member rejects it from now on.
     Delete {
         /// Nil = global.
         tenant: TenantId,
-        /// Which.
         id: ApiKeyId,
     },
-    /// A member says which keys were used there; the log notes one use of a key a day.
+    /// A cluster member reports which keys were used on it. The log records at most one use per key
+    /// per day.
     ReportUse {
-        /// Who says so.
+        /// The reporting member.
         member: MemberId,
         /// At most [`REPORTED_MAX`].
         ids: Vec<ApiKeyId>,
@@ -80,17 +76,17 @@ pub enum ApiKeyCommand {
 }
 
 impl ApiKey {
-    /// True for a key that is refused because its time is over.
+    /// Returns true if the key has expired.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_ms <= now_ms
     }
 
-    /// True if the log does not know yet that the key is used on this day (UTC).
+    /// Returns true if the log has no use of this key on the current day (UTC).
     pub fn is_use_due(&self, now_ms: u64) -> bool {
         self.used_ms / DAY_MS < now_ms / DAY_MS
     }
 
-    /// As people and scripts see it at `now_ms`; who made it is the door's to add.
+    /// Converts to the API form as of `now_ms`. The service layer adds the creator.
     pub fn to_proto(&self, now_ms: u64) -> v1::ApiKey {
         v1::ApiKey {
             id: self.id.text(),
@@ -106,7 +102,7 @@ impl ApiKey {
         }
     }
 
-    /// As it sees itself: like a user.
+    /// Represents the key as a user, for when it is the caller.
     pub fn to_user(&self) -> v1::User {
         let v1::ApiKey { id, tenant_id, name, role, created_at, revision, .. } = self.to_proto(0);
         let (updated_at, api_key) = (created_at, Some(true));
@@ -114,27 +110,27 @@ impl ApiKey {
     }
 }
 
-/// No such key in this tenant.
+/// The rejection for a key that does not exist in the tenant.
 pub fn api_key_unknown() -> Rejection {
     Rejection::not_found(
         "api_key_not_found",
-        "there is no such API key here; `cvlanctl api-key list` shows them",
+        "API key not found; `cvlanctl api-key list` shows the keys",
     )
 }
 
-/// The hash of a key's secret, which the log keeps.
+/// The hash of a key's secret, which the log stores.
 pub fn secret_hash(secret: &[u8; 32]) -> [u8; 32] {
     Sha256::new().chain_update(DOMAIN).chain_update(secret).finalize().into()
 }
 
-/// The text that a script is given.
+/// Encodes a secret as an API key.
 pub fn api_key_make(secret: &[u8; 32]) -> String {
     let checksum = crc32c::crc32c(secret).to_le_bytes();
     format!("{PREFIX}{}", BASE64URL.encode([secret.as_slice(), &checksum].concat()))
 }
 
-/// The hash of the secret in a key's text. The checksum tells a part of a key from a key that was
-/// deleted.
+/// Parses an API key and returns the hash of its secret. The checksum distinguishes a truncated key
+/// from a deleted one.
 pub fn api_key_parse(text: &str) -> Result<[u8; 32], Rejection> {
     let read = || {
         let text = Some(text).filter(|text| text.len() <= API_KEY_MAX).map(secret_pasted)?;
@@ -145,7 +141,7 @@ pub fn api_key_parse(text: &str) -> Result<[u8; 32], Rejection> {
     read().ok_or_else(|| {
         Rejection::unproven(
             "api_key_malformed",
-            "this is not a whole API key; copy all of it, from cvk_ to its end",
+            "this API key is malformed or incomplete; copy the whole key, starting with cvk_",
         )
     })
 }
@@ -159,11 +155,11 @@ fn life_check(life_ms: u64) -> Result<(), Rejection> {
         return Ok(());
     }
     let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-    let detail = format!("an API key lives from {least} s to {most} s (a minute to a year)");
+    let detail = format!("an API key's lifetime must be between {least} s and {most} s (one minute to one year)");
     Err(Rejection::invalid("expiry_invalid", detail))
 }
 
-/// The keys among these whose use the log does not know yet, by their tenants.
+/// Returns, by tenant, the given keys whose use the log has not recorded today.
 fn newly_used(
     state: &State,
     ids: &[ApiKeyId],
@@ -194,12 +190,12 @@ impl Noun for ApiKeyCommand {
                 let keys = &state.api_keys;
                 if keys.of(*tenant).any(|key| *key.name == **name) {
                     let detail = format!(
-                        "there is an API key {name:?} already; delete it, or choose another name"
+                        "API key {name:?} already exists; delete it or choose another name"
                     );
                     return Err(Rejection::conflict("api_key_exists", detail));
                 }
                 if keys.get(*id).is_some() || keys.by_secret(secret_hash).is_some() {
-                    let detail = "there is an API key with this id or secret already";
+                    let detail = "an API key with this id or secret already exists";
                     return Err(Rejection::conflict("api_key_exists", detail));
                 }
                 check_limit("API keys", "tenant", keys.of(*tenant).count() + 1, API_KEYS_MAX)?;
@@ -222,11 +218,11 @@ impl Noun for ApiKeyCommand {
             }
             Self::ReportUse { ids, .. } => {
                 if meta.actor != Actor::System {
-                    let detail = "only members say which API keys were used";
+                    let detail = "only cluster members may report API key use";
                     return Err(Rejection::forbidden("forbidden", detail));
                 }
                 if ids.len() > REPORTED_MAX {
-                    let detail = format!("{} API keys, of at most {REPORTED_MAX}", ids.len());
+                    let detail = format!("{} API keys; the maximum is {REPORTED_MAX}", ids.len());
                     return Err(Rejection::invalid("too_many_api_keys", detail));
                 }
                 let used = newly_used(state, ids, ctx.time_ms).into_iter();
@@ -279,8 +275,8 @@ impl Noun for ApiKeyCommand {
 
     fn follow(state: &mut State, _: TenantId, event: &Event) {
         match &event.body {
-            // The envelope alone says who made a key. The state keeps it: keys may live longer than
-            // history does.
+            // Only the envelope names a key's creator. The state stores it, because a key may
+            // outlive the retained history.
             Some(Body::ApiKey(v1::ApiKeyEvent { kind: Some(Kind::Created(e)) })) => {
                 let key = state.api_keys.get_mut(ApiKeyId::of(&e.api_key_id));
                 if let (Some(key), Some(actor)) = (key, &event.actor) {
@@ -336,7 +332,7 @@ impl Noun for ApiKeyCommand {
     }
 
     fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
-        // Rarely: the other nouns have more to try.
+        // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
             return None;
         }
@@ -442,7 +438,7 @@ mod tests {
         Command::ApiKey(ApiKeyCommand::ReportUse { member: MemberId::FOUNDER, ids })
     }
 
-    /// What a snapshot makes of a state.
+    /// Round-trips a state through a snapshot.
     fn reloaded(state: &State) -> State {
         let mut bytes = Vec::new();
         Rules::save(state, &mut |row| bytes.extend_from_slice(row));

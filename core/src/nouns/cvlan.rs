@@ -22,17 +22,13 @@ use std::sync::Arc;
 
 pub use crate::state::Cvlan;
 
-/// CVLANs of a tenant.
+/// Maximum number of CVLANs per tenant.
 pub const CVLANS_MAX: usize = 10_000;
 
-/// Commands about CVLANs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CvlanCommand {
-    /// A new one.
     Create {
-        /// Whose.
         tenant: TenantId,
-        /// New.
         id: CvlanId,
         /// DNS label.
         name: String,
@@ -43,26 +39,22 @@ pub enum CvlanCommand {
         /// Random: the global id of a unique local prefix (RFC 4193 §3.2.2).
         global_id: [u8; 5],
     },
-    /// Another name.
+    /// Renames a CVLAN.
     Update {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: CvlanId,
-        /// `None` = as it is.
+        /// `None` = unchanged.
         name: Option<String>,
     },
-    /// Gone; refused while nodes are in it.
+    /// Deletes a CVLAN. Rejected while it has nodes.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: CvlanId,
     },
 }
 
 impl CvlanState {
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self) -> v1::Cvlan {
         let c = &self.record;
         v1::Cvlan {
@@ -103,7 +95,7 @@ impl Noun for CvlanCommand {
                 if home.cvlan_names.contains_key(name.as_str()) || home.cvlans.contains_key(id) {
                     return Err(Rejection::conflict(
                         "cvlan_exists",
-                        format!("there is a CVLAN {name:?} already"),
+                        format!("CVLAN {name:?} already exists"),
                     ));
                 }
                 check_limit("CVLANs", "tenant", home.cvlans.len() + 1, CVLANS_MAX)?;
@@ -140,7 +132,7 @@ impl Noun for CvlanCommand {
                 if home.cvlan_names.contains_key(name.as_str()) {
                     return Err(Rejection::conflict(
                         "cvlan_exists",
-                        format!("there is a CVLAN {name:?} already"),
+                        format!("CVLAN {name:?} already exists"),
                     ));
                 }
                 Kind::Updated(v1::CvlanUpdated {
@@ -155,7 +147,7 @@ impl Noun for CvlanCommand {
                     return Err(Rejection::conflict(
                         "cvlan_not_empty",
                         format!(
-                            "CVLAN {} has {}; delete what is in it first",
+                            "CVLAN {} still has {}; delete its nodes first",
                             cvlan.record.name,
                             plural(cvlan.names.len(), "node")
                         ),
@@ -320,15 +312,15 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
     Ok(cvlan)
 }
 
-/// No such CVLAN in this tenant.
+/// The rejection for a CVLAN that does not exist in the tenant.
 pub fn cvlan_unknown() -> Rejection {
     Rejection::not_found(
         "cvlan_not_found",
-        "there is no such CVLAN in this tenant; `cvlanctl cvlan list` shows them",
+        "CVLAN not found in this tenant; `cvlanctl cvlan list` shows the CVLANs",
     )
 }
 
-/// `doors`: where machines find controllers.
+/// Validates or picks an IPv4 range. A picked range avoids the controllers' addresses.
 fn range4(home: &TenantState, text: &str, doors: &[IpAddr]) -> Result<Ipv4Net, Rejection> {
     if text.is_empty() {
         let around = |door: &IpAddr| match door {
@@ -347,7 +339,7 @@ fn range4(home: &TenantState, text: &str, doors: &[IpAddr]) -> Result<Ipv4Net, R
         return ipv4_pick(|| taken.iter()).ok_or_else(|| {
             Rejection::conflict(
                 "ranges_exhausted",
-                "no /24 of the private ranges is free in this tenant; name a CIDR",
+                "no private /24 is free in this tenant; specify a CIDR",
             )
         });
     }
@@ -366,7 +358,7 @@ fn range6(
     let net = match text {
         "" => return Ok(None),
         "auto" => ipv6_unique_local(global_id).ok_or_else(|| {
-            Rejection::invalid("cidr_invalid", "no unique local prefix could be made")
+            Rejection::invalid("cidr_invalid", "cannot generate a unique local prefix")
         })?,
         text => ipv6_parse(text)?,
     };
@@ -376,10 +368,10 @@ fn range6(
     }
 }
 
-/// A range of the tenant's CVLANs that has addresses of this network.
+/// Returns a range of the tenant's CVLANs that overlaps this network.
 pub(crate) fn range_overlapping(home: &TenantState, net: IpNet) -> Option<IpNet> {
-    // Ranges are sorted and free of overlaps: only the last one that starts at or before our end
-    // can reach into us.
+    // Ranges are sorted and disjoint, so only the last one that starts at or before the end of
+    // `net` can overlap it.
     match net {
         IpNet::V4(net) => {
             let last = home.ranges4.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
@@ -392,12 +384,13 @@ pub(crate) fn range_overlapping(home: &TenantState, net: IpNet) -> Option<IpNet>
     }
 }
 
-/// A network behind a machine is no range: machines could not tell its addresses from their own.
+/// Rejects a range that overlaps a routed subnet, because machines could not tell the two apart.
 fn routes_check(home: &TenantState, net: IpNet) -> Result<(), Rejection> {
     let Some(route) = home.route_overlapping(net) else { return Ok(()) };
     let via = home.nodes.get(&route.via).map_or("", |node| &node.name);
     let detail = format!(
-        "{net} overlaps {}, a network behind machine {via}; choose another range, or delete that route",
+        "{net} overlaps {}, a subnet routed by machine {via}; choose another range or delete \
+         that route",
         route.prefix
     );
     Err(Rejection::conflict("cidr_overlap", detail))
@@ -407,12 +400,13 @@ fn overlap(net: &str, other: &str) -> Rejection {
     Rejection::conflict(
         "cidr_overlap",
         format!(
-            "{net} overlaps {other}, which another CVLAN of this tenant has; choose another or leave it out"
+            "{net} overlaps {other}, the range of another CVLAN in this tenant; choose another \
+             range or omit it"
         ),
     )
 }
 
-/// Puts a CVLAN and what is derived from it into its tenant.
+/// Inserts a CVLAN into its tenant and updates the indexes.
 pub(crate) fn insert(home: &mut TenantState, cvlan: CvlanState) {
     let record = &cvlan.record;
     home.cvlan_names.insert(record.name.clone(), record.id);
@@ -431,7 +425,7 @@ mod tests {
 
     #[test]
     fn ranges() {
-        // Given 10.0.0.0/24 and fd00::/64 in tenant 1, when another is asked for, then…
+        // Given 10.0.0.0/24 and fd00::/64 in tenant 1, when another is requested, then…
         for (ipv4, ipv6, want) in [
             ("10.0.0.0/24", "", Err("cidr_overlap")),
             ("10.0.0.0/8", "", Err("cidr_overlap")),

@@ -1,5 +1,5 @@
-//! Plain WireGuard devices, many in one command: each is decided against the state and against
-//! those before it.
+//! Creates plain WireGuard devices in bulk. Each is validated against the state and against the
+//! earlier devices of the same command.
 
 use crate::address::{Pool, ipv4_text, ipv6_text};
 use crate::cvlan::cvlan_unknown;
@@ -19,12 +19,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// What a machine says of itself.
+/// Information that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Default, Serialize, Deserialize)]
 pub struct Machine {
-    /// Host name.
     pub hostname: String,
-    /// Operating system.
     pub os: String,
     /// Version of its agent.
     pub agent_version: String,
@@ -35,49 +33,47 @@ pub struct Machine {
 /// A plain WireGuard device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Device {
-    /// New.
     pub id: NodeId,
-    /// Where.
     pub cvlan: CvlanId,
     /// DNS label.
     pub name: String,
     /// X25519 public key.
     pub wg_key: WgKey,
-    /// Names.
     pub tags: Vec<String>,
     /// ADDRESS:PORT.
     pub endpoints: Vec<String>,
 }
 
-/// A plain WireGuard device as the API's request has it: later fields need no new command.
+/// A plain WireGuard device in the form of the API request, so that new fields need no new command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {
-    /// Chosen at the door.
+    /// Chosen by the listener.
     pub id: NodeId,
     /// The CVLAN by id or name.
     #[serde(with = "crate::proto_serde")]
     pub request: v1::NodeCreateRequest,
 }
 
-/// Devices in one command.
+/// Maximum number of devices in one command.
 pub const DEVICES_MAX: usize = 1000;
-/// Devices in a dry run of consecutive requests.
+/// Maximum number of devices in a dry run of consecutive requests.
 pub const DRY_RUN_DEVICES_MAX: usize = 20_000;
 
-/// Nodes of a CVLAN: an agent takes 2^18 peers.
+/// Maximum number of nodes per CVLAN. An agent accepts 2^18 peers.
 pub const NODES_MAX: usize = 250_000;
 
-/// Nodes of a tenant: every controller holds them in memory.
+/// Maximum number of nodes per tenant. Every controller holds them in memory.
 pub const TENANT_NODES_MAX: usize = 1_000_000;
 
-/// What devices of one command take that the state does not show yet.
+/// IDs, names, keys and addresses claimed by earlier devices of the command and not yet in the
+/// state.
 #[derive(Default)]
 struct Taken<'d> {
     ids: HashSet<NodeId>,
     names: HashSet<(CvlanId, &'d str)>,
     keys: HashSet<WgKey>,
     pools: BTreeMap<CvlanId, (Pool, Pool)>,
-    /// The state has nothing of what they bring: one look for all of them.
+    /// True if one bulk lookup showed that no device conflicts with the state.
     all_new: bool,
 }
 
@@ -92,8 +88,8 @@ impl Taken<'_> {
     }
 }
 
-/// True where the state has no id, no name and no WireGuard key of these devices; may be false all
-/// the same where they come into several CVLANs.
+/// Returns true if the state has no ID, name or WireGuard key of these devices. May return a false
+/// negative if they span several CVLANs.
 fn all_new(state: &State, home: &TenantState, devices: &[Device]) -> bool {
     let first = devices.first().and_then(|first| home.cvlans.get(&first.cvlan));
     let cvlan = first.filter(|cvlan| {
@@ -107,8 +103,8 @@ fn all_new(state: &State, home: &TenantState, devices: &[Device]) -> bool {
             .has_none(devices.iter().flat_map(|d| [d.wg_key, other_encoding(&d.wg_key)]))
 }
 
-/// Each device against the state and against those before it; nothing is folded for that. Nothing
-/// proves that a device holds the private key that belongs to its public key.
+/// Validates each device against the state and the earlier devices, without applying events. There
+/// is no proof that a device holds its private key.
 pub(crate) fn create(
     state: &State,
     ctx: &Context,
@@ -128,7 +124,7 @@ pub(crate) fn create(
     Ok(kinds)
 }
 
-/// The same for requests; what a [`Device`] has no field for is added here.
+/// Like `create`, for API requests. Adds the fields that a [`Device`] lacks.
 pub(crate) fn add(
     state: &State,
     ctx: &Context,
@@ -149,7 +145,7 @@ pub(crate) fn add(
     Ok(kinds)
 }
 
-/// The devices that requests name.
+/// Converts requests to devices.
 pub(crate) fn devices_of(home: &TenantState, items: &[NewNode]) -> Result<Vec<Device>, Rejection> {
     check_count(items.len())?;
     let device =
@@ -168,13 +164,14 @@ fn device_of(home: &TenantState, NewNode { id, request }: &NewNode) -> Result<De
     })
 }
 
-/// A WireGuard key as people write it: base64 of 32 bytes.
+/// Parses a WireGuard key: 32 bytes in base64.
 pub fn wg_key_parse(text: &str) -> Result<WgKey, Rejection> {
     let key = BASE64.decode(text).ok().and_then(|key| WgKey::try_from(key).ok());
     key.ok_or_else(|| {
         Rejection::invalid(
             "wg_key_invalid",
-            "a WireGuard public key is 32 bytes, base64 (44 characters); `wg pubkey` prints it",
+            "a WireGuard public key must be 32 bytes in base64 (44 characters); `wg pubkey` \
+             prints it",
         )
     })
 }
@@ -183,11 +180,11 @@ fn check_count(devices: usize) -> Result<(), Rejection> {
     if (1..=DEVICES_MAX).contains(&devices) {
         return Ok(());
     }
-    let detail = format!("{devices} devices; a request takes 1 to {DEVICES_MAX}");
+    let detail = format!("{devices} devices; a request accepts 1 to {DEVICES_MAX}");
     Err(Rejection::invalid("devices_count", detail))
 }
 
-/// Says which of several devices is refused.
+/// Prefixes a rejection with the device's position, if there are several devices.
 fn naming(n: usize, all: usize) -> impl Fn(Rejection) -> Rejection {
     move |refused| match all {
         1 => refused,
@@ -215,13 +212,13 @@ fn device_created<'d>(
     if twice || !taken.all_new && known() {
         return Err(Rejection::conflict(
             "node_exists",
-            format!("there is a node {name:?} in this CVLAN already"),
+            format!("node {name:?} already exists in this CVLAN"),
         ));
     }
     let key_known =
         many && !taken.keys.insert(masked(wg_key)) || !taken.all_new && state.has_wg_key(wg_key);
     let machine = Machine { endpoints: endpoints.clone(), ..Machine::default() };
-    // Its file is to have one peer, which stays the same when machines come.
+    // Its configuration file then has a single peer, which does not change as machines are added.
     let through_gateway = home.gateways.contains_key(cvlan_id).then_some(true);
     if !many {
         let pools = (&cvlan.pool4, &cvlan.pool6);
@@ -242,7 +239,7 @@ fn device_created<'d>(
     Ok(v1::NodeCreated { through_gateway, ..made })
 }
 
-/// Tags as they are kept.
+/// Sorts and deduplicates tags for storage.
 pub(crate) fn sorted(mut tags: Vec<String>) -> Vec<String> {
     tags.sort();
     tags.dedup();
@@ -250,12 +247,12 @@ pub(crate) fn sorted(mut tags: Vec<String>) -> Vec<String> {
 }
 
 pub(crate) fn key_taken() -> Rejection {
-    let detail = "this WireGuard key is in use; every node needs a key of its own. On a copy of a machine, remove \
-                  /var/lib/cvland/wg.key and restart cvland";
+    let detail = "this WireGuard key is already in use; every node needs its own key. On a cloned \
+         machine, remove /var/lib/cvland/wg.key and restart cvland";
     Rejection::conflict("wg_key_in_use", detail)
 }
 
-#[allow(clippy::too_many_arguments)] // One fact has that many parts.
+#[allow(clippy::too_many_arguments)] // The event has this many fields.
 pub(crate) fn created(
     ctx: &Context,
     cvlan: &CvlanState,
@@ -279,7 +276,7 @@ pub(crate) fn created(
     let full = |cidr: String| {
         Rejection::conflict(
             "addresses_exhausted",
-            format!("every address of {cidr} is taken; delete nodes or use another CVLAN"),
+            format!("all addresses of {cidr} are in use; delete nodes or use another CVLAN"),
         )
     };
     let ipv4 = pool4.next(ctx.time_ms).ok_or_else(|| full(cvlan.record.ipv4.to_string()))?;

@@ -1,12 +1,12 @@
-//! The exit of a plain WireGuard device: the machine that takes its packets for the internet. A machine
-//! that runs cvlan-ctrl chooses its exit itself.
+//! The exit node of a plain WireGuard device, which forwards its internet traffic. A machine that
+//! runs cvlan-ctrl selects its exit node locally.
 //!
 //! ```text
 //!  device ─► gateway ─► exit ─► internet     the gateway knows the device by its source address
 //!  device ────────────► exit ─► internet     a device that knows all machines
 //! ```
-//! An exit that is deleted, or has lost its route, stays the device's exit. So the packets never take another
-//! way than the one that was chosen.
+//! An exit node that is deleted or loses its route stays assigned, so that traffic never takes a
+//! path other than the chosen one.
 
 use super::route_prefix::is_internet;
 use crate::cvlan::cvlan_unknown;
@@ -17,10 +17,10 @@ use crate::rejection::{Rejection, level_needed};
 use crate::state::{CvlanState, Node, Reached, State, TenantState};
 use cvlan_proto::v1;
 
-/// Vrouters of this version send no packets of a device to an exit.
+/// Vrouters of this version cannot forward a device's packets to an exit node.
 const VERSION_OLD: &str = "0.1.";
 
-/// The exit that a request names, by id or name; `None` if it names none.
+/// Resolves the requested exit node by ID or name; `None` if the request has none.
 fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<NodeId>, Rejection> {
     if named.is_empty() {
         return Ok(None);
@@ -29,8 +29,8 @@ fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<No
     let by_id = by_id.filter(|node| node.cvlan == cvlan.record.id);
     let exit = by_id.or_else(|| home.node_named(cvlan, named)).ok_or_else(|| {
         let detail = format!(
-            "there is no node {named:?} in CVLAN {}; `cvlanctl route list` shows its exits: machines with a route to \
-             0.0.0.0/0 or ::/0",
+            "node {named:?} not found in CVLAN {}; `cvlanctl route list` shows the exit nodes, \
+             which are machines with a route to 0.0.0.0/0 or ::/0",
             cvlan.record.name
         );
         Rejection::not_found("exit_not_found", detail)
@@ -41,12 +41,13 @@ fn find(home: &TenantState, cvlan: &CvlanState, named: &str) -> Result<Option<No
     }
     let name = &exit.name;
     let detail = format!(
-        "{name} has no route to the internet, so it cannot be an exit; add a route to 0.0.0.0/0 via {name}"
+        "{name} has no route to the internet, so it cannot be an exit node; add a route to \
+         0.0.0.0/0 via {name}"
     );
     Err(Rejection::conflict("node_no_exit", detail))
 }
 
-/// Adds the exit that a request names to the event of a new device.
+/// Adds the requested exit node to the event of a new device.
 pub(super) fn create(
     state: &State,
     ctx: &Context,
@@ -64,7 +65,8 @@ pub(super) fn create(
     Ok(())
 }
 
-/// The id of the exit that a request names, if the device has another one; empty = none.
+/// Returns the ID of the requested exit node if it differs from the current one; an empty ID means
+/// none.
 pub(super) fn change(
     ctx: &Context,
     home: &TenantState,
@@ -73,12 +75,13 @@ pub(super) fn change(
 ) -> Result<Option<String>, Rejection> {
     let name = &node.name;
     if node.reached == Reached::AsGateway {
-        let detail = format!("{name} is the gateway itself; name a plain WireGuard device");
+        let detail = format!("{name} is the gateway itself; specify a plain WireGuard device");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
     if node.enrolment.is_some() {
         let detail = format!(
-            "{name} runs cvlan-ctrl, and chooses its exit itself: run `cvlancli exit EXIT` on {name}"
+            "{name} runs cvlan-ctrl and selects its own exit node; run `cvlancli exit EXIT` on \
+             {name}"
         );
         return Err(Rejection::conflict("node_runs_agent", detail));
     }
@@ -91,7 +94,7 @@ pub(super) fn change(
     Ok(Some(exit.map(|exit| exit.text()).unwrap_or_default()))
 }
 
-/// Refuses a gateway of which a vrouter cannot send the packets of a device to an exit.
+/// Rejects a gateway with a vrouter that cannot forward a device's packets to an exit node.
 pub(super) fn gateway_check(
     state: &State,
     home: &TenantState,
@@ -103,14 +106,15 @@ pub(super) fn gateway_check(
         let name = &vrouter.name;
         if joined.connects_sites {
             let detail = format!(
-                "vrouter {name} runs with VPP, which sends no packets of a device to an exit; start its vrouterd without \
-                 --vpp"
+                "vrouter {name} runs with VPP, which cannot forward a device's packets to an \
+                 exit node; start its vrouterd without --vpp"
             );
             return Err(Rejection::conflict("vrouter_on_vpp", detail));
         }
         if joined.version.starts_with(VERSION_OLD) {
             let detail = format!(
-                "vrouter {name} runs version {}, which sends no packets of a device to an exit; upgrade its vrouterd",
+                "vrouter {name} runs version {}, which cannot forward a device's packets to an \
+                 exit node; upgrade its vrouterd",
                 joined.version
             );
             return Err(Rejection::conflict("vrouter_old", detail));
@@ -194,7 +198,7 @@ mod tests {
         let loaded = crate::snapshot::load(&bytes).unwrap();
         let nodes = |state: &State| state.tenants[&tenant(1)].nodes.clone();
         assert_eq!(nodes(&loaded), nodes(&w.state));
-        // A deleted exit does not send the packets another way.
+        // Deleting the exit node does not reroute the packets.
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(1) }));
         assert_eq!(exit_of(&w, 52), Some(node(1)));
     }
@@ -229,7 +233,7 @@ mod tests {
             view.peer(&phone, true, exits).exit_id
         };
         assert_eq!([true, false].map(|exits| told(&w, exits)), [Some(gw), None]);
-        // A device that reaches its exit itself needs no gateway for it.
+        // A device that reaches its exit node directly needs no gateway.
         let through = |through: bool| v1::NodeUpdateRequest {
             through_gateway: Some(through),
             ..v1::NodeUpdateRequest::default()

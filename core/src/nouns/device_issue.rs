@@ -17,11 +17,10 @@ use std::sync::Arc;
 /// A file was issued for a device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct IssueConfig {
-    /// The tenant of the device.
     pub tenant: TenantId,
-    /// The device.
     pub id: NodeId,
-    /// The receiving controller computes it: that reads every node, which would stall the write pipeline.
+    /// Computed by the receiving controller, because reading every node would stall the write
+    /// pipeline.
     #[serde(with = "crate::proto_serde")]
     pub config: v1::DeviceConfig,
     /// The public key of the file, if it replaces the device's key.
@@ -73,13 +72,14 @@ fn check_is_device(node: &Node) -> Result<(), Rejection> {
     let name = &node.name;
     if node.reached == Reached::AsGateway {
         let detail = format!(
-            "{name} is a gateway, and its vrouter has the key; name a plain WireGuard device"
+            "{name} is a gateway, and its vrouter has the key; specify a plain WireGuard device"
         );
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
     if node.enrolment.is_some() {
         let detail = format!(
-            "{name} runs cvlan-ctrl, which manages its key and peers; name a plain WireGuard device"
+            "{name} runs cvlan-ctrl, which manages its key and peers; specify a plain WireGuard \
+             device"
         );
         return Err(Rejection::conflict("node_runs_agent", detail));
     }
@@ -96,7 +96,8 @@ pub(super) fn apply(node: &mut Node, stamp: Stamp, event: &v1::NodeConfigIssued)
     node.wg_key = new_key_of(event).unwrap_or(node.wg_key);
 }
 
-/// Records a file without a new key. The node keeps its revision, so printing a file fails no later `If-Match`.
+/// Records a file without a new key. The node keeps its revision, so printing a file does not fail
+/// a later `If-Match`.
 pub(super) fn record(
     state: &mut State,
     stamp: Stamp,

@@ -1,14 +1,14 @@
-//! Gateways: what plain WireGuard devices have as their only peer. A vrouter plays each of them as a
-//! node of its CVLAN, at the CVLAN's reserved first address.
+//! Gateways: the single peer of plain WireGuard devices. A vrouter hosts each gateway as a node of
+//! its CVLAN, at the CVLAN's reserved first address.
 //!
 //! ```text
 //! Set ─► GatewaySet ─► the vrouter makes a key ─► Key ─► NodeCreated, GatewayKeyed
 //! Unset, or the end of the vrouter ─► GatewayUnset, NodeDeleted
 //! ```
-//! `takeover.rs` has what two vrouters of one gateway need.
+//! `takeover.rs` handles failover between a gateway's two vrouters.
 //!
-//! Plain devices that are made while the CVLAN has a gateway go through it. They still do when it has
-//! none: nothing else can reach them until they have another file.
+//! Plain devices created while the CVLAN has a gateway connect through it. If the gateway is
+//! removed, they are unreachable until they get a new configuration file.
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{gateway_ipv4, gateway_ipv6, ipv4_text, ipv6_text, names_ipv4};
@@ -45,65 +45,57 @@ pub use crate::nouns::takeover::{
 };
 pub use crate::state::Gateway;
 
-/// Devices that the record of a gateway names.
+/// Maximum number of devices listed in a gateway's record.
 pub const DEVICES_NAMED_MAX: usize = 1_000;
-/// The node's name, where the CVLAN has no other node of that name.
+/// The gateway node's name, unless another node of the CVLAN has it.
 const NAME: &str = "gateway";
 
-/// Commands about gateways.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum GatewayCommand {
-    /// One or two vrouters play the gateway of a CVLAN.
+    /// Assigns one or two vrouters to host a CVLAN's gateway.
     Set {
-        /// Whose.
         tenant: TenantId,
-        /// Where.
         cvlan: CvlanId,
-        /// As the API has it.
+        /// The API request.
         #[serde(with = "crate::proto_serde")]
         request: v1::GatewaySetRequest,
     },
-    /// The vrouter has a key for it. The same key again changes nothing.
+    /// Registers the key that the vrouter generated for the gateway. Idempotent.
     Key {
-        /// Whose.
         tenant: TenantId,
-        /// Where.
         cvlan: CvlanId,
-        /// Who plays it.
+        /// The vrouter that hosts it.
         vrouter: VRouterId,
-        /// New; used unless the gateway is a node already.
+        /// ID for the new node; unused if the gateway already has a node.
         node: NodeId,
-        /// X25519 public key, which the port has seen a proof of.
+        /// X25519 public key. The listener has verified proof of possession.
         wg_key: WgKey,
     },
-    /// The CVLAN has none from now on.
+    /// Removes the CVLAN's gateway.
     Unset {
-        /// Whose.
         tenant: TenantId,
-        /// Where.
         cvlan: CvlanId,
     },
-    /// A vrouter passes the gateway's private key on to the other one. Controllers cannot open it.
+    /// A vrouter shares the gateway's private key with the other vrouter. Controllers cannot
+    /// decrypt it.
     Seal {
-        /// Whose.
         tenant: TenantId,
-        /// Where.
         cvlan: CvlanId,
         /// The vrouter that has the key.
         vrouter: VRouterId,
-        /// As the port has it.
+        /// The request as the listener received it.
         #[serde(with = "crate::proto_serde")]
         request: v1::GatewaySealedKeyRequest,
     },
-    /// The other vrouter takes over; the leader's own.
+    /// Fails over to the standby vrouter. Issued only by the leader.
     Move {
-        /// Which gateway, from where to where.
+        /// The gateway, and its old and new vrouters.
         due: Due,
         /// ADDRESS:PORT at the new vrouter.
         endpoints: Vec<String>,
     },
-    /// Whether the vrouter that stands by could take over; the leader's own. Known since
-    /// [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
+    /// Records whether the standby vrouter is ready to take over. Issued only by the leader.
+    /// Requires [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
     Standby(StandbyNews),
 }
 
@@ -114,14 +106,14 @@ impl Cvlan {
         std::iter::once(self.ipv4.to_string()).chain(ipv6).collect()
     }
 
-    /// True if this is one of its ranges.
+    /// Returns true if this is one of its ranges.
     pub(crate) fn has_range(&self, range: IpNet) -> bool {
         range == IpNet::V4(self.ipv4) || Some(range) == self.ipv6.map(IpNet::V6)
     }
 }
 
 impl Gateway {
-    /// As people and scripts see it, without its devices.
+    /// Converts to the API form, without the devices.
     pub fn to_proto(&self, state: &State) -> v1::Gateway {
         let home = state.tenants.get(&self.tenant);
         let cvlan = home.and_then(|home| home.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
@@ -150,7 +142,7 @@ impl Gateway {
             devices: Vec::new(),
             standby_ready: self.standby_ready().is_some(),
             dns: cvlan.filter(|_| answers_names(&vrouters)).map(dns).unwrap_or_default(),
-            // A gateway that has just got its key is about to connect.
+            // A gateway that has just received its key is about to connect.
             fault: home.and_then(|home| {
                 let node = self.node.filter(|node| home.presence.contains_key(node))?;
                 home.fault_of(node)
@@ -163,7 +155,7 @@ impl Gateway {
         }
     }
 
-    /// The devices that go through it.
+    /// The devices that connect through it.
     fn devices<'s>(&self, state: &'s State) -> impl Iterator<Item = &'s Arc<Node>> + use<'s> {
         let cvlan = self.cvlan;
         let nodes = state.tenants.get(&self.tenant).into_iter().flat_map(move |home| {
@@ -174,12 +166,11 @@ impl Gateway {
         nodes.filter(|node| node.reached == Reached::ThroughGateway)
     }
 
-    /// How many devices go through it.
     pub fn device_count(&self, state: &State) -> u32 {
         self.devices(state).count() as u32
     }
 
-    /// The same as [`Self::to_proto`], with the devices that go through it, by name.
+    /// Like [`Self::to_proto`], with the sorted names of its devices.
     pub fn to_proto_with_devices(&self, state: &State) -> v1::Gateway {
         let mut devices: Vec<String> =
             self.devices(state).map(|node| node.name.to_string()).collect();
@@ -189,7 +180,7 @@ impl Gateway {
         v1::Gateway { device_count, devices, ..self.to_proto(state) }
     }
 
-    /// As one of its vrouters is told of it.
+    /// Converts to the form that is sent to one of its vrouters.
     pub fn to_vrouter(
         &self,
         state: &State,
@@ -221,25 +212,25 @@ impl Gateway {
             seal_to: seal_to.map(|key| BASE64.encode(key)).unwrap_or_default(),
             sealed_key,
             sealed_by,
-            // The port adds them: it can open their secrets.
+            // The listener adds them, because it can decrypt their secrets.
             sites: Vec::new(),
         }
     }
 }
 
-/// The file of a device must work with each vrouter that may play its gateway.
+/// Returns true if all the vrouters serve DNS. A device's file must work with each of them.
 fn answers_names(vrouters: &[&Arc<VRouter>]) -> bool {
     let answers =
         |vrouter: &&Arc<VRouter>| vrouter.joined.as_ref().is_some_and(|j| j.answers_names);
     !vrouters.is_empty() && vrouters.iter().all(answers)
 }
 
-/// What devices have as `DNS`: where the gateway answers, and where to search for short names.
+/// The `DNS` setting of devices: the gateway's DNS server and the search domain.
 fn dns(cvlan: &Cvlan) -> Vec<String> {
     vec![ipv4_text(names_ipv4(cvlan.ipv4)), format!("{}.{DOMAIN}", cvlan.name)]
 }
 
-/// The gateways that a vrouter plays, by number.
+/// The gateways that a vrouter hosts, ordered by number.
 pub fn played(
     state: &State,
     vrouter: VRouterId,
@@ -251,25 +242,25 @@ pub fn played(
     })
 }
 
-/// The gateway that this node is, if this vrouter plays it.
+/// Returns the gateway of this node, if this vrouter hosts it.
 pub fn gateway_of(state: &State, vrouter: VRouterId, node: NodeId) -> Option<&Arc<Gateway>> {
     let (home, found) = state.node_find(node)?;
     let gateway = home.gateways.get(&found.cvlan)?;
     (gateway.node == Some(node) && gateway.vrouters.contains(&vrouter)).then_some(gateway)
 }
 
-/// True if this vrouter speaks for the node of a gateway; false while it stands by.
+/// Returns true if this vrouter may act for a gateway's node; false while it is the standby.
 pub fn speaks_for(state: &State, vrouter: VRouterId, node: NodeId) -> bool {
     gateway_of(state, vrouter, node).is_none_or(|gateway| gateway.active() == Some(vrouter))
 }
 
-/// This CVLAN has no gateway.
+/// The rejection for a CVLAN without a gateway.
 pub fn no_gateway(cvlan: &str) -> Rejection {
     let detail = format!("CVLAN {cvlan} has no gateway; set one first");
     Rejection::not_found("gateway_not_found", detail)
 }
 
-/// The facts that end a gateway, and its node with it.
+/// The facts that remove a gateway and its node.
 pub(crate) fn unset(home: &TenantState, gateway: &Gateway) -> Vec<Fact> {
     let unset = Kind::Unset(v1::GatewayUnset { cvlan_id: gateway.cvlan.text() });
     let node = gateway.node.and_then(|id| home.nodes.get(&id));
@@ -281,7 +272,7 @@ pub(super) fn fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::Gateway(v1::GatewayEvent { kind: Some(kind) }) }
 }
 
-/// Makes the gateway a node; nothing where it is one with this key.
+/// Creates the gateway's node. A no-op if it already exists with this key.
 fn key(
     state: &State,
     home: &TenantState,
@@ -292,7 +283,7 @@ fn key(
     let found = home.cvlans.get(&cvlan).zip(home.gateways.get(&cvlan));
     let (cvlan, gateway) =
         found.filter(|(_, gateway)| gateway.vrouters.contains(&vrouter)).ok_or_else(|| {
-            let detail = "this vrouter does not play the gateway of that CVLAN any more";
+            let detail = "this vrouter no longer hosts the gateway of that CVLAN";
             Rejection::not_found("gateway_not_found", detail)
         })?;
     if let Some(node) = gateway.node.and_then(|id| home.nodes.get(&id)) {
@@ -301,13 +292,14 @@ fn key(
         }
         let name = &cvlan.record.name;
         let detail = format!(
-            "the gateway of CVLAN {name} has another key, which devices have in their files: restore the vrouter's \
-             state folder, or remove the gateway, set it again and give each device a new file"
+            "the gateway of CVLAN {name} has a different key, which is in its devices' \
+             configuration files; restore the vrouter's state directory, or remove the gateway, \
+             set it again and issue a new file to each device"
         );
         return Err(Rejection::conflict("gateway_other_key", detail));
     }
     if gateway.active() != Some(vrouter) {
-        let detail = "the other vrouter of this gateway is the active one, and makes the key";
+        let detail = "this vrouter is the standby; the gateway's active vrouter generates the key";
         return Err(Rejection::conflict("gateway_standby", detail));
     }
     check_wg_key(wg_key)?;
@@ -445,7 +437,7 @@ impl Noun for GatewayCommand {
                 let home = state.tenant_mut(tenant);
                 let gateway =
                     home.and_then(|home| home.gateways.get_mut(&CvlanId::of(&e.cvlan_id)));
-                // It is no change that an edit could collide with.
+                // Keep the revision, so that this change cannot conflict with an edit.
                 if let Some(gateway) = gateway.map(Arc::make_mut) {
                     gateway.standby_fault = e.fault.as_str().into();
                 }
@@ -624,7 +616,7 @@ fn insert(state: &mut State, gateway: Gateway) {
 }
 
 fn remove(state: &mut State, tenant: TenantId, cvlan: CvlanId) -> Option<Arc<Gateway>> {
-    // Nothing is copied where the CVLAN has no gateway, as most have none.
+    // Avoid the copy-on-write if the CVLAN has no gateway, which is the common case.
     state.tenants.get(&tenant).filter(|home| home.gateways.contains_key(&cvlan))?;
     let gateway = state.tenant_mut(tenant)?.gateways.remove(&cvlan)?;
     for vrouter in &*gateway.vrouters {
@@ -690,7 +682,7 @@ mod tests {
         made.map(|events| events.len()).map_err(|refused| refused.code)
     }
 
-    /// Vrouter `n` says that it answers names.
+    /// Vrouter `n` reports that it serves DNS.
     fn about(w: &mut World, n: u128) {
         let request = v1::VRouterAboutRequest { answers_names: true, ..Default::default() };
         let about = Command::Vrouter(VRouterCommand::About { id: vrouter(n), request });
@@ -791,7 +783,7 @@ mod tests {
         let delete = NodeCommand::Delete { tenant: tenant(1), id: node(901) };
         assert_eq!(w.code(Command::Node(delete)), "node_is_gateway");
         assert_eq!(w.ok(unset(1)).len(), 2);
-        // Its address stays reserved long after.
+        // Its address stays reserved long afterwards.
         w.now_ms += 2 * crate::address::REST_MS;
         w.ok(node_create(1, 1, 2, "late"));
         let late = w.state.tenants[&tenant(1)].nodes[&node(2)].ipv4;
@@ -831,7 +823,7 @@ mod tests {
         assert_eq!(key(&mut w, 10, 1, 99), Ok(2));
         w.ok(set(2, 2, &["edge1"]));
         w.ok(unset(11));
-        // A CVLAN without nodes goes with its gateway.
+        // Deleting a CVLAN without nodes removes its gateway.
         let delete = crate::cvlan::CvlanCommand::Delete { tenant: tenant(1), id: cvlan(12) };
         w.ok(Command::Cvlan(delete));
         w.ok(set(1, 1, &["edge1"]));

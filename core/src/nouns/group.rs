@@ -1,6 +1,8 @@
-//! Groups: named sets of nodes and users of one tenant. Access rules name them: such a group cannot be deleted.
+//! Groups: named sets of a tenant's nodes and users. A group that access rules refer to cannot be
+//! deleted.
 //!
-//! A deleted node or user leaves its groups without an event of its own, and their revisions stay.
+//! A deleted node or user leaves its groups without an event of its own, and their revisions do not
+//! change.
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
@@ -26,47 +28,40 @@ use uuid::Uuid;
 
 pub use crate::state::Group;
 
-/// Groups of a tenant.
+/// Maximum number of groups per tenant.
 pub const GROUPS_MAX: usize = 1_000;
-/// Nodes and users of a group.
+/// Maximum number of nodes and users per group.
 pub const MEMBERS_MAX: usize = 10_000;
-/// Nodes and users that one request names.
+/// Maximum number of nodes and users in one request.
 pub const NAMED_MAX: usize = 1_000;
 
-/// Commands about groups. Requests name nodes and users by id: see [`resolve`].
+/// Commands about groups. Requests identify nodes and users by id: see [`resolve`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum GroupCommand {
-    /// A new one, with its first members.
+    /// Creates a group with its initial members.
     Create {
-        /// Whose.
         tenant: TenantId,
-        /// New.
         id: GroupId,
-        /// As the API has it.
         #[serde(with = "crate::proto_serde")]
         request: v1::GroupCreateRequest,
     },
-    /// Another name or description, and members that come and go.
+    /// Changes the name or description, and adds or removes members.
     Update {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: GroupId,
-        /// As the API has it; what is absent stays.
+        /// Absent fields stay unchanged.
         #[serde(with = "crate::proto_serde")]
         request: v1::GroupUpdateRequest,
     },
-    /// Gone; its members stay.
+    /// Deletes the group, but not its members.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: GroupId,
     },
 }
 
 impl Group {
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self) -> v1::Group {
         v1::Group {
             id: self.id.text(),
@@ -86,7 +81,7 @@ impl Group {
         self.nodes.contains(&node.id) || node.owner.is_some_and(|owner| self.users.contains(&owner))
     }
 
-    /// Nodes first, then users, each by name.
+    /// Nodes first, then users, each sorted by name.
     pub fn members(&self, state: &State) -> Vec<v1::GroupMember> {
         let member = |kind: &str, id: String, name: &str| v1::GroupMember {
             kind: kind.to_owned(),
@@ -116,16 +111,16 @@ impl TenantState {
     }
 }
 
-/// No such group in this tenant.
+/// The rejection for a group that does not exist in the tenant.
 pub fn group_unknown() -> Rejection {
     Rejection::not_found(
         "group_not_found",
-        "there is no such group in this tenant; `cvlanctl group list` shows them",
+        "group not found in this tenant; `cvlanctl group list` shows the groups",
     )
 }
 
-/// The ids of nodes or users that a request names by id or name. To find a name costs a look into
-/// each CVLAN, so the door does it before the command is decided.
+/// Replaces node or user names with their IDs. A name lookup scans every CVLAN, so the listener
+/// does it before the command is decided.
 pub fn resolve<Id: FromStr + ToString, E>(
     texts: &mut [String],
     find: impl Fn(&str) -> Result<Id, E>,
@@ -138,7 +133,7 @@ pub fn resolve<Id: FromStr + ToString, E>(
     Ok(())
 }
 
-/// The ids in these texts that are there; the first other one is refused.
+/// Parses the IDs, and rejects the first that does not exist.
 fn known<Id: Ord + FromStr>(
     texts: &[String],
     is_known: impl Fn(&Id) -> bool,
@@ -148,7 +143,8 @@ fn known<Id: Ord + FromStr>(
     let id = |text: &String| {
         text.parse().ok().filter(&is_known).ok_or_else(|| {
             let detail = format!(
-                "there is no {noun} {text:?} in this tenant; `cvlanctl {noun} list` shows them"
+                "{noun} {text:?} not found in this tenant; `cvlanctl {noun} list` shows the \
+                 existing ones"
             );
             Rejection::not_found(code, detail)
         })
@@ -156,7 +152,7 @@ fn known<Id: Ord + FromStr>(
     texts.iter().map(id).collect()
 }
 
-/// Members that a request names.
+/// Validates the members in a request.
 struct Named<'s> {
     state: &'s State,
     tenant: &'s TenantState,
@@ -180,14 +176,14 @@ fn named_check(lists: &[&Vec<String>]) -> Result<(), Rejection> {
     if named <= NAMED_MAX {
         return Ok(());
     }
-    let detail = format!("{named} members; a request names at most {NAMED_MAX}, send several");
+    let detail = format!("{named} members; a request accepts at most {NAMED_MAX}, so split it into several");
     Err(Rejection::invalid("members_count", detail))
 }
 
 fn new_name(tenant: &TenantState, name: &str) -> Result<String, Rejection> {
     name_check("group", name)?;
     if tenant.groups.values().any(|group| *group.name == *name) {
-        let detail = format!("there is a group {name:?} in this tenant already");
+        let detail = format!("group {name:?} already exists in this tenant");
         return Err(Rejection::conflict("group_exists", detail));
     }
     Ok(name.to_owned())
@@ -204,7 +200,7 @@ fn create(
     named_check(&[nodes, users])?;
     check_limit("groups", "tenant", named.tenant.groups.len() + 1, GROUPS_MAX)?;
     if named.tenant.groups.contains_key(&id) {
-        return Err(Rejection::conflict("group_exists", "there is a group with this id already"));
+        return Err(Rejection::conflict("group_exists", "a group with this id already exists"));
     }
     Ok(Kind::Created(v1::GroupCreated {
         group_id: id.text(),
@@ -215,7 +211,7 @@ fn create(
     }))
 }
 
-/// `None` where the group is so already. A member that is both added and removed is in it.
+/// Returns `None` if nothing changes. A member that is both added and removed ends up in the group.
 fn update(
     named: &Named<'_>,
     group: &Group,
@@ -451,7 +447,7 @@ impl Noun for GroupCommand {
         let mut nodes: Vec<_> = tenant.nodes.keys().map(NodeId::text).collect();
         let users = state.users.values().filter(|user| user.tenant == home);
         let users: Vec<_> = users.map(|user| user.id.text()).collect();
-        // Now and then a member that is not there.
+        // Occasionally a member that does not exist.
         nodes.extend(rng.one_in(16).then(|| NodeId::default().text()));
         let mut some = |of: &[String]| -> Vec<String> {
             (0..rng.below(4)).filter_map(|_| rng.pick(of.iter()).cloned()).collect()

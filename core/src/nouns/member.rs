@@ -1,12 +1,12 @@
-//! Members: the controllers of the cluster. Which of them vote and who leads is Raft's; who may be
-//! one is the log's.
+//! Cluster members: the controllers of the cluster. The log decides who may be a member; Raft
+//! decides who votes and who is the leader.
 //!
 //! ```text
 //! Admit ─► MemberAdmitted (id = its seq) ─► join token ─► Join (secret) ─► MemberJoined ─► Remove ─► MemberRemoved
 //! Bootstrapped ─► the founder, member 1, is in ─► Announce ─► MemberJoined
 //! Rebuild ─► MemberRemoved (the old id), MemberAdmitted and MemberJoined (the same name and key, a new id)
 //! ```
-//! `join_token.rs` has the text that a new member is given.
+//! `join_token.rs` defines the token that a new member receives.
 
 use crate::access::{Permission, permit};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
@@ -31,35 +31,34 @@ pub use crate::join_token::{
 };
 pub use crate::state::{Admission, Joined, Member};
 
-/// URLs of a kind that one member may advertise.
+/// Maximum number of URLs of each kind that one member may advertise.
 pub const URLS_MAX: usize = 16;
 
-/// URLs of a kind that all members together may advertise.
+/// Maximum number of URLs of each kind across all members.
 pub const URLS_TOTAL_MAX: usize = 64;
-/// Bytes of such URLs together: a registration token carries them all and must stay below
-/// [`crate::token::TOKEN_MAX`].
+/// Maximum total size of those URLs in bytes: a registration token carries them all and must stay
+/// below [`crate::token::TOKEN_MAX`].
 pub const URLS_TOTAL_BYTES: usize = 3072;
-/// The shortest and longest life of a join token, milliseconds.
+/// Minimum and maximum lifetime of a join token in milliseconds.
 pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
-/// The name of the member that the log began on.
+/// The name of the member that bootstrapped the log.
 pub const FOUNDER_NAME: &str = "founder";
 
-/// Commands about members.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MemberCommand {
-    /// A machine may become a member; its id is the event's number.
+    /// Admits a host as a cluster member. Its ID is the event's sequence number.
     Admit {
         /// DNS label.
         name: String,
         /// [`secret_hash`] of the join token's secret.
         secret_hash: [u8; 32],
-        /// From the event's time on.
+        /// Counted from the event's time.
         life_ms: u64,
     },
-    /// It comes, with its join token. The same key again is the same member; another one comes too
-    /// late.
+    /// An admitted member joins with its token. Idempotent for the same key; a different key is
+    /// rejected.
     Join {
-        /// As in the token.
+        /// From the token.
         id: MemberId,
         /// [`secret_hash`] of the secret that it sent.
         secret_hash: [u8; 32],
@@ -67,56 +66,55 @@ pub enum MemberCommand {
         key_sha256: [u8; 32],
         /// HOST:PORT for other members.
         address: String,
-        /// What it runs.
+        /// Its software version.
         version: String,
     },
-    /// A member that is in says where it is and what it runs: each at its start, of itself alone.
-    /// It proves nothing, so no door makes it of a request.
+    /// A joined member reports its own address and version at startup. The command carries no
+    /// proof, so no listener may build it from a request.
     Announce {
-        /// Itself.
+        /// The sender's own ID.
         id: MemberId,
         /// SHA-256 of its SubjectPublicKeyInfo.
         key_sha256: [u8; 32],
         /// HOST:PORT for other members.
         address: String,
-        /// What it runs.
+        /// Its software version.
         version: String,
         /// Ed25519 public key that it signs tree heads with.
         note_key: Option<[u8; 32]>,
     },
-    /// No member any more; refused for the last one that is in.
+    /// Removes a member. Rejected for the last joined member.
     Remove {
-        /// Which.
         id: MemberId,
     },
-    /// A member that lost its log comes anew, with its key: its id goes, because whoever forgot how
-    /// it voted must not vote again, and its name gets another one. The same secret again changes
-    /// nothing. As with [`Self::Announce`], the door proves who it is.
+    /// A member that lost its log rejoins with its key. It keeps its name but gets a new ID,
+    /// because a voter that forgot its votes must not vote again. Idempotent for the same secret.
+    /// As with [`Self::Announce`], the listener authenticates the sender.
     Rebuild {
-        /// Its id, of which it lost the log.
+        /// The ID whose log was lost.
         id: MemberId,
         /// SHA-256 of its SubjectPublicKeyInfo.
         key_sha256: [u8; 32],
-        /// [`secret_hash`] of what it drew for this rebuild.
+        /// [`secret_hash`] of the secret that it generated for this rebuild.
         secret_hash: [u8; 32],
-        /// HOST:PORT for other members; empty = as before.
+        /// HOST:PORT for other members; empty = unchanged.
         address: String,
-        /// What it runs.
+        /// Its software version.
         version: String,
     },
 }
 
-/// How far a rebuild has come.
+/// The progress of a rebuild.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rebuild {
-    /// This member is to go, and to come anew.
+    /// The member with this name must be removed and added again.
     Due(Arc<str>),
-    /// It is this member now.
+    /// Already rebuilt, with this new ID.
     Done(MemberId),
 }
 
 impl Member {
-    /// The member that a log begins on, as the bootstrap alone tells.
+    /// The founding member, as implied by the bootstrap event.
     pub(crate) fn founder() -> Self {
         Self {
             id: MemberId::FOUNDER,
@@ -129,17 +127,17 @@ impl Member {
         }
     }
 
-    /// It takes part: the founder always did.
+    /// Returns true if the member has joined. The founder always has.
     pub fn is_in(&self) -> bool {
         self.admission.is_none() || self.joined.is_some()
     }
 
-    /// HOST:PORT for other members; empty where it did not say.
+    /// HOST:PORT for other members; empty if it has not announced one.
     pub fn address(&self) -> &str {
         self.joined.as_ref().map_or("", |j| &j.address)
     }
 
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self) -> v1::Member {
         let (admission, joined) = (self.admission.as_ref(), self.joined.as_ref());
         v1::Member {
@@ -154,20 +152,21 @@ impl Member {
             joined_at: joined.map(|j| timestamp(j.joined_ms)),
             expires_at: admission.map(|a| timestamp(a.expires_ms)),
             revision: self.revision.0,
-            // What Raft says is the shell's to add.
+            // The caller adds the Raft status.
             ..v1::Member::default()
         }
     }
 }
 
 impl State {
-    /// Node doors of all members, by id, each once; at most [`crate::member::URLS_TOTAL_MAX`].
+    /// The agent listener URLs of all members, ordered by ID and deduplicated; at most
+    /// [`crate::member::URLS_TOTAL_MAX`].
     pub fn node_urls(&self) -> Vec<String> {
         urls(&self.members, |m| &m.node_urls)
     }
 
-    /// The addresses in those URLs. Controllers that machines know by a DNS name are left out, so a
-    /// CVLAN may cover such a controller's address.
+    /// The IP addresses in those URLs. DNS names are skipped, so a CVLAN may cover the address of a
+    /// controller advertised by name.
     pub fn node_hosts(&self) -> Vec<IpAddr> {
         let urls = self.members.values().flat_map(|m| m.node_urls.iter());
         let host = |url: &String| {
@@ -178,17 +177,18 @@ impl State {
         urls.filter_map(host).collect()
     }
 
-    /// REST doors of all members, by id, each once; at most [`crate::member::URLS_TOTAL_MAX`].
+    /// The admin listener URLs of all members, ordered by ID and deduplicated; at most
+    /// [`crate::member::URLS_TOTAL_MAX`].
     pub fn api_urls(&self) -> Vec<String> {
         urls(&self.members, |m| &m.api_urls)
     }
 }
 
-/// No such member.
+/// The rejection for a member that does not exist.
 pub fn member_unknown() -> Rejection {
     Rejection::not_found(
         "member_not_found",
-        "there is no such member; `cvlanctl cluster status` shows them",
+        "cluster member not found; `cvlanctl cluster status` shows the members",
     )
 }
 
@@ -329,8 +329,8 @@ impl Noun for MemberCommand {
     }
 }
 
-/// True for a founder that did nothing but begin the log: the bootstrap implies it, so that a log
-/// from before there were members has the digests that it had.
+/// Returns true for a founder that has only bootstrapped the log. It gets no snapshot row, so that
+/// logs from before clustering keep their digests.
 pub(crate) fn implied(member: &Member) -> bool {
     member.admission.is_none() && member.joined.is_none()
 }
@@ -384,7 +384,7 @@ fn member_of(r: v1::SavedMember) -> Result<Member, Unreadable> {
     })
 }
 
-/// What members do of themselves is not for people, whatever their role.
+/// Commands that members issue for themselves are not available to users of any role.
 fn itself(meta: &Meta) -> Result<(), Rejection> {
     match meta.actor {
         Actor::System => Ok(()),
@@ -393,7 +393,7 @@ fn itself(meta: &Meta) -> Result<(), Rejection> {
         | Actor::Token(_)
         | Actor::VRouter(..)
         | Actor::ApiKey(..) => {
-            Err(Rejection::forbidden("forbidden", "only a member itself says where it is"))
+            Err(Rejection::forbidden("forbidden", "only a cluster member itself may report its address"))
         }
     }
 }
@@ -409,26 +409,28 @@ fn admit(
     if name.bytes().all(|b| b.is_ascii_digit()) {
         return Err(Rejection::invalid(
             "name_invalid",
-            format!("{name} is a number, as ids are; use a name"),
+            format!("{name} is all digits and could be mistaken for an id; choose another name"),
         ));
     }
     if !LIFE_MS.contains(&life_ms) {
         let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-        let detail = format!("a join token lives from {least} s to {most} s (a minute to a week)");
+        let detail = format!("a join token's lifetime must be between {least} s and {most} s (one minute to one \
+             week)");
         return Err(Rejection::invalid("expiry_invalid", detail));
     }
     if state.members.values().any(|m| *m.name == *name) {
         return Err(Rejection::conflict(
             "member_exists",
             format!(
-                "there is a member {name:?} already; if it never joined, or is lost: `cvlanctl cluster remove {name}` first"
+                "cluster member {name:?} already exists; if it never joined or is lost, run \
+                 `cvlanctl cluster remove {name}` first"
             ),
         ));
     }
     if state.members.len() >= MEMBERS_MAX {
         return Err(Rejection::conflict(
             "too_many_members",
-            format!("a cluster has at most {MEMBERS_MAX} members; remove one first"),
+            format!("a cluster can have at most {MEMBERS_MAX} members; remove one first"),
         ));
     }
     Ok(v1::MemberAdmitted {
@@ -439,8 +441,8 @@ fn admit(
     })
 }
 
-/// The member that this secret lets in now. An unknown, a removed one and a wrong secret look
-/// alike.
+/// Returns the member that this secret authenticates. An unknown member, a removed member and a
+/// wrong secret are indistinguishable.
 fn proven<'a>(
     state: &'a State,
     ctx: &Context,
@@ -454,19 +456,21 @@ fn proven<'a>(
     let Some((member, admission)) = known else {
         return Err(Rejection::unproven(
             "join_token_invalid",
-            "this join token was altered, or its member was removed; make a new one with `cvlanctl cluster add`",
+            "this join token was altered, or its member was removed; create a new token with \
+             `cvlanctl cluster add`",
         ));
     };
     if admission.expires_ms <= ctx.present_ms() {
         return Err(Rejection::unproven(
             "join_token_expired",
-            "this join token has expired; remove its member and make a new one with `cvlanctl cluster add`",
+            "this join token has expired; remove its member and create a new token with \
+             `cvlanctl cluster add`",
         ));
     }
     Ok(member)
 }
 
-/// A member that takes part.
+/// Returns a member that has joined.
 fn inside(state: &State, id: MemberId) -> Result<&Member, Rejection> {
     let member = state.members.get(&id).ok_or_else(member_unknown)?;
     if member.is_in() {
@@ -490,8 +494,9 @@ fn arrive(
         return Err(Rejection::conflict(
             "member_other_key",
             format!(
-                "member {} came with another key; a machine without its folder is a new member: \
-                 `cvlanctl cluster remove {}`, then `cvlanctl cluster add`",
+                "member {} presented a different key; a host without its data directory must \
+                 join as a new member: run `cvlanctl cluster remove {}`, then `cvlanctl cluster \
+                 add`",
                 member.id, member.name
             ),
         ));
@@ -500,7 +505,7 @@ fn arrive(
     if let Some(other) = state.members.values().find(owner).filter(|m| m.id != member.id) {
         return Err(Rejection::conflict(
             "member_key_in_use",
-            format!("member {} has this key; every member makes its own", other.id),
+            format!("member {} already uses this key; every member must generate its own", other.id),
         ));
     }
     let signs = |m: &&Arc<Member>| {
@@ -509,7 +514,7 @@ fn arrive(
     if let Some(other) = state.members.values().find(|m| m.id != member.id && signs(m)) {
         return Err(Rejection::conflict(
             "note_key_in_use",
-            format!("member {} signs with this key; every member makes its own", other.id),
+            format!("member {} already signs with this key; every member must generate its own", other.id),
         ));
     }
     let says =
@@ -530,7 +535,7 @@ fn remove(state: &State, meta: &Meta, id: MemberId) -> Result<v1::MemberRemoved,
     if member.is_in() && is_last(state, id) {
         return Err(Rejection::conflict(
             "last_member",
-            "this is the last member that is in; add another one first, or just stop it",
+            "cannot remove the last joined cluster member; add another one first, or just stop it",
         ));
     }
     Ok(v1::MemberRemoved { member_id: id.0 })
@@ -540,8 +545,8 @@ fn is_last(state: &State, id: MemberId) -> bool {
     !state.members.values().any(|m| m.id != id && m.is_in())
 }
 
-/// Whether the member that proved this key, and says that it was `id`, may be rebuilt, or was
-/// already, with this secret.
+/// Checks whether the member that proved this key, and claims to have been `id`, may be rebuilt or
+/// was already rebuilt with this secret.
 pub fn rebuild(
     state: &State,
     id: MemberId,
@@ -553,7 +558,8 @@ pub fn rebuild(
         return Err(Rejection::conflict(
             "member_gone",
             format!(
-                "member {id} was removed from the cluster; `cvlanctl cluster add` and an empty --data-dir make a new one"
+                "member {id} was removed from the cluster; to join again, run `cvlanctl cluster \
+                 add` and start with an empty --data-dir"
             ),
         ));
     };
@@ -565,21 +571,23 @@ pub fn rebuild(
         return Err(Rejection::conflict(
             "member_rebuilt",
             format!(
-                "{name} is member {now} now, not {id}: this folder is an old copy of it. If there is no newer one, \
-                 `cvlanctl cluster remove {name}`, then `cvlanctl cluster add {name}`, and an empty --data-dir"
+                "{name} is now member {now}, not {id}: this data directory is an outdated copy. \
+                 If there is no newer one, run `cvlanctl cluster remove {name}`, then `cvlanctl \
+                 cluster add {name}`, and start with an empty --data-dir"
             ),
         ));
     }
     if is_last(state, id) {
         return Err(Rejection::conflict(
             "last_member",
-            "this is the last member that is in: nobody has what it lost; restore a backup",
+            "this is the last joined cluster member, so no other member has its lost log; \
+             restore a backup",
         ));
     }
     Ok(Rebuild::Due(member.name.clone()))
 }
 
-/// The same name and key under a new id: that of the second event.
+/// Re-adds the member with the same name and key. Its new ID is the second event's sequence number.
 fn anew(
     state: &State,
     ctx: &Context,
@@ -593,12 +601,12 @@ fn anew(
     let key_sha256 = joined.map(|j| j.key_sha256.to_vec()).unwrap_or_default();
     let note_key = joined.and_then(|j| j.note_key).map(Vec::from).unwrap_or_default();
     let new = ctx.next_seq.0 + 1;
-    debug_assert!(!state.members.contains_key(&MemberId(new)), "an id is used again");
+    debug_assert!(!state.members.contains_key(&MemberId(new)), "member id reused");
     let admitted = v1::MemberAdmitted {
         member_id: new,
         name: member.name.to_string(),
         secret_hash: secret_hash.to_vec(),
-        // Nothing joins with it.
+        // Already expired, so that the secret cannot be used to join.
         expires_at: Some(timestamp(ctx.time_ms)),
     };
     let (address, version) = (address.to_owned(), version.to_owned());
@@ -607,7 +615,7 @@ fn anew(
     Ok(vec![Kind::Removed(removed), Kind::Admitted(admitted), Kind::Joined(joined)])
 }
 
-/// What a member advertises, if that is new.
+/// Returns the event for a member's advertised URLs, if they changed.
 pub(crate) fn advertise(
     state: &State,
     id: MemberId,
@@ -621,7 +629,7 @@ pub(crate) fn advertise(
     if node_urls.len().max(api_urls.len()) > URLS_MAX {
         return Err(Rejection::invalid(
             "too_many_urls",
-            format!("a member advertises at most {URLS_MAX} URLs"),
+            format!("a member may advertise at most {URLS_MAX} URLs"),
         ));
     }
     let mut after = state.members.clone();
@@ -640,8 +648,8 @@ pub(crate) fn advertise(
             return Err(Rejection::conflict(
                 "too_many_urls",
                 format!(
-                    "all members together advertise at most {URLS_TOTAL_MAX} URLs of {URLS_TOTAL_BYTES} bytes; \
-                     let several share one"
+                    "all members together may advertise at most {URLS_TOTAL_MAX} URLs totalling \
+                     {URLS_TOTAL_BYTES} bytes; let several members share a URL"
                 ),
             ));
         }
@@ -650,7 +658,7 @@ pub(crate) fn advertise(
     Ok(Some(v1::AdvertisementChanged { node_urls, api_urls, member_id: Some(id.0) }))
 }
 
-/// Every member's, by id, each once.
+/// The URLs of all members, ordered by ID and deduplicated.
 pub(crate) fn urls(
     members: &OrdMap<MemberId, Arc<Member>>,
     of: fn(&Member) -> &[String],
@@ -664,12 +672,13 @@ pub(crate) fn urls(
     all
 }
 
-/// Another one, most probably, where they are others; in any order.
+/// An order-independent checksum of the URLs.
 pub fn urls_checksum(urls: &[String]) -> u32 {
     urls.iter().fold(0, |sum, url| sum ^ crc32c::crc32c(url.as_bytes()))
 }
 
-/// Whose doors the event tells of: old ones name nobody, for there was one member.
+/// The member whose URLs the event carries. Old events name none, because there was only one
+/// member.
 pub(crate) fn advertiser(event: &v1::AdvertisementChanged) -> MemberId {
     event.member_id.map_or(MemberId::FOUNDER, MemberId)
 }
@@ -751,7 +760,7 @@ mod tests {
             self.state.members.keys().map(|id| id.0).collect()
         }
 
-        /// The code of a refusal that appended nothing, or how many events there are.
+        /// Returns the number of events, or the code of a rejection that appended nothing.
         fn try_join(&mut self, join: MemberCommand) -> Result<usize, &'static str> {
             let before = self.seq;
             let said = self
@@ -862,7 +871,7 @@ mod tests {
         }
         assert_eq!(w.try_join(rebuild(member.id, 2, 8, "c.example:1")), Ok(3), "another time");
         assert_eq!(w.state.member_find("m2").unwrap().address(), "c.example:1");
-        // The founder too; it is implied no more.
+        // The founder too; it is no longer implied.
         assert_eq!(w.try_join(rebuild(MemberId::FOUNDER, 1, 9, "")), Ok(3));
         let mut bytes = Vec::new();
         crate::snapshot::save(&w.state, &mut |row| bytes.extend_from_slice(row));

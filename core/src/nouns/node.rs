@@ -1,5 +1,5 @@
-//! Nodes: machines in one CVLAN. The server alone decides where one lands and which address it
-//! gets.
+//! Nodes: the machines and devices of a CVLAN. Only the controller decides a node's CVLAN and
+//! address.
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::address::{ipv4_of, ipv4_text, ipv6_of, ipv6_text};
@@ -43,94 +43,75 @@ pub use crate::nouns::node_bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
 pub use crate::nouns::registration::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
 
-/// Commands about nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum NodeCommand {
-    /// Plain WireGuard devices, all or none.
+    /// Creates plain WireGuard devices atomically.
     Create {
-        /// Whose.
         tenant: TenantId,
         /// At least one, at most [`DEVICES_MAX`].
         devices: Vec<Device>,
     },
-    /// A machine with a token.
+    /// Enrols a machine with a registration token.
     Register(Box<Register>),
-    /// Another name or status.
+    /// Changes the name or status.
     Update {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
-        /// `None` = as it is.
+        /// `None` = unchanged.
         name: Option<String>,
-        /// `None` = as it is; else `active` or `disabled`.
+        /// `None` = unchanged; else `active` or `disabled`.
         status: Option<String>,
     },
-    /// Where its WireGuard socket is now: by the machine itself, or of a plain device by who looks
-    /// after it.
+    /// Sets the WireGuard endpoints. A machine reports its own; an administrator sets those of a
+    /// plain device.
     Endpoints {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
         /// ADDRESS:PORT, best first.
         endpoints: Vec<String>,
     },
-    /// Gone: its streams end, its peers forget it, its address rests.
+    /// Deletes a node: its streams close, its peers drop it, and its address is quarantined.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
     },
-    /// Other tags.
+    /// Replaces the tags.
     Tags {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
-        /// All that it is to have.
+        /// The complete new set.
         tags: Vec<String>,
     },
-    /// Plain WireGuard devices as the API's request has them, all or none. Known since
-    /// [`DETAILS_LEVEL`].
+    /// Creates plain WireGuard devices atomically from API requests. Requires [`DETAILS_LEVEL`].
     Add {
-        /// Whose.
         tenant: TenantId,
         /// At least one, at most [`DEVICES_MAX`].
         items: Vec<NewNode>,
     },
-    /// All that the API's request names, at once. Known since [`DETAILS_LEVEL`].
+    /// Applies an API update request atomically. Requires [`DETAILS_LEVEL`].
     Change {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
-        /// What is absent stays.
+        /// Absent fields stay unchanged.
         #[serde(with = "crate::proto_serde")]
         request: v1::NodeUpdateRequest,
     },
-    /// What a machine says of itself now. Known since [`DETAILS_LEVEL`].
+    /// A machine reports its hostname, OS and agent version. Requires [`DETAILS_LEVEL`].
     About {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: NodeId,
-        /// All of it.
         #[serde(with = "crate::proto_serde")]
         about: v1::NodeAbout,
     },
-    /// The same change of many nodes, all or none. Known since [`HEALTH_LEVEL`].
+    /// Applies the same change to many nodes atomically. Requires [`HEALTH_LEVEL`].
     BulkChange {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         ids: Vec<NodeId>,
-        /// What is to change. It names no nodes.
+        /// The change. Its node list is empty.
         #[serde(with = "crate::proto_serde")]
         request: v1::NodeBulkChangeRequest,
     },
-    /// A device gets a new WireGuard file. Known since feature level 8.
+    /// Records a new WireGuard file for a device. Requires feature level 8.
     IssueConfig(Box<IssueConfig>),
 }
 
@@ -151,8 +132,8 @@ impl NodeCommand {
         }
     }
 
-    /// New devices, for a log of this level: below [`DETAILS_LEVEL`] members know only
-    /// [`Self::Create`], which has no description.
+    /// Builds the command that creates devices at this feature level. Below [`DETAILS_LEVEL`]
+    /// members support only [`Self::Create`], which has no description.
     pub fn add(tenant: &TenantState, level: u32, items: Vec<NewNode>) -> Result<Self, Rejection> {
         let id = tenant.record.id;
         if items.iter().any(|item| !item.request.exit().is_empty()) {
@@ -167,8 +148,8 @@ impl NodeCommand {
         Ok(Self::Create { tenant: id, devices: device::devices_of(tenant, &items)? })
     }
 
-    /// A change of one node, for a log of this level: below [`DETAILS_LEVEL`] members know only
-    /// [`Self::Update`], for a name and a status.
+    /// Builds the command that changes a node at this feature level. Below [`DETAILS_LEVEL`]
+    /// members support only [`Self::Update`], for the name and status.
     pub fn change(
         tenant: TenantId,
         level: u32,
@@ -194,19 +175,19 @@ impl NodeCommand {
 }
 
 impl Node {
-    /// Host name, operating system and version of the agent, as the machine said; empty for a plain
+    /// Hostname, operating system and agent version as reported by the machine; empty for a plain
     /// device.
     pub fn about(&self) -> [&str; 3] {
         self.enrolment.as_ref().map_or([""; 3], |e| [&e.hostname, &e.os, &e.agent_version])
     }
 
-    /// True where a machine says nothing new of itself. A plain device says nothing.
+    /// Returns true if the report contains nothing new. Always true for a plain device.
     pub fn is_about(&self, about: &v1::NodeAbout) -> bool {
         let v1::NodeAbout { hostname, os, agent_version } = about;
         self.enrolment.is_none() || self.about() == [&**hostname, os, agent_version]
     }
 
-    /// As people and scripts see it; presence, which is beside it, is the door's to add.
+    /// Converts to the API form. The service layer adds presence, which is stored separately.
     pub fn to_proto(&self) -> v1::Node {
         let [hostname, os, agent_version] = self.about().map(str::to_owned);
         let mut shown = v1::Node {
@@ -239,11 +220,11 @@ impl Node {
     }
 }
 
-/// No such node in this tenant.
+/// The rejection for a node that does not exist in the tenant.
 pub fn node_unknown() -> Rejection {
     Rejection::not_found(
         "node_not_found",
-        "there is no such node in this tenant; `cvlanctl node list` shows them",
+        "node not found in this tenant; `cvlanctl node list` shows the nodes",
     )
 }
 
@@ -315,7 +296,7 @@ impl Noun for NodeCommand {
         let cvlan_of = |id: &str| Some(tenant?.nodes.get(&NodeId::of(id))?.cvlan);
         match event.kind.as_ref()? {
             Kind::Created(e) => Some(CvlanId::of(&e.cvlan_id)),
-            // Peers are not told what a machine says of itself.
+            // A machine's report about itself is not sent to its peers.
             Kind::Updated(e) if is_about_alone(e) => None,
             Kind::Updated(e) => cvlan_of(&e.node_id),
             Kind::EndpointsChanged(e) => cvlan_of(&e.node_id),
@@ -391,7 +372,8 @@ impl Noun for NodeCommand {
     fn touched(tenant: TenantId, event: &v1::NodeEvent) -> Vec<Key> {
         match &event.kind {
             Some(Kind::Created(e)) => {
-                // Counts are part of the CVLAN's and the tenant's row, uses of the token's.
+                // The CVLAN's and the tenant's rows contain node counts, and the token's row its
+                // use count.
                 let mut keys = vec![
                     Key::Node(tenant, NodeId::of(&e.node_id)),
                     Key::Cvlan(tenant, CvlanId::of(&e.cvlan_id)),
@@ -432,7 +414,7 @@ impl Noun for NodeCommand {
     }
 
     fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
-        // Most rows are nodes: one row is filled again and again.
+        // Most rows are nodes, so reuse one row buffer.
         let mut saved = SavedRow { row: Some(Row::Node(v1::SavedNode::default())) };
         for node in tenant.nodes.values() {
             if let Some(Row::Node(row)) = &mut saved.row {
@@ -480,7 +462,7 @@ impl Noun for NodeCommand {
     }
 }
 
-/// A node's end, as its event says it.
+/// Builds the event that deletes a node.
 pub(crate) fn deleted(node: &Node) -> Kind {
     Kind::Deleted(v1::NodeDeleted { node_id: node.id.text(), cvlan_id: node.cvlan.text() })
 }
@@ -519,8 +501,8 @@ fn about_changed(
     Ok(Some(Kind::Updated(v1::NodeUpdated { node_id, about, ..v1::NodeUpdated::default() })))
 }
 
-/// Like presence it changes no revision, and no peer hears of it: machines say it when their agents
-/// were upgraded, all at about the same time.
+/// Like presence, this changes no revision and notifies no peer, because all machines report at
+/// about the same time after an agent upgrade.
 fn apply_about(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::NodeUpdated) {
     let node =
         state.tenant_mut(tenant).and_then(|home| home.nodes.get_mut(&NodeId::of(&event.node_id)));
@@ -535,7 +517,8 @@ fn apply_about(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::No
     }
 }
 
-/// People by their role; a token registers; a machine reports its own endpoints, and what it is.
+/// Users are authorized by role. A token may register, and a machine may report its own endpoints
+/// and host information.
 fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Rejection> {
     match (&meta.actor, command) {
         (Actor::Token(token), NodeCommand::Register(r)) if *token == r.token => Ok(()),
@@ -547,12 +530,12 @@ fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Re
     }
 }
 
-/// Most nodes have no tags: all empty lists are one.
+/// Most nodes have no tags, so all empty lists share one allocation.
 pub(crate) fn list(list: impl AsRef<[String]> + Into<Arc<[String]>>) -> Arc<[String]> {
     if list.as_ref().is_empty() { Arc::default() } else { list.into() }
 }
 
-/// The node that an event made, as it was then.
+/// The node that an event created, as of its creation.
 pub fn created_by(event: &v1::Event) -> Option<Node> {
     let Some(Body::Node(v1::NodeEvent { kind: Some(Kind::Created(e)) })) = &event.body else {
         return None;
@@ -616,7 +599,7 @@ fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::Node
     insert(state, node, stamp.time_ms);
 }
 
-/// Puts a node and what is derived from it into the state.
+/// Inserts a node into the state and updates the indexes.
 pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
     state.wg_keys.insert(&node.wg_key, node.id);
     state.node_tenants.insert(&node.id, node.tenant);
@@ -632,13 +615,14 @@ pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
     home.nodes.insert(node.id, Arc::new(node));
 }
 
-/// Peers are not told of texts and tags. Older members file their changes for the peers all the same, which moves every
-/// agent to another checkpoint, and their states have to be equal to this one.
+/// Returns true if description and tag changes must be indexed for peers, which do not receive
+/// those fields. Older members index them anyway, advancing every agent's checkpoint, and all
+/// replicas must agree.
 fn files_texts(state: &State) -> bool {
     state.system.feature_level < HEALTH_LEVEL
 }
 
-/// Changes a node, and files the change in its CVLAN's index if it is one `to_peers`.
+/// Changes a node and, if `to_peers`, records the change in its CVLAN's change index.
 fn change(
     state: &mut State,
     stamp: Stamp,
@@ -661,7 +645,7 @@ fn change(
     names_renew(home, id);
 }
 
-/// A new table of names, once it is due.
+/// Rebuilds the name index if it is due.
 fn names_renew(home: &mut TenantState, id: CvlanId) {
     let Some(cvlan) = home.cvlans.get_mut(&id).filter(|cvlan| cvlan.names.due()) else { return };
     let here = cvlan.scope.nodes().filter_map(|node| home.nodes.get(&node));
@@ -977,7 +961,7 @@ mod tests {
             (HEALTH_LEVEL, update("", "floor 2", ""), false),
             (HEALTH_LEVEL, update("", "", "iot"), false),
             (HEALTH_LEVEL, update("copier", "floor 3", ""), true),
-            // Older members may be there.
+            // Older members may be present.
             (0, update("", "floor 4", ""), true),
             (0, update("", "", "old"), true),
         ] {

@@ -1,4 +1,4 @@
-//! The same change of many nodes: what a request may ask for, and what that means for each node.
+//! Bulk changes of nodes: validates the request and derives the change for each node.
 
 use crate::event::HEALTH_LEVEL;
 use crate::id::NodeId;
@@ -7,29 +7,30 @@ use crate::state::Node;
 use cvlan_proto::v1::{self, node_event::Kind};
 use std::collections::BTreeSet;
 
-/// Nodes of one request.
+/// Maximum number of nodes in one request.
 pub const NODES_CHANGED_MAX: usize = 10_000;
 
-/// Refuses what no state could make right, before the nodes are looked up.
+/// Rejects a request that is invalid in any state, before the nodes are looked up.
 pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Result<(), Rejection> {
     level_needed(level, HEALTH_LEVEL)?;
     let v1::NodeBulkChangeRequest { nodes, add_tags, remove_tags, status, delete, upgrade_to } =
         request;
     if !(1..=NODES_CHANGED_MAX).contains(&nodes.len()) {
-        let detail = format!("{} nodes; a request takes 1 to {NODES_CHANGED_MAX}", nodes.len());
+        let detail = format!("{} nodes; a request accepts 1 to {NODES_CHANGED_MAX}", nodes.len());
         return Err(Rejection::invalid("nodes_count", detail));
     }
     let has_tags = !add_tags.is_empty() || !remove_tags.is_empty();
     let changes = has_tags || status.is_some() || upgrade_to.is_some();
     if changes == *delete {
-        let detail = "name tags, a status or a version to change, or delete the nodes";
+        let detail = "specify either tags, a status or a version to change, or that the nodes are to be \
+             deleted";
         return Err(Rejection::invalid("change_invalid", detail));
     }
     Ok(())
 }
 
-/// The facts that change all of these nodes, each once. `facts` has those of one node; a refusal names the node that
-/// stands in the way.
+/// Collects the facts for these nodes, each node once. `facts` returns those of one node; a
+/// rejection names the offending node.
 pub(crate) fn facts_of_all<'n>(
     ids: &[NodeId],
     find: impl Fn(&NodeId) -> Result<&'n Node, Rejection>,
@@ -47,7 +48,7 @@ pub(crate) fn facts_of_all<'n>(
     Ok(all)
 }
 
-/// What a request that deletes nothing asks of one node.
+/// Derives one node's update from a bulk request that does not delete.
 pub(crate) fn one_change(
     node: &Node,
     request: &v1::NodeBulkChangeRequest,

@@ -1,5 +1,4 @@
-//! Changes of a node: each field of the API's request has its rule here. All of a request is done, or
-//! nothing.
+//! Validates each field of a node update request. A request is applied atomically.
 
 use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, HEALTH_LEVEL, check_revision};
 use crate::machine::Context;
@@ -12,10 +11,10 @@ use crate::rejection::{Rejection, level_needed};
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1::{self, node_event::Kind};
 
-/// Bytes of a version.
+/// Maximum length of a version in bytes.
 const VERSION_MAX: usize = 64;
 
-/// The facts that make the node what the request says; none for what it is already.
+/// Returns the facts that apply the request to the node. Unchanged fields produce none.
 pub(crate) fn changes(
     state: &State,
     tenant: &TenantState,
@@ -99,7 +98,7 @@ fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<Stri
     if cvlan.is_some_and(|cvlan| tenant.node_named(cvlan, name).is_some()) {
         return Err(Rejection::conflict(
             "node_exists",
-            format!("there is a node {name:?} in this CVLAN already"),
+            format!("node {name:?} already exists in this CVLAN"),
         ));
     }
     Ok(Some(name.to_owned()))
@@ -109,13 +108,13 @@ fn new_status(node: &Node, status: &str) -> Result<Option<String>, Rejection> {
     let wanted = Status::of(status).ok_or_else(|| {
         Rejection::invalid(
             "status_invalid",
-            format!("status {status:?} is not known; use active or disabled"),
+            format!("unknown status {status:?}; use active or disabled"),
         )
     })?;
     Ok((wanted != node.status).then(|| status.to_owned()))
 }
 
-/// The version that a machine is to install. The same version again is another try.
+/// Validates a machine's desired version. Requesting the same version again retries the update.
 fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<String>, Rejection> {
     let [.., runs] = node.about();
     if node.details.upgrade().is_none() && [runs, ""].contains(&version) {
@@ -135,15 +134,16 @@ pub(super) fn version_check(version: &str) -> Result<(), Rejection> {
     let is_known = |c: char| c.is_ascii_alphanumeric() || "+-.~".contains(c);
     if version.len() > VERSION_MAX || !version.chars().all(is_known) {
         let detail = format!(
-            "{version:?} is no version; `cvlanctl node list` shows some, as 0.2.0+c0ffee12"
+            "{version:?} is not a valid version; `cvlanctl node list` shows examples, such as \
+             0.2.0+c0ffee12"
         );
         return Err(Rejection::invalid("version_invalid", detail));
     }
     Ok(())
 }
 
-/// Whether peers are to reach the node through the gateway, if that is new. A machine knows all of its
-/// peers, so it never goes through it.
+/// Returns whether peers reach the node through the gateway, if that changes. A machine connects to
+/// its peers itself and never uses the gateway.
 fn new_way(
     tenant: &TenantState,
     ctx: &Context,
@@ -155,7 +155,7 @@ fn new_way(
     }
     let name = &node.name;
     if node.reached == Reached::AsGateway {
-        let detail = format!("{name} is the gateway itself; name a plain WireGuard device");
+        let detail = format!("{name} is the gateway itself; specify a plain WireGuard device");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
     if node.enrolment.is_some() {
@@ -173,16 +173,17 @@ fn new_way(
     Ok(Some(through))
 }
 
-/// A machine that runs the agent reports its own endpoints, and a vrouter those of its gateways. People
-/// do not change them.
+/// A machine that runs the agent reports its own endpoints, and a vrouter those of its gateways.
+/// Users cannot change them.
 fn reported_check(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     if node.reached == Reached::AsGateway && !matches!(meta.actor, Actor::Node(..)) {
-        let detail = "this gateway is reached where its vrouter says; to change that, start vrouterd with another --endpoint";
+        let detail = "this gateway's endpoint is reported by its vrouter; to change it, start vrouterd \
+             with another --endpoint";
         return Err(Rejection::conflict("endpoints_reported", detail));
     }
     if node.enrolment.is_none() || matches!(meta.actor, Actor::Node(..)) {
         return Ok(());
     }
-    let detail = "this machine runs cvlan-ctrl, which says itself where it is reached; to add to that, start it with --endpoint";
+    let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add one, start it with --endpoint";
     Err(Rejection::conflict("endpoints_reported", detail))
 }

@@ -1,4 +1,4 @@
-//! A node's row of the saved state.
+//! Converts a node to and from its snapshot row.
 
 use crate::id::{CvlanId, NodeId, Seq, TenantId, TokenId, UserId};
 use crate::machine::Unreadable;
@@ -10,7 +10,7 @@ use cvlan_proto::v1;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-/// Every field of the row is this node's afterwards.
+/// Overwrites every field of the row, so that the row can be reused.
 pub(super) fn fill_row(row: &mut v1::SavedNode, n: &Node) {
     n.details.save(row);
     let v1::SavedNode {

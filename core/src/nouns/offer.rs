@@ -1,4 +1,4 @@
-//! Networks that a machine offers. Each becomes a route that waits for an administrator's approval.
+//! Subnets that a machine advertises. Each becomes a route that awaits an administrator's approval.
 
 use crate::address::prefix_parse;
 use crate::id::RouteId;
@@ -8,15 +8,15 @@ use cvlan_proto::v1::{self, route_event::Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Networks that a machine may offer.
+/// Maximum number of subnets that a machine may advertise.
 pub(super) const OFFERS_MAX: usize = 16;
-/// A machine's offers stay as they are for so long after a new one: each change is an event.
+/// How long a machine's offers are frozen after a new one, because each change writes an event.
 pub(super) const OFFERS_MS: u64 = 10_000;
-/// Machines make no offer beyond so many routes of their tenant: half of those that it may have.
+/// Offers are rejected beyond this many routes in the tenant, which is half of its limit.
 const ROUTES_MAX: usize = 500;
 
-/// Changes the offers of a machine. The machine is not told whether a network fits: the answer would
-/// name ranges that are no business of that machine. The administrator is told.
+/// Updates a machine's offers. Conflicts are reported only to the administrator, because they would
+/// reveal unrelated ranges to the machine.
 pub(super) fn offer(
     home: &TenantState,
     now_ms: u64,
@@ -36,7 +36,7 @@ pub(super) fn offer(
     }
     if !wanted.is_empty() {
         let count = home.routes.len() + wanted.len();
-        check_limit("routes before machines may offer more", "tenant", count, ROUTES_MAX)?;
+        check_limit("routes if machines are to offer new ones", "tenant", count, ROUTES_MAX)?;
         let ids: BTreeSet<&RouteId> = wanted.values().collect();
         if ids.len() < wanted.len() || ids.iter().any(|id| home.routes.contains_key(*id)) {
             return Err(id_known());
@@ -44,12 +44,12 @@ pub(super) fn offer(
     }
     let mut own = home.routes_via(node.id).map(|(route, _)| route);
     let is_new = |route: &Arc<Route>| {
-        // A route may be from the future: an earlier leader's clock was ahead.
+        // A route's timestamp may be in the future if an earlier leader's clock was ahead.
         let recent = route.created_ms..route.created_ms.saturating_add(OFFERS_MS);
         route.offered && recent.contains(&now_ms)
     };
     if (!kinds.is_empty() || !wanted.is_empty()) && own.any(is_new) {
-        let detail = "a machine may change its offers once in 10 seconds; offer this again later";
+        let detail = "a machine may change its offered routes only once every 10 seconds; try again later";
         return Err(Rejection::conflict("offers_changed", detail));
     }
     kinds.extend(wanted.into_iter().map(|(prefix, id)| {
@@ -67,13 +67,13 @@ pub(super) fn offer(
     Ok(kinds)
 }
 
-/// The end of a route, offered or not.
+/// Builds the event that deletes a route, offered or not.
 pub(super) fn deleted(route: &Route) -> Kind {
     let (route_id, cvlan_id) = (route.id.text(), route.cvlan.text());
     Kind::Deleted(v1::RouteDeleted { route_id, cvlan_id })
 }
 
-/// Ids are chosen at the door, at random.
+/// The rejection for a duplicate ID. The listener chooses IDs at random.
 pub(super) fn id_known() -> Rejection {
-    Rejection::conflict("route_exists", "there is a route with this id already")
+    Rejection::conflict("route_exists", "a route with this id already exists")
 }

@@ -1,12 +1,14 @@
-//! The access rules of a tenant, in the log. [`crate::policy`] says what they mean.
+//! A tenant's access rules as stored in the log. [`crate::policy`] defines their semantics.
 //!
 //! ```text
 //!  a person changes rules, a group or tags ─► the controller that was asked runs the tests, on all machines ─► command
 //!  ─► decide: has a person changed any of these since? ─ yes ─► refused, and the tests run again
 //! ```
-//! Machines that register are never refused: they get their tags from their token.
+//! Registrations are never rejected by policy tests, because machines get their tags from their
+//! token.
 //!
-//! Once a tenant has rules of its own, its machines are told of them, and of peers by them: see `network_map.rs`.
+//! Once a tenant has its own rules, they are sent to its machines and determine their peers: see
+//! `network_map.rs`.
 
 use super::route_choice::{file_change, note_routes_changed};
 use crate::Command;
@@ -31,61 +33,57 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The code of a refusal after which the tests have to run again.
+/// The code of a rejection after which the tests must run again.
 pub const EDITED: &str = "policy_edited";
-/// How a trial ends.
+/// The outcomes of a change that awaited confirmation.
 const KEPT: &str = "kept";
 const TAKEN_BACK: &str = "taken_back";
 
-/// Commands about the rules of a tenant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PolicyCommand {
-    /// Rules, services and tests that come and go.
+    /// Adds and removes rules, services and tests.
     Change {
-        /// Whose.
         tenant: TenantId,
         /// The last event of the state that the tests ran on.
         tested: Seq,
-        /// As the event has it.
+        /// The event to write.
         #[serde(with = "crate::proto_serde")]
         change: v1::PolicyChanged,
     },
-    /// A person's change of a group or of tags.
+    /// A user's change of a group or of tags, checked against the policy tests.
     Tested {
-        /// Whose.
         tenant: TenantId,
         /// The last event of the state that the tests ran on.
         tested: Seq,
-        /// The change itself.
         command: Box<Command>,
     },
-    /// The leader sends this command: it ends rules whose time is over, and takes back a change that was not confirmed in time.
+    /// Issued by the leader: removes expired rules, and rolls back a change that was not confirmed
+    /// in time.
     Expire {
-        /// Whose.
         tenant: TenantId,
     },
-    /// A user keeps the change that is on trial, or takes it back at once.
+    /// A user confirms the change that is awaiting confirmation, or rolls it back immediately.
     Confirm {
-        /// Whose.
         tenant: TenantId,
-        /// The earlier rules come back.
+        /// True to roll back to the previous rules.
         take_back: bool,
     },
 }
 
 impl TenantState {
-    /// The rules; those that every tenant begins with if there was no change yet.
+    /// The tenant's policy, or the default policy if it was never changed.
     pub fn policy(&self) -> Arc<Policy> {
         self.policy.clone().unwrap_or_default()
     }
 
-    /// The rules that machines are told of; `None` while there were none but the first.
+    /// The rules that are sent to machines; `None` while the tenant has only the default policy.
     pub fn rules(&self) -> Option<&Arc<Policy>> {
         self.policy.as_ref().filter(|policy| !policy.is_first())
     }
 }
 
-/// These machines have other tags or groups. Their peers are told, and they get a whole map: other peers may see them.
+/// Handles changed tags or groups of these machines. Their peers are notified, and they get a full
+/// map because their visibility may have changed.
 pub(crate) fn relabel(home: &mut TenantState, nodes: &[NodeId], now: Seq) {
     if home.rules().is_none() {
         return;
@@ -105,7 +103,7 @@ pub(crate) fn relabel(home: &mut TenantState, nodes: &[NodeId], now: Seq) {
     }
 }
 
-/// The CVLANs whose agents this event of the tenant may tell of other rules or peers.
+/// The CVLANs whose agents may get different rules or peers from this event.
 pub(crate) fn scopes_ruled(home: &TenantState, event: &Event) -> Vec<CvlanId> {
     let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));
     if !is_about_rules || home.rules().is_none() {
@@ -114,20 +112,20 @@ pub(crate) fn scopes_ruled(home: &TenantState, event: &Event) -> Vec<CvlanId> {
     home.cvlans.keys().copied().collect()
 }
 
-/// Refuses what was tested on a state before the last edit.
+/// Rejects a change that was tested against a state older than the last edit.
 fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection> {
     if policy.edited <= tested {
         return Ok(());
     }
-    let detail = "rules, groups or tags changed while the tests ran; nothing was done, try again";
+    let detail = "rules, groups or tags changed while the tests ran; nothing was changed, so try again";
     Err(Rejection::conflict(EDITED, detail))
 }
 
-/// Refuses to delete a group that rules or tests name.
+/// Rejects deleting a group that rules or tests refer to.
 pub(crate) fn check_unnamed(home: &TenantState, group: &Group) -> Result<(), Rejection> {
     let Some(policy) = &home.policy else { return Ok(()) };
     let names = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
-    // The rules before a trial may come back.
+    // A rollback may restore the previous rules.
     let policies = [&**policy].into_iter().chain(policy.trial.as_ref().map(|trial| &trial.before));
     let mut naming = policies.flat_map(|policy| {
         let rules = policy.rules.values().filter(|rule| names(&rule.pairs));
@@ -141,13 +139,14 @@ pub(crate) fn check_unnamed(home: &TenantState, group: &Group) -> Result<(), Rej
         more => format!(" and {more} more"),
     };
     let detail = format!(
-        "the access rules name group {}: {first}{more}; change them first, `cvlanctl policy show` lists them",
+        "group {} is used by the access rules: {first}{more}; change them first (`cvlanctl \
+         policy show` lists them)",
         group.name
     );
     Err(Rejection::conflict("group_in_use", detail))
 }
 
-/// What holds for every policy; the text names the first fault.
+/// Checks a policy's invariants. The error describes the first violation.
 fn check_sound(home: &TenantState, policy: &Policy) -> Result<(), String> {
     let names: BTreeSet<_> = policy.rules.values().map(|rule| &rule.name).collect();
     if names.len() != policy.rules.len() || names.len() > RULES_MAX {
@@ -167,21 +166,23 @@ fn check_sound(home: &TenantState, policy: &Policy) -> Result<(), String> {
         _ => false,
     };
     match terms.find(is_gone) {
-        Some(term) => Err(format!("there is no {term}")),
+        Some(term) => Err(format!("{term} does not exist")),
         None => Ok(()),
     }
 }
 
 fn no_trial() -> Rejection {
     let detail =
-        "no change of the access rules waits to be confirmed; `cvlanctl policy show` shows them";
+        "no change to the access rules is awaiting confirmation; `cvlanctl policy show` shows \
+         the rules";
     Rejection::conflict("policy_not_on_trial", detail)
 }
 
-/// Without this refusal, an edit by another user would end the trial, or be taken back with it.
+/// Without this rejection, another user's edit would confirm the pending change or be rolled back
+/// with it.
 fn on_trial() -> Rejection {
-    let detail = "another change of the access rules awaits confirmation; confirm it or roll it back, \
-                  or give this change a rollback timer too";
+    let detail = "another change to the access rules is awaiting confirmation; confirm it or roll it \
+         back, or give this change a rollback timer too";
     Rejection::conflict("policy_on_trial", detail)
 }
 
@@ -225,13 +226,13 @@ fn read_saved(row: v1::SavedPolicy) -> Policy {
     }
 }
 
-/// The rules as they were before the trial.
+/// Builds the change that restores the rules from before the unconfirmed change.
 fn taken_back(policy: &Policy, before: &Policy, now_ms: u64) -> v1::PolicyChanged {
     let change = Draft::again(before, now_ms).change(policy).unwrap_or_default();
     v1::PolicyChanged { trial_end: TAKEN_BACK.to_owned(), ..change }
 }
 
-/// The end of the rules whose time is over, or of a trial.
+/// Builds the change that removes expired rules, or rolls back an unconfirmed change.
 fn expired(policy: &Policy, now_ms: u64) -> Option<v1::PolicyChanged> {
     if let Some(trial) = policy.trial.as_ref().filter(|trial| trial.until_ms <= now_ms) {
         return Some(taken_back(policy, &trial.before, now_ms));
@@ -261,7 +262,7 @@ impl Noun for PolicyCommand {
             Self::Change { tested, change, .. } => {
                 check_revision(meta, policy.revision)?;
                 check_tested(&policy, *tested)?;
-                // A group may have been deleted before there was a policy that could name it.
+                // A group may have been deleted before there was a policy that could refer to it.
                 check_sound(home, &policy.with(change))
                     .map_err(|fault| Rejection::conflict(EDITED, format!("{fault}; try again")))?;
                 let is_change = *change != v1::PolicyChanged::default();
@@ -327,7 +328,7 @@ impl Noun for PolicyCommand {
             }
             Some(Body::Node(v1::NodeEvent { kind })) => match kind {
                 Some(node_event::Kind::TagsChanged(_)) => true,
-                // Its tags come from a person, unless it has registered.
+                // Its tags come from a user, unless it enrolled with a token.
                 Some(node_event::Kind::Created(created)) => created.enrolment.is_none(),
                 _ => false,
             },
@@ -382,7 +383,7 @@ impl Noun for PolicyCommand {
             1 if home.policy().trial.is_some() => {
                 return Some(Self::Confirm { tenant, take_back: rng.one_in(2) });
             }
-            // Few, so that histories have as much of the other nouns.
+            // Rarely, so that histories contain as much of the other nouns.
             1..8 => return None,
             _ => {}
         }
@@ -411,7 +412,7 @@ impl Noun for PolicyCommand {
         let names = Names { state, home, policy: &policy, shows_users: true };
         let mut change = Draft::updated(&names, &request, 0).ok()?.change(&policy)?;
         change.confirm_by = ends.filter(|_| rng.one_in(3));
-        // Now and then the tests ran before the last edit.
+        // Occasionally the tests ran before the last edit.
         let tested = if rng.one_in(8) { Seq(0) } else { policy.edited };
         Some(Self::Change { tenant, tested, change })
     }
@@ -433,7 +434,7 @@ mod tests {
     use crate::policy::testing::{DBA, request, world};
     use crate::testing::{World, machine, node, tenant};
 
-    /// What a controller makes of a request, on the state of now.
+    /// Builds the command that a controller would for this request, against the current state.
     fn change(w: &World, request: &v1::PolicySetRequest) -> Command {
         let home = &w.state.tenants[&tenant(1)];
         let policy = home.policy();
@@ -462,7 +463,7 @@ mod tests {
         for command in late {
             assert_eq!(w.code(command), EDITED);
         }
-        // Registrations are no edits.
+        // Registrations do not count as edits.
         let command = change(&w, &request(&[]));
         w.register(machine(7)).unwrap();
         w.ok(command);
@@ -571,7 +572,7 @@ mod tests {
         w.ok(change(&w, &request(&[new, newer])));
     }
 
-    /// By its place a member of another version knows a command.
+    /// Members of other versions identify a command by its position.
     #[test]
     fn a_tested_command_comes_from_those_who_may_send_it_without_tests() {
         let w = world();

@@ -1,16 +1,16 @@
-//! Presence: which nodes are connected, and to which member. In the log, so that every member says
-//! the same and it outlives them; no configuration, so that no node's revision knows of it. Agents
-//! are told of it only where it makes another machine the router of a network: see `route.rs`.
+//! Presence: which nodes are connected, and to which cluster member. It is in the log, so all
+//! members agree on it and it survives restarts. It is not configuration and does not change a
+//! node's revision. Agents see it only when it causes a subnet router failover; see `route.rs`.
 //!
 //! ```text
 //!  stream opens, ends ─► due(state, member, node, open) ─► Report ─► PresenceChanged ─► the node's Presence
 //!  member silent, or none any more ──────────────────────► Expire ─┘
 //! ```
-//! `fault.rs` has what connected nodes say of their packets.
+//! `fault.rs` covers the faults that connected nodes report.
 //!
-//! A session is one stay of a node at one member. The newest `online` counts; `offline` counts only
-//! for the session that the node has: an agent that moved on is not sent away by the member that it
-//! left.
+//! A session is one connection of a node to one cluster member. The newest `online` wins. `offline`
+//! applies only to the node's current session, so a previous member cannot mark an agent offline
+//! after it has moved.
 
 use super::route_choice::file_change;
 use crate::device_presence;
@@ -33,85 +33,80 @@ use std::collections::BTreeMap;
 
 pub use crate::state::Presence;
 
-/// Transitions of one command.
+/// Maximum number of transitions per command.
 pub const TRANSITIONS_MAX: usize = 512;
 
-/// A session that begins or ends.
+/// The start or end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// Whose.
     pub node: NodeId,
     /// Unique: random, or counted from a random number.
     pub session: u64,
-    /// It begins.
+    /// True if the session starts.
     pub online: bool,
 }
 
-/// A stream that is open, as the member that has it knows it.
+/// An open stream, as seen by the cluster member that serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open {
-    /// Its session.
     pub session: u64,
-    /// The log took it once: who is said to have the node since then has it.
+    /// The log has recorded this session once. From then on, a later claim by another cluster
+    /// member wins.
     pub told: bool,
 }
 
-/// Commands about presence; members' own.
+/// Presence commands, issued by cluster members.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PresenceCommand {
-    /// What a member's streams say; what is so already, or no longer counts, is left out.
+    /// Reports a cluster member's session changes. Redundant and stale transitions are ignored.
     Report {
-        /// Whose nodes.
         tenant: TenantId,
-        /// Who says so.
+        /// The reporting cluster member.
         member: MemberId,
         /// At most [`TRANSITIONS_MAX`].
         transitions: Vec<Transition>,
     },
-    /// A member is gone: its sessions end, [`TRANSITIONS_MAX`] a command.
+    /// Ends the sessions of a lost cluster member, at most [`TRANSITIONS_MAX`] per command.
     Expire {
-        /// Which.
         member: MemberId,
     },
-    /// What keeps packets of a member's nodes from passing; what the state says already is left out. Known
-    /// since [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
+    /// Reports the faults of a cluster member's nodes. Unchanged faults are ignored. Added in
+    /// [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
     Faults {
-        /// Whose nodes.
         tenant: TenantId,
-        /// Who says so.
+        /// The reporting cluster member.
         member: MemberId,
         /// At most [`FAULTY_NODES_MAX`](crate::fault::FAULTY_NODES_MAX).
         #[serde(with = "crate::proto_serde")]
         nodes: v1::PresenceFaultsChanged,
     },
-    /// Which plain devices a gateway hears; what the state says already is left out. Known since
+    /// Reports the plain devices that a gateway has seen. Unchanged devices are ignored. Added in
     /// [`HEALTH_LEVEL`](crate::rules::HEALTH_LEVEL).
     Devices {
-        /// Whose.
         tenant: TenantId,
         /// The CVLAN of the gateway.
         cvlan: CvlanId,
-        /// The vrouter that plays the gateway.
+        /// The gateway's active vrouter.
         vrouter: VRouterId,
-        /// At most [`DEVICES_MAX`](crate::device_presence::DEVICES_MAX) count.
+        /// Only the first [`DEVICES_MAX`](crate::device_presence::DEVICES_MAX) are used.
         #[serde(with = "crate::proto_serde")]
         said: v1::DevicesHeardRequest,
     },
 }
 
 impl State {
-    /// A node's last session; `None` where it never had one.
+    /// A node's last session; `None` if it has never connected.
     pub fn presence(&self, node: NodeId) -> Option<&Presence> {
         self.node_find(node)?.0.presence.get(&node)
     }
 
-    /// Nodes that are connected to this member, by id.
+    /// The nodes connected to this cluster member, in id order.
     pub fn online_at(&self, member: MemberId) -> impl Iterator<Item = NodeId> + '_ {
         let all = self.online.range((member, NodeId::default())..);
         all.take_while(move |(at, _)| *at == member).map(|(_, node)| *node)
     }
 
-    /// Members that nodes are connected to, by id.
+    /// The cluster members that have connected nodes, in id order.
     pub fn online_members(&self) -> Vec<MemberId> {
         let mut found = Vec::new();
         let mut from = Some(0);
@@ -128,7 +123,7 @@ impl State {
     }
 }
 
-/// The sessions that began and ended with this event; `None` where it is of something else.
+/// The sessions that this event starts or ends; `None` if it is not a presence event.
 pub fn transitions(event: &v1::Event) -> Option<&[v1::PresenceTransition]> {
     match &event.body {
         Some(Body::Presence(e)) => Some(match &e.kind {
@@ -139,7 +134,7 @@ pub fn transitions(event: &v1::Event) -> Option<&[v1::PresenceTransition]> {
     }
 }
 
-/// The nodes whose faults are others after this event.
+/// The nodes whose faults this event changes.
 pub fn faulty(event: &v1::Event) -> &[v1::NodeFaults] {
     match &event.body {
         Some(Body::Presence(v1::PresenceEvent { kind: Some(Kind::FaultsChanged(e)) })) => &e.nodes,
@@ -147,7 +142,7 @@ pub fn faulty(event: &v1::Event) -> &[v1::NodeFaults] {
     }
 }
 
-/// The plain devices that came or went with this event.
+/// The plain devices that this event marks online or offline.
 pub fn devices(event: &v1::Event) -> &[v1::DeviceHeard] {
     match &event.body {
         Some(Body::Presence(v1::PresenceEvent { kind: Some(Kind::DevicesHeard(e)) })) => &e.devices,
@@ -155,9 +150,9 @@ pub fn devices(event: &v1::Event) -> &[v1::DeviceHeard] {
     }
 }
 
-/// What this member is to tell of a node, and whose the node is; `None` where the state says it, or
-/// where it is another member's to say. Asked again whenever a stream or the state changes, it
-/// brings both together.
+/// The transition that this cluster member must report for a node, with the node's tenant. Returns
+/// `None` if the state already matches or another member is responsible. Calling it on every stream
+/// or state change reconciles the two.
 pub fn due(
     state: &State,
     member: MemberId,
@@ -170,7 +165,8 @@ pub fn due(
         (Some(open), Some(p)) if p.member == member => {
             (open.session != p.session).then_some((open.session, true))
         }
-        // It may have moved there: only who has not been heard yet contradicts.
+        // The node may have moved there, so only a session that was never reported overrides the
+        // log.
         (Some(open), Some(_)) => (!open.told).then_some((open.session, true)),
         (Some(open), None) => Some((open.session, true)),
         (None, Some(p)) if p.member == member => Some((p.session, false)),
@@ -205,7 +201,7 @@ impl Noun for PresenceCommand {
             | Actor::ApiKey(..) => {
                 return Err(Rejection::forbidden(
                     "forbidden",
-                    "only members say who is connected to them",
+                    "only cluster members can report which nodes are connected to them",
                 ));
             }
         }
@@ -215,7 +211,7 @@ impl Noun for PresenceCommand {
                     return Err(Rejection::invalid(
                         "too_many_transitions",
                         format!(
-                            "{} transitions, of at most {TRANSITIONS_MAX} a command",
+                            "{} transitions given; a command accepts at most {TRANSITIONS_MAX}",
                             transitions.len()
                         ),
                     ));
@@ -249,7 +245,7 @@ impl Noun for PresenceCommand {
                 let kind = changed.map(Kind::FaultsChanged);
                 Ok(kind.map(|kind| fact_of(*tenant, kind)).into_iter().collect())
             }
-            // A vrouter says it, see above.
+            // Reported by a vrouter and handled above.
             Self::Devices { .. } => Ok(Vec::new()),
         }
     }
@@ -288,7 +284,7 @@ impl Noun for PresenceCommand {
     }
 
     fn touched(_: TenantId, _: &v1::PresenceEvent) -> Vec<Key> {
-        // No view and no delta has it.
+        // Presence is in no view and no delta.
         Vec::new()
     }
 
@@ -332,14 +328,14 @@ impl Noun for PresenceCommand {
     }
 
     fn random(rng: &mut Rng, state: &State, home: &TenantState) -> Option<Self> {
-        // Rarely: the other nouns have more to try.
+        // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
             return None;
         }
         if rng.one_in(3) {
             return device_random(rng, home);
         }
-        // What real members say is not contradicted.
+        // Do not contradict the reports of real cluster members.
         let told = home.presence.iter().filter(|(_, last)| last.online && last.member >= ABSENT);
         let (node, last) = rng.pick(told.collect::<Vec<_>>().iter()).copied()?;
         let networks = match rng.below(3) {
@@ -355,7 +351,7 @@ impl Noun for PresenceCommand {
 
     fn check(_: &State, home: &TenantState) -> Result<(), String> {
         if let Some(node) = home.devices.keys().find(|node| !home.nodes.contains_key(*node)) {
-            return Err(format!("a gateway hears device {node}, which is not there"));
+            return Err(format!("presence of device {node}, which does not exist"));
         }
         let is_known = |node: &NodeId| home.presence.contains_key(node);
         match home.faults.iter().find(|(node, all)| !is_known(node) || all.is_empty()) {
@@ -365,7 +361,7 @@ impl Noun for PresenceCommand {
     }
 }
 
-/// A device comes or goes.
+/// Generates a command that marks a device online or offline.
 fn device_random(rng: &mut Rng, home: &TenantState) -> Option<PresenceCommand> {
     let devices = home.nodes.values().filter(|node| node.reached == Reached::ThroughGateway);
     let device = rng.pick(devices.collect::<Vec<_>>().iter()).copied()?;
@@ -396,7 +392,7 @@ fn presence_of(r: &v1::SavedPresence) -> Result<(NodeId, Presence), Unreadable> 
     ))
 }
 
-/// Those that change something, each against what those before it made.
+/// Keeps the transitions that change something, evaluating each after the previous ones.
 fn counted(home: &TenantState, member: MemberId, transitions: &[Transition]) -> Vec<Transition> {
     let mut now: BTreeMap<NodeId, Option<(MemberId, u64)>> = BTreeMap::new();
     let changes = |t: &&Transition| {
@@ -431,7 +427,7 @@ fn fact_of(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::Presence(v1::PresenceEvent { kind: Some(kind) }) }
 }
 
-/// Puts a node's last session, and what is derived from it, into the state.
+/// Stores a node's last session and updates the derived indexes.
 pub(crate) fn insert(state: &mut State, tenant: TenantId, node: NodeId, presence: Presence) {
     let Some(home) = state.tenant_mut(tenant).filter(|home| home.nodes.contains_key(&node)) else {
         return;
@@ -444,7 +440,7 @@ pub(crate) fn insert(state: &mut State, tenant: TenantId, node: NodeId, presence
     }
 }
 
-/// It goes with its node.
+/// Removes a deleted node's presence.
 pub(crate) fn remove(state: &mut State, tenant: TenantId, node: NodeId) {
     let Some(home) = state.tenant_mut(tenant) else { return };
     home.faults.remove(&node);
@@ -488,7 +484,7 @@ mod tests {
     }
 
     impl World {
-        /// How many transitions the event has; 0 = no event.
+        /// Returns the number of transitions in the event; 0 = no event.
         fn said(&mut self, member: MemberId, these: &[Transition]) -> usize {
             match self.ok(report(member, these)).as_slice() {
                 [] => 0,
@@ -505,13 +501,14 @@ mod tests {
     #[test]
     fn only_the_session_that_a_node_has_can_end_it() {
         let mut w = two();
-        // member, session, online; does it change anything, where the node is then
+        // Columns: member, session, online; whether it changes anything; the node's resulting
+        // session.
         for (member, session, online, changes, then) in [
             (A, 1, false, false, None),
             (A, 1, true, true, Some((A, 1))),
             (A, 1, true, false, Some((A, 1))),
             (B, 2, true, true, Some((B, 2))),
-            // It has left A, which sees that late.
+            // The node has left A, which notices late.
             (A, 1, false, false, Some((B, 2))),
             (A, 2, false, false, Some((B, 2))),
             (B, 3, true, true, Some((B, 3))),
@@ -551,7 +548,7 @@ mod tests {
             "a node that is not there, and one that is online already, are left out"
         );
         assert_eq!(w.state.online_at(A).collect::<Vec<_>>(), [node(1), node(2)]);
-        // In one command each is decided after those before it.
+        // Within one command, each transition is decided after the previous ones.
         assert_eq!(
             w.said(B, &[say(node(1), 4, true), say(node(1), 4, false), say(node(1), 1, false)]),
             2
@@ -622,7 +619,7 @@ mod tests {
     fn what_a_member_is_to_tell() {
         let open = |session, told| Some(Open { session, told });
         let (on, off) = (|session| Some((session, true)), |session| Some((session, false)));
-        // What the state has, what is open at A, what A says.
+        // Columns: the state's session, the stream open at A, and what A reports.
         for (has, open, says) in [
             (None, None, None),
             (None, open(1, false), on(1)),
@@ -631,7 +628,7 @@ mod tests {
             (Some((A, 1)), open(1, false), None),
             (Some((A, 1)), open(2, true), on(2)),
             (Some((A, 1)), None, off(1)),
-            // It comes from B; later it has gone there.
+            // The node arrives from B, and later moves back there.
             (Some((B, 1)), open(2, false), on(2)),
             (Some((B, 1)), open(2, true), None),
             (Some((B, 1)), None, None),

@@ -1,4 +1,4 @@
-//! How a machine becomes a node: by a token, once for each machine.
+//! Registers a machine as a node with a registration token, once per machine.
 
 use crate::id::{KeyId, NodeId, TenantId, TokenId};
 use crate::machine::Context;
@@ -10,16 +10,16 @@ use crate::state::{State, TenantState, WgKey};
 use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 
-/// A registration whose token's signature, CSR and key proof the door has checked.
+/// A registration whose token signature, CSR and key proof the listener has verified.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Register {
-    /// New; used unless the machine is a node already.
+    /// A new id, used unless the machine is already a node.
     pub id: NodeId,
-    /// As in the claims.
+    /// From the token's claims.
     pub tenant: TenantId,
-    /// As in the claims.
+    /// From the token's claims.
     pub token: TokenId,
-    /// As in the claims.
+    /// From the token's claims.
     pub key: KeyId,
     /// X25519 public key.
     pub wg_key: WgKey,
@@ -29,11 +29,11 @@ pub struct Register {
     pub nonce: [u8; 16],
     /// SHA-256(mac ‖ nonce).
     pub device_binding: [u8; 32],
-    /// What it says of itself.
+    /// Details reported by the machine.
     pub machine: Machine,
 }
 
-/// The new node; `None` where the machine is a node already.
+/// Returns the new node; `None` if the machine is already a node.
 pub(crate) fn register(
     state: &State,
     ctx: &Context,
@@ -44,7 +44,7 @@ pub(crate) fn register(
     let cvlan = home.cvlans.get(&token.cvlan).ok_or_else(|| {
         Rejection::conflict(
             "token_cvlan_gone",
-            "the CVLAN that this token leads to was deleted; ask for a new token",
+            "this token's CVLAN was deleted; ask for a new token",
         )
     })?;
     let known = state.node_by_key(&r.wg_key).map(|(_, node)| node.id);
@@ -56,7 +56,7 @@ pub(crate) fn register(
     {
         return Err(Rejection::conflict(
             "nonce_replayed",
-            "this nonce was used by another registration; make a new one",
+            "this nonce was already used by another registration; generate a new one",
         ));
     }
     if same.is_some() {
@@ -69,7 +69,7 @@ pub(crate) fn register(
         return Err(Rejection::conflict(
             "token_used_up",
             format!(
-                "this token was for {}, and is used up; ask for a new one",
+                "this token was valid for {} and is used up; ask for a new one",
                 plural(token.max_uses as usize, "machine")
             ),
         ));
@@ -78,8 +78,8 @@ pub(crate) fn register(
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
     let host = name_of_hostname(&r.machine.hostname);
     let taken = |name: &str| home.node_named(cvlan, name).is_some();
-    // Short, and the same on every replica; of tens of thousands with one host name, two may end
-    // alike.
+    // The suffix is short and deterministic. Among tens of thousands of machines with one host
+    // name, two suffixes may collide.
     let tail = |length| r.id.0.simple().to_string().chars().rev().take(length).collect::<String>();
     let with_tail = |length| {
         let host = host.get(..NAME_MAX - 1 - length).unwrap_or(&host).trim_end_matches('-');
@@ -89,7 +89,7 @@ pub(crate) fn register(
     let name = names.find(|name| !taken(name)).ok_or_else(|| {
         Rejection::conflict(
             "node_exists",
-            format!("there are nodes named like {host:?} in this CVLAN already"),
+            format!("nodes with names like {host:?} already exist in this CVLAN"),
         )
     })?;
     let pools = (&cvlan.pool4, &cvlan.pool6);

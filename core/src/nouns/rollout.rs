@@ -57,7 +57,7 @@ pub enum RolloutCommand {
 pub fn rollout_unknown() -> Rejection {
     Rejection::not_found(
         "rollout_not_found",
-        "there is no such rollout in this tenant; `cvlanctl rollout list` shows them",
+        "rollout not found in this tenant; `cvlanctl rollout list` shows the rollouts",
     )
 }
 

@@ -1,15 +1,16 @@
-//! Routes: networks behind a machine. The other machines of its CVLAN reach them through it.
+//! Routes: subnets that the other machines of a CVLAN reach through a subnet router.
 //!
 //! ```text
 //!  routes with one prefix ─► the one that works best is in force ─► its machine is the router
 //! ```
-//! `route_choice.rs` chooses it. A deleted node takes its routes along without an event of their own.
+//! `route_choice.rs` selects the active subnet router. Deleting a node deletes its routes without
+//! separate events.
 //!
-//! A route to the whole internet makes its machine an exit. All exits are in force: people choose one
-//! on each machine, and no machine uses one by itself.
+//! A default route makes its machine an exit node. All exit nodes are active at once: the user
+//! selects one on each machine, and no machine uses one automatically.
 //!
-//! A machine may offer networks. An offer is a route that waits for an administrator's approval. Until
-//! then it changes nothing for anybody: no packet, no other route, no range of a CVLAN.
+//! A machine may advertise subnets. Such an offer is a route that awaits an administrator's
+//! approval. Until then it affects no traffic, no other route and no CVLAN range.
 
 use super::offer::{deleted, offer};
 use super::route_change::{Here, create, is_gateway, machine, update};
@@ -41,54 +42,45 @@ pub use super::route_change::ROUTES_MAX;
 pub(crate) use super::route_choice::{is_online, scopes_moved};
 pub use crate::state::Route;
 
-/// Commands about routes. Requests name the machine by id.
+/// Route commands. Requests identify the machine by id.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RouteCommand {
-    /// A new one, for the CVLAN of its machine.
+    /// Creates a route in its machine's CVLAN.
     Create {
-        /// Whose.
         tenant: TenantId,
-        /// New.
         id: RouteId,
-        /// As the API has it.
         #[serde(with = "crate::proto_serde")]
         request: v1::RouteCreateRequest,
     },
-    /// Another machine, another description, or other addresses of the packets.
+    /// Changes a route's subnet router, description, masquerading, inbound setting or approval.
     Update {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: RouteId,
-        /// As the API has it; what is absent stays.
+        /// The API request; absent fields stay unchanged.
         #[serde(with = "crate::proto_serde")]
         request: v1::RouteUpdateRequest,
     },
-    /// Gone.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: RouteId,
     },
-    /// All networks that a machine offers now. Its other offers end.
+    /// The full set of subnets that a machine advertises. Its other offers are withdrawn.
     Offer {
-        /// Whose.
         tenant: TenantId,
-        /// Which machine.
         node: NodeId,
-        /// Prefixes, with ids for those that are new.
+        /// Prefixes, each with an id to use if it is new.
         offers: Vec<(RouteId, String)>,
     },
 }
 
 impl Route {
-    /// True for a network that other machines reach without being told to: no exit, and no offer.
+    /// Returns true for a subnet route that machines use automatically: neither an exit node's
+    /// route nor an unapproved offer.
     pub fn is_network(&self) -> bool {
         !is_internet(&self.prefix) && !self.waits
     }
 
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self, home: &TenantState) -> v1::Route {
         let cvlan = home.cvlans.get(&self.cvlan).map(|cvlan| cvlan.record.name.to_string());
         let via = home.nodes.get(&self.via).map(|node| node.name.to_string());
@@ -123,15 +115,15 @@ impl TenantState {
         self.route_prefixes.range(all).filter_map(|(_, id)| self.routes.get(id))
     }
 
-    /// Routes that name this machine, and whether each is in force.
+    /// The routes through this machine, and whether each is active.
     pub fn routes_via(&self, node: NodeId) -> impl Iterator<Item = (&Arc<Route>, bool)> {
         let all = (node, RouteId::default())..=(node, RouteId(Uuid::max()));
         let all = self.route_machines.range(all);
         all.filter_map(|((_, id), in_force)| Some((self.routes.get(id)?, *in_force)))
     }
 
-    /// A route by id, or by its prefix where only one route of the tenant has it; `Err` = several
-    /// have. Offers count only where there is nothing else.
+    /// Finds a route by id, or by a prefix that is unique in the tenant; `Err` if it is ambiguous.
+    /// Offers match only if no approved route does.
     pub fn route_find(&self, text: &str) -> Result<Option<&Arc<Route>>, Ambiguous> {
         if let Some(route) = text.parse().ok().and_then(|id: RouteId| self.routes.get(&id)) {
             return Ok(Some(route));
@@ -146,14 +138,14 @@ impl TenantState {
         }
     }
 
-    /// The networks that this machine is the router of, as far as they are wanted; `None` where there
-    /// are none.
+    /// The subnets that this machine actively routes and that pass the filter; `None` if there are
+    /// none.
     pub(crate) fn networks_behind(
         &self,
         node: NodeId,
         is_wanted: impl Fn(&Route) -> bool,
     ) -> Option<StringList> {
-        // Most tenants have none, and large maps ask for each peer.
+        // Most tenants have no routes, and large maps call this for each peer.
         if self.routes.is_empty() {
             return None;
         }
@@ -164,8 +156,7 @@ impl TenantState {
         (!texts.is_empty()).then(|| texts.into())
     }
 
-    /// The networks that the machines of a CVLAN reach through one of them. The internet is not among
-    /// them.
+    /// The subnets routed in a CVLAN, excluding default routes.
     pub(crate) fn networks_of(&self, cvlan: CvlanId) -> Vec<IpNet> {
         let all = self.route_prefixes.range((cvlan, IpNet::V4(Default::default()), Seq(0))..);
         let here = all.take_while(|((at, ..), _)| *at == cvlan);
@@ -176,25 +167,24 @@ impl TenantState {
         networks
     }
 
-    /// A route of this tenant whose network has addresses of this one.
+    /// Finds a subnet route of this tenant that overlaps this network.
     pub(crate) fn route_overlapping(&self, net: IpNet) -> Option<&Arc<Route>> {
         self.routes.values().find(|route| route.is_network() && overlap(&route.prefix, &net))
     }
 }
 
-/// No such route in this tenant.
 pub fn route_unknown() -> Rejection {
     Rejection::not_found(
         "route_not_found",
-        "there is no such route in this tenant; `cvlanctl route list` shows them",
+        "route not found in this tenant; list routes with `cvlanctl route list`",
     )
 }
 
-/// Refuses changes of a route that belongs to a site.
+/// Rejects changes to a route that belongs to a site.
 fn no_site_check(home: &TenantState, route: &Route) -> Result<(), Rejection> {
     let Some(site) = home.sites.values().find(|site| site.route == route.id) else { return Ok(()) };
     let (prefix, name) = (route.prefix, &site.name);
-    let detail = format!("{prefix} is the network of site {name}; `cvlanctl site delete {name}`");
+    let detail = format!("{prefix} is the network of site {name}; remove it with `cvlanctl site delete {name}`");
     Err(Rejection::conflict("route_of_site", detail))
 }
 
@@ -287,7 +277,7 @@ impl Noun for RouteCommand {
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
-        // Nothing is copied where the tenant has no routes, as most have none.
+        // Avoids a copy-on-write clone for a tenant without routes, which is the common case.
         let Some(home) = state.tenants.get(&tenant).filter(|home| !home.routes.is_empty()) else {
             return;
         };
@@ -382,7 +372,7 @@ impl Noun for RouteCommand {
     fn random(rng: &mut Rng, _: &State, home: &TenantState) -> Option<Self> {
         let tenant = home.record.id;
         let known = rng.pick(home.routes.values().collect::<Vec<_>>().iter()).copied();
-        // Mostly machines of one CVLAN, and few prefixes: several machines have the same one.
+        // Mostly machines of one CVLAN and few prefixes, so that several machines share a prefix.
         let any = rng.one_in(16);
         let machines = home.nodes.values().filter(|node| {
             any || node.enrolment.is_some() && known.is_none_or(|route| route.cvlan == node.cvlan)
@@ -476,7 +466,8 @@ fn apply_updated(home: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated)
         route.inbound = inbound;
     }
     if event.approved == Some(true) {
-        // It comes after the routes that there are: approval takes no packets from another machine.
+        // An approved route ranks after the existing ones, so approval takes no traffic from
+        // another subnet router.
         home.route_prefixes.remove(&(cvlan, prefix, route.created));
         home.route_prefixes.insert((cvlan, prefix, stamp.seq), id);
         (route.waits, route.created) = (false, stamp.seq);
@@ -555,8 +546,8 @@ mod tests {
         w
     }
 
-    /// Carries it out. Whenever a machine is told of other networks, agents are woken, a delta has it,
-    /// and a saved state says the same.
+    /// Executes the command. Checks that every change of a machine's subnets wakes the agents,
+    /// appears in a delta and survives a snapshot.
     fn told(w: &mut World, command: Command) -> [Vec<String>; 2] {
         let (seq, before) = (Seq(w.seq), networks(w));
         let events = w.ok(command);
@@ -576,7 +567,7 @@ mod tests {
         after
     }
 
-    /// The networks that machines 1 and 2 forward into. Their peers know the same.
+    /// The subnets that machines 1 and 2 route. Checks that their peers see the same.
     fn networks(w: &World) -> [Vec<String>; 2] {
         [1, 2].map(|n| {
             let Ok(view) = node_view(&w.state, node(n)) else { return Vec::new() };
@@ -698,14 +689,14 @@ mod tests {
             "a disabled machine is no exit"
         );
         assert_eq!(states(&w), ["disabled", "active", "active"]);
-        // Neither plain devices nor new ranges are concerned.
+        // Plain devices and new ranges are unaffected.
         assert!(w.state.tenants[&tenant(1)].networks_of(cvlan(1)).is_empty());
         w.ok(cvlan_create(1, 5, "lab", "", ""));
         w.ok(cvlan_create(1, 6, "lab6", "10.99.0.0/24", "fd99::/64"));
         crate::generator::check_invariants(&w.state).unwrap();
     }
 
-    /// Machine 1 offers these networks, as it says itself.
+    /// Machine 1 advertises these subnets.
     fn offers(w: &mut World, prefixes: &str) -> Result<usize, &'static str> {
         let id = |n| RouteId(Uuid::from_u128(0x9000 + u128::from(w.seq) * 100 + n));
         let offers = (0..).map(id).zip(prefixes.split_whitespace().map(str::to_owned)).collect();
@@ -723,7 +714,7 @@ mod tests {
         assert_eq!(offers(&mut w, "192.168.1.0/24 10.0.0.0/8"), Ok(2));
         assert_eq!(offers(&mut w, "10.0.0.0/8 192.168.1.0/24"), Ok(0), "after a restart");
         assert_eq!((networks(&w), states(&w)), (none, vec!["offered".to_owned(); 2]));
-        // The offers hinder neither a new range nor another machine's route.
+        // The offers block neither a new range nor another machine's route.
         w.ok(cvlan_create(1, 5, "lab", "10.99.0.0/24", ""));
         told(&mut w, create(2, LAN, 2));
         let home = &w.state.tenants[&tenant(1)];

@@ -1,4 +1,4 @@
-//! New routes and changed ones. Each rule is in one place, which both ask.
+//! Validates new and changed routes, with the checks shared between both.
 
 use super::offer::id_known;
 use super::on_vpp::{self, Passage, network_check};
@@ -14,10 +14,10 @@ use cvlan_proto::v1::{self, route_event::Kind};
 use ipnet::IpNet;
 use std::sync::Arc;
 
-/// Routes of a tenant: each agent is told of all in its CVLAN.
+/// Maximum number of routes per tenant. Each agent receives all routes of its CVLAN.
 pub const ROUTES_MAX: usize = 1_000;
 
-/// Where a request is decided, and for whom.
+/// The state, tenant and actor for which a request is decided.
 pub(super) struct Here<'a> {
     pub state: &'a State,
     pub home: &'a TenantState,
@@ -33,18 +33,19 @@ fn node_find<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Reje
     node.ok_or_else(node_unknown)
 }
 
-/// The machine that a request names by id, if it can forward packets.
+/// Finds the machine with this id, and checks that it can forward packets.
 pub(super) fn machine<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
     let node = node_find(home, via)?;
     let name = &node.name;
     if is_gateway(node) {
         let detail =
-            format!("{name} is the gateway of its CVLAN; name a machine that runs cvlan-ctrl");
+            format!("{name} is the gateway of its CVLAN; specify a machine that runs cvlan-ctrl");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
     if node.enrolment.is_none() {
         let detail = format!(
-            "{name} is a plain WireGuard device, which cannot be a router; name a machine that runs cvlan-ctrl"
+            "{name} is a plain WireGuard device, which cannot be a subnet router; specify a \
+             machine that runs cvlan-ctrl"
         );
         return Err(Rejection::conflict("node_without_agent", detail));
     }
@@ -52,7 +53,7 @@ pub(super) fn machine<'a>(home: &'a TenantState, via: &str) -> Result<&'a Arc<No
 }
 
 impl Here<'_> {
-    /// May this node become the router of the network, for this actor?
+    /// Checks that the actor may make this node the subnet router for the prefix.
     fn router_check(&self, node: &Arc<Node>, prefix: IpNet) -> Result<(), Rejection> {
         if is_gateway(node) {
             network_check(self.state, self.home, self.actor, node, prefix)?;
@@ -62,21 +63,21 @@ impl Here<'_> {
         self.twice_check(prefix, node)
     }
 
-    /// Refuses a second route with this prefix through the same machine.
+    /// Rejects a second route with this prefix through the same machine.
     fn twice_check(&self, prefix: IpNet, node: &Node) -> Result<(), Rejection> {
         let mut routes = self.home.routes_to(node.cvlan, prefix);
         let Some(route) = routes.find(|route| route.via == node.id) else { return Ok(()) };
         let name = &node.name;
         let detail = if route.waits {
-            format!("{name} offers {prefix} already; approve that route")
+            format!("{name} already advertises {prefix}; approve that route")
         } else {
-            format!("there is a route to {prefix} via {name} already")
+            format!("a route to {prefix} via {name} already exists")
         };
         Err(Rejection::conflict("route_exists", detail))
     }
 }
 
-/// Can the router pass packets on in this way?
+/// Checks that the router supports these masquerade and inbound settings.
 fn passage_check(
     router: Option<&Arc<Node>>,
     prefix: &IpNet,
@@ -86,8 +87,8 @@ fn passage_check(
         return on_vpp::passage_check(passage);
     }
     if passage.inbound == Some(true) && is_internet(prefix) {
-        let detail = "an exit lets no connections in from the internet; switch inbound connections off, or name the network whose \
-                      hosts may open them";
+        let detail = "an exit node cannot accept inbound connections from the internet; disable inbound \
+             connections, or specify the subnet whose hosts may open them";
         return Err(Rejection::invalid("inbound_invalid", detail));
     }
     Ok(())
@@ -122,7 +123,7 @@ pub(super) fn create(
     }))
 }
 
-/// `None` where the route is so already.
+/// Returns `None` if the request changes nothing.
 pub(super) fn update(
     here: &Here<'_>,
     route: &Route,
@@ -130,7 +131,7 @@ pub(super) fn update(
 ) -> Result<Option<Kind>, Rejection> {
     let v1::RouteUpdateRequest { via, masquerade, description, approved, inbound } = request;
     if *approved == Some(false) {
-        let detail = "an approval cannot be taken back; delete the route";
+        let detail = "an approval cannot be revoked; delete the route instead";
         return Err(Rejection::invalid("approval_invalid", detail));
     }
     let approved = approved.filter(|_| route.waits);
@@ -142,7 +143,7 @@ pub(super) fn update(
     if let Some(node) = node {
         move_check(here, route, node)?;
     }
-    // A gateway leaves addresses as they are.
+    // A gateway does not masquerade.
     let masquerade = masquerade.or(node.filter(|node| is_gateway(node)).map(|_| false));
     let masquerade = masquerade.filter(|masquerade| *masquerade != route.masquerade);
     let router = node.or_else(|| here.home.nodes.get(&route.via));
@@ -163,20 +164,20 @@ pub(super) fn update(
     Ok((updated != nothing).then_some(Kind::Updated(updated)))
 }
 
-/// May the route go through this node from now on?
+/// Checks that the route may move to this node.
 fn move_check(here: &Here<'_>, route: &Route, node: &Arc<Node>) -> Result<(), Rejection> {
     let (prefix, name) = (route.prefix, &node.name);
     if node.cvlan != route.cvlan {
         let cvlan = here.home.cvlans.get(&route.cvlan).map_or("", |cvlan| &cvlan.record.name);
         let detail = format!(
-            "{name} is not in CVLAN {cvlan}, which this route is for; add another route via {name}"
+            "{name} is not in this route's CVLAN, {cvlan}; add another route via {name}"
         );
         return Err(Rejection::conflict("node_elsewhere", detail));
     }
     if route.offered {
         let detail = format!(
-            "this route ends with the offer of its machine, and cannot go through another; \
-             add a route to {prefix} via {name} instead"
+            "this route was advertised by its machine and cannot move to another; add a route to \
+             {prefix} via {name} instead"
         );
         return Err(Rejection::conflict("route_offered", detail));
     }

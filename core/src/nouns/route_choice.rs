@@ -1,12 +1,12 @@
-//! The choice of the machine that packets to a network go through.
+//! Selects the active subnet router for each prefix.
 //!
 //! ```text
 //!  routes with one prefix, oldest first ─► approved ones of machines that are not disabled
 //!      ─► the first whose machine is online and forwards packets there, else the first that forwards packets at all,
 //!         else the first that is online, else the first
 //! ```
-//! [`settle`] chooses again whenever a route, a machine's status, its presence or its faults change, and
-//! files the change for agents.
+//! [`settle`] reselects whenever a route or a machine's status, presence or faults change, and
+//! records the change for agents.
 
 use super::route_prefix::is_internet;
 use crate::change_index::Thing;
@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl Route {
-    /// What its machine does with packets now, in one word.
+    /// The route's current state, as one word.
     pub(crate) fn state(&self, home: &TenantState) -> &'static str {
         if self.waits {
             "offered"
@@ -35,14 +35,14 @@ impl Route {
         }
     }
 
-    /// Why no packet gets into the network through its machine; `None` if packets do, or would.
+    /// The fault that blocks traffic to the subnet through this route's machine, if any.
     pub(super) fn fault(&self, home: &TenantState) -> Option<v1::Fault> {
         home.fault_on_way(self.via, &self.prefix).filter(|_| !self.waits)
     }
 }
 
 impl TenantState {
-    /// The route that machines of this CVLAN take to an address behind another one; exits do not count.
+    /// The route that this CVLAN's machines use for an address in a subnet. Exit nodes are ignored.
     pub fn route_over(&self, cvlan: CvlanId, address: IpAddr) -> Option<&Arc<Route>> {
         let leads = |route: &&Arc<Route>| {
             route.cvlan == cvlan && route.is_network() && route.prefix.contains(&address)
@@ -53,7 +53,7 @@ impl TenantState {
         })
     }
 
-    /// Networks that have routes, of which none leads there.
+    /// Counts the subnets that have routes but no working one.
     pub fn networks_unreachable(&self) -> usize {
         let approved = || self.routes.values().filter(|route| !route.waits);
         let networks = |routes: &mut dyn Iterator<Item = &Arc<Route>>| {
@@ -74,12 +74,12 @@ pub(crate) fn is_online(home: &TenantState, node: NodeId) -> bool {
     home.presence.get(&node).is_some_and(|last| last.online)
 }
 
-/// True for a machine that forwards packets, be it into other networks alone.
+/// Returns true if the machine forwards packets to at least some networks.
 fn forwards(home: &TenantState, node: NodeId) -> bool {
     is_online(home, node) && !home.faults(node).iter().any(Fault::is_total)
 }
 
-/// Nodes whose sessions began or ended, or whose packets pass, or do not, from now on.
+/// The nodes whose session or faults this event changes.
 pub(super) fn concerned(event: &v1::PresenceEvent) -> Vec<NodeId> {
     match &event.kind {
         Some(Kind::Changed(e)) => e.transitions.iter().map(|t| NodeId::of(&t.node_id)).collect(),
@@ -88,8 +88,8 @@ pub(super) fn concerned(event: &v1::PresenceEvent) -> Vec<NodeId> {
     }
 }
 
-/// The CVLANs in which another machine may be a router after this event of the tenant: agents are
-/// told of presence only by that.
+/// The CVLANs in which this event may cause a subnet router failover. This is the only way that
+/// presence reaches agents.
 pub(crate) fn scopes_moved(home: &TenantState, event: &Event) -> Vec<CvlanId> {
     match &event.body {
         Some(Body::Presence(e)) if !home.routes.is_empty() => {
@@ -102,7 +102,8 @@ pub(crate) fn scopes_moved(home: &TenantState, event: &Event) -> Vec<CvlanId> {
     }
 }
 
-/// The routes that packets to this prefix take, with their machines: one, but for exits.
+/// The active routes for this prefix, with their machines. There is at most one, except for exit
+/// nodes.
 pub(super) fn in_force(
     home: &TenantState,
     cvlan: CvlanId,
@@ -115,7 +116,7 @@ pub(super) fn in_force(
         return usable().map(named).collect();
     }
     let works = |node| !home.faults(node).iter().any(|fault| fault.covers(&prefix));
-    // The first of the best ones.
+    // The oldest among the healthiest.
     let chosen = usable().min_by_key(|route| match is_online(home, route.via) {
         true if works(route.via) => 0,
         true if forwards(home, route.via) => 1,
@@ -125,8 +126,8 @@ pub(super) fn in_force(
     chosen.map(named).into_iter().collect()
 }
 
-/// Chooses the router of a prefix again, and files the change of each machine that becomes it, or no
-/// longer is it. A saved state, which is read without `now`, has these changes already.
+/// Reselects a prefix's subnet router and records a change for each machine that gains or loses the
+/// role. `now` is `None` when loading a snapshot, which already has these changes.
 pub(super) fn settle(home: &mut TenantState, cvlan: CvlanId, prefix: IpNet, now: Option<Seq>) {
     let in_force = in_force(home, cvlan, prefix);
     let routes: Vec<_> = home.routes_to(cvlan, prefix).map(|route| (route.via, route.id)).collect();
@@ -147,7 +148,7 @@ pub(super) fn note_routes_changed(home: &mut TenantState, cvlan: CvlanId, now: S
     }
 }
 
-/// The networks behind this machine are others now: it is told, and so are its peers.
+/// Records that this machine's subnets have changed, so that it and its peers get a delta.
 pub(super) fn file_change(home: &mut TenantState, id: NodeId, now: Seq) {
     let Some(node) = home.nodes.get_mut(&id).map(Arc::make_mut) else { return };
     let Some(cvlan) = home.cvlans.get_mut(&node.cvlan).map(Arc::make_mut) else { return };
@@ -169,7 +170,7 @@ mod tests {
 
     const LAN: &str = "192.168.1.0/24";
 
-    /// Carries it out. If another machine is the router, agents are woken and told.
+    /// Executes the command. Checks that a failover wakes the agents and reaches them in a delta.
     fn told(w: &mut World, command: PresenceCommand) {
         let (seq, before) = (Seq(w.seq), routes(w));
         let events = w.ok(Command::Presence(command));
@@ -188,7 +189,7 @@ mod tests {
         told(w, PresenceCommand::Report { tenant, member, transitions });
     }
 
-    /// This machine has such a fault, or none.
+    /// Sets or clears a fault on this machine.
     fn says(w: &mut World, n: u128, code: &str, networks: &[&str]) {
         let networks = networks.iter().map(|&net| net.to_owned()).collect();
         let fault = v1::Fault { code: code.to_owned(), networks, ..v1::Fault::default() };
@@ -229,11 +230,11 @@ mod tests {
         check(&w, [("active", ""), ("standby", "")]);
         says(&mut w, 1, "tunnel_down", &[]);
         check(&w, [("standby", "tunnel_down"), ("active", "")]);
-        // An interrupted stream moves nothing.
+        // An interrupted stream causes no failover.
         connects(&mut w, 1, false);
         connects(&mut w, 1, true);
         check(&w, [("standby", "tunnel_down"), ("active", "")]);
-        // Both have a fault, and the route says so. A machine that forwards no packet is the worse one.
+        // Both have a fault, and the route shows it. A machine that forwards nothing ranks lower.
         says(&mut w, 2, "network_down", &["192.168.0.0/16"]);
         check(&w, [("standby", "tunnel_down"), ("active", "network_down")]);
         assert_eq!(w.state.tenants[&tenant(1)].networks_unreachable(), 1);
@@ -243,7 +244,7 @@ mod tests {
         connects(&mut w, 1, false);
         check(&w, [("standby", "node_offline"), ("active", "network_down")]);
         connects(&mut w, 1, true);
-        // Only a network that the fault covers is concerned.
+        // Only a subnet that the fault covers is affected.
         says(&mut w, 1, "network_down", &["192.168.1.0/25", "10.0.0.0/8"]);
         check(&w, [("active", ""), ("standby", "network_down")]);
         let home = &w.state.tenants[&tenant(1)];

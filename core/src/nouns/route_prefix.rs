@@ -1,17 +1,17 @@
-//! Which networks may be behind a machine.
+//! Validates the prefixes of subnet routes.
 
 use crate::cvlan::range_overlapping;
 use crate::rejection::Rejection;
 use crate::state::{State, TenantState};
 use ipnet::IpNet;
 
-/// True for all addresses of a family.
+/// Returns true for a default route (prefix length 0).
 pub(super) fn is_internet(prefix: &IpNet) -> bool {
     prefix.prefix_len() == 0
 }
 
-/// Machines would lose their CVLAN or their controller if such a network were behind one of them. A
-/// machine that uses an exit keeps both.
+/// Rejects a prefix that would cut machines off from their CVLAN or their controller. A machine
+/// that uses an exit node keeps both.
 pub(super) fn prefix_check(
     state: &State,
     home: &TenantState,
@@ -23,7 +23,7 @@ pub(super) fn prefix_check(
     if let Some(range) = range_overlapping(home, prefix) {
         let cvlan = home.cvlans.values().find(|cvlan| cvlan.record.has_range(range));
         let detail = format!(
-            "{prefix} overlaps {range}, the range of CVLAN {}; name a network outside of all CVLANs",
+            "{prefix} overlaps {range}, the range of CVLAN {}; choose a subnet outside all CVLANs",
             cvlan.map_or("", |cvlan| &cvlan.record.name)
         );
         return Err(Rejection::conflict("cidr_overlap", detail));
@@ -32,8 +32,8 @@ pub(super) fn prefix_check(
         return Ok(());
     };
     let detail = format!(
-        "{prefix} contains {controller}, the address of a controller, which machines could then not reach; name \
-         smaller networks without it"
+        "{prefix} contains {controller}, the address of a controller, which machines could then \
+         not reach; use smaller subnets that exclude it"
     );
     Err(Rejection::conflict("cidr_controller", detail))
 }

@@ -1,11 +1,12 @@
-//! Sites: networks elsewhere that the gateway of a CVLAN reaches through an IPsec tunnel.
+//! Sites: remote networks that a CVLAN's gateway reaches through an IPsec tunnel.
 //!
 //! ```text
 //! Create ─► SiteCreated, and RouteCreated: its network is behind the gateway
 //! Report ─► SiteConnected, SiteDisconnected: what the gateway's vrouter says of the tunnels
 //! Delete ─► SiteDeleted, RouteDeleted
 //! ```
-//! A site ends with its gateway, without an event of its own, as each route ends with its machine.
+//! Deleting a gateway deletes its sites without separate events, just as deleting a machine deletes
+//! its routes.
 
 use super::offer::deleted as route_deleted;
 use super::on_vpp::vpp_check;
@@ -39,53 +40,45 @@ use std::sync::Arc;
 
 pub use crate::site_record::Site;
 
-/// Sites of a tenant.
+/// Maximum number of sites per tenant.
 pub const SITES_MAX: usize = 100;
-/// By this the gateway proves itself to a site's router. The site's own identity is its id.
+/// The gateway's IKE identity towards a site's router. The site's own identity is its id.
 pub const GATEWAY_IDENTITY: &str = "cvlan";
-/// A tunnel that comes and goes is an event at most once in this time.
+/// Flap damping: a tunnel's state change is logged at most once in this interval.
 const REPORT_MS: u64 = 10_000;
 
-/// Commands about sites.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SiteCommand {
-    /// A new one.
     Create {
-        /// Whose.
         tenant: TenantId,
-        /// New.
         id: SiteId,
-        /// New, for its network.
+        /// A new id for the route to the site's network.
         route: RouteId,
-        /// As the API has it, with the CVLAN by id, and without the secret.
+        /// The API request, with the CVLAN as an id and without the secret.
         #[serde(with = "crate::proto_serde")]
         request: v1::SiteCreateRequest,
-        /// The secret.
+        /// The sealed pre-shared key.
         #[serde(with = "crate::proto_serde")]
         secret: Sealed,
     },
-    /// Gone.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: SiteId,
     },
-    /// All sites of a gateway whose tunnels are up.
+    /// Reports all of a gateway's sites whose tunnels are up.
     Report {
-        /// Whose.
         tenant: TenantId,
-        /// Of which gateway.
+        /// The gateway's CVLAN.
         cvlan: CvlanId,
-        /// Who plays it.
+        /// The gateway's active vrouter.
         vrouter: VRouterId,
-        /// The others have none.
+        /// The tunnels of all other sites are down.
         connected: BTreeSet<SiteId>,
     },
 }
 
 impl Site {
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self, state: &State) -> v1::Site {
         let home = state.tenants.get(&self.tenant);
         let cvlan = home.and_then(|home| home.cvlans.get(&self.cvlan)).map(|cvlan| &cvlan.record);
@@ -124,7 +117,7 @@ impl Site {
         Some(home.routes.get(&self.route)?.prefix.to_string())
     }
 
-    /// As its vrouter is told of it.
+    /// Converts to the form sent to the vrouter.
     pub fn to_vrouter(&self, state: &State, secret: String) -> v1::VRouterSite {
         let shown = self.to_proto(state);
         v1::VRouterSite {
@@ -140,7 +133,8 @@ impl Site {
     }
 }
 
-/// A file for `/etc/swanctl/conf.d`. VPP agrees with no other program on elliptic curves.
+/// Renders a file for `/etc/swanctl/conf.d`. It uses MODP because VPP's elliptic-curve groups do
+/// not interoperate with other implementations.
 fn strongswan(site: &v1::Site) -> String {
     let v1::Site {
         cvlan, name, network, gateway, gateway_network, identity, gateway_identity, ..
@@ -188,30 +182,29 @@ secrets {{
 }
 
 impl TenantState {
-    /// A site by id or exact name.
+    /// Finds a site by id or exact name.
     pub fn site_find(&self, text: &str) -> Option<&Arc<Site>> {
         let by_id = text.parse().ok().and_then(|id: SiteId| self.sites.get(&id));
         by_id.or_else(|| self.sites.values().find(|site| *site.name == *text))
     }
 }
 
-/// No such site in this tenant.
 pub fn site_unknown() -> Rejection {
     Rejection::not_found(
         "site_not_found",
-        "there is no such site in this tenant; `cvlanctl site list` shows them",
+        "site not found in this tenant; list sites with `cvlanctl site list`",
     )
 }
 
-/// Refuses a secret that the two ends might read differently, or that is easily guessed.
+/// Rejects a secret that the two ends might parse differently, or that is easy to guess.
 pub fn secret_check(secret: &str) -> Result<(), Rejection> {
     let is_plain = |c: char| c.is_ascii_graphic() && !['"', '\\', '#'].contains(&c);
     let length = secret.chars().count();
     let detail = match secret.chars().enumerate().find(|(_, c)| !is_plain(*c)) {
-        // Not what stands beside it: others may read the error.
+        // Omit the surrounding characters, because others may read the error.
         Some((at, c)) => format!(
-            "character {} of the secret is {}, which routers read differently; a secret has printable ASCII \
-             characters without spaces, \", # and \\",
+            "character {} of the secret is {}, which routers interpret differently; use only \
+             printable ASCII characters without spaces, \", # and \\",
             at + 1,
             match c {
                 ' ' => "a space".to_owned(),
@@ -221,7 +214,7 @@ pub fn secret_check(secret: &str) -> Result<(), Rejection> {
             }
         ),
         None if !(16..=128).contains(&length) => {
-            format!("the secret of a site has 16 to 128 characters, and this one {length}")
+            format!("a site's secret must have 16 to 128 characters; this one has {length}")
         }
         None => return Ok(()),
     };
@@ -233,12 +226,12 @@ fn remote_parse(text: &str) -> Result<Ipv4Addr, Rejection> {
         !(at.is_unspecified() || at.is_loopback() || at.is_multicast() || at.is_broadcast())
     };
     text.trim().parse().ok().filter(is_host).ok_or_else(|| {
-        let detail = format!("{text:?} is not the public IPv4 address of the site's router");
+        let detail = format!("{text:?} is not a valid public IPv4 address for the site's router");
         Rejection::invalid("remote_invalid", detail)
     })
 }
 
-/// The gateway that is to connect a site.
+/// Finds the gateway for a new site and checks that it supports sites.
 fn gateway_of<'a>(
     state: &State,
     home: &'a TenantState,
@@ -266,7 +259,7 @@ fn create(
     name_check("site", name)?;
     let (remote, network) = (remote_parse(remote)?, prefix_parse(network)?);
     if matches!(network, IpNet::V6(_)) || is_internet(&network) {
-        let detail = format!("{network}: a site has one IPv4 network, and not the whole internet");
+        let detail = format!("{network}: a site's network must be a single IPv4 prefix other than the default route");
         return Err(Rejection::invalid("network_invalid", detail));
     }
     let cvlan = cvlan.parse().ok().and_then(|id: CvlanId| home.cvlans.get(&id));
@@ -275,10 +268,10 @@ fn create(
     let node = gateway_of(state, home, cvlan)?.node.unwrap_or_default();
     for site in home.sites.values() {
         let detail = if *site.name == **name {
-            format!("there is a site {name} in this tenant already")
+            format!("site {name} already exists in this tenant")
         } else if site.remote == remote {
             format!(
-                "site {} has the address {remote} already, which can have one tunnel",
+                "site {} already uses the address {remote}; each address can have only one tunnel",
                 site.name
             )
         } else {
@@ -287,11 +280,11 @@ fn create(
         return Err(Rejection::conflict("site_exists", detail));
     }
     if home.sites.contains_key(&id) || home.routes.contains_key(&route) {
-        return Err(Rejection::conflict("site_exists", "there is a site with this id already"));
+        return Err(Rejection::conflict("site_exists", "a site with this id already exists"));
     }
     prefix_check(state, home, network)?;
     if home.routes_via(node).any(|(other, _)| other.prefix == network) {
-        let detail = format!("there is a route to {network} through this gateway already");
+        let detail = format!("a route to {network} through this gateway already exists");
         return Err(Rejection::conflict("site_exists", detail));
     }
     check_limit("sites", "tenant", home.sites.len() + 1, SITES_MAX)?;
@@ -322,7 +315,7 @@ fn body(kind: Kind) -> Body {
     Body::Site(v1::SiteEvent { kind: Some(kind) })
 }
 
-/// The tunnels that came up or went down.
+/// Returns the events for tunnels that came up or went down.
 fn report(
     home: &TenantState,
     now_ms: u64,
@@ -425,7 +418,7 @@ impl Noun for SiteCommand {
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
-        // Nothing is copied where the tenant has no sites, as most have none.
+        // Avoids a copy-on-write clone for a tenant without sites, which is the common case.
         let Some(home) = state.tenants.get(&tenant).filter(|home| !home.sites.is_empty()) else {
             return;
         };
@@ -434,7 +427,7 @@ impl Noun for SiteCommand {
         else {
             return;
         };
-        // The gateway's routes are gone by now.
+        // The gateway's routes have already been removed.
         let ended = home.sites.values().filter(|site| !home.routes.contains_key(&site.route));
         let ended: Vec<SiteId> = ended.map(|site| site.id).collect();
         if let Some(home) = state.tenant_mut(tenant).filter(|_| !ended.is_empty()) {
@@ -550,7 +543,7 @@ impl Noun for SiteCommand {
         if home.sites.len() == names.len() {
             Ok(())
         } else {
-            Err(format!("two sites of one name: {:?}", home.sites))
+            Err(format!("two sites with the same name: {:?}", home.sites))
         }
     }
 }
@@ -665,7 +658,7 @@ mod tests {
             assert_eq!((&*told.network, &*told.gateway_network), (LAN, "10.0.0.0/24"));
             let route = RouteCommand::Delete { tenant: tenant(1), id: RouteId(site(1).0) };
             assert_eq!(w.code(Command::Route(route)), "route_of_site");
-            // A gateway ends by a command of its own, which has this as its second event.
+            // A gateway is removed by its own command, which emits this as its second event.
             let is_gateway = matches!(end, Command::Node(_));
             let end = match is_gateway {
                 true => {
@@ -727,7 +720,7 @@ mod tests {
         assert_eq!((own.networks, own.networks_plain), (None, Some(vec![LAN.to_owned()].into())));
         assert_eq!(w.code(create(1, "berlin", "203.0.113.9", LAN)), "site_exists");
 
-        // A change keeps to the same rules.
+        // An update follows the same rules.
         let update = |masquerade, inbound, via: u128| {
             let (tenant, id, via) = (tenant(1), RouteId(site(9).0), Some(node(via).text()));
             let request = v1::RouteUpdateRequest { masquerade, inbound, via, ..Default::default() };

@@ -1,5 +1,5 @@
-//! Could the vrouter that stands by take over? The leader hears it, and writes each change into the log,
-//! so that every member says the same.
+//! Tracks whether each standby vrouter could take over. The leader receives its heartbeats and logs
+//! each change, so that all cluster members agree.
 
 use crate::event::Fact;
 use crate::fault::{
@@ -12,31 +12,30 @@ use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, gateway_event::Kind};
 use serde::{Deserialize, Serialize};
 
-/// A vrouter that the leader has not heard for so long counts as off. A restart takes less.
+/// A vrouter that the leader has not seen for this long counts as offline. A restart takes less
+/// time.
 pub const OFFLINE_MS: u64 = 5_000;
 
-/// What the leader has to say about a standby.
+/// A change in a standby vrouter's health, as observed by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyNews {
-    /// Whose gateway.
     pub tenant: TenantId,
-    /// Where.
     pub cvlan: CvlanId,
-    /// Who stands by.
+    /// The standby vrouter.
     pub vrouter: VRouterId,
     /// As in `GatewayStandbyChanged`.
     pub fault: String,
 }
 
-/// The standbys of which the log says something else than the leader, which has listened for
-/// `listened_ms`.
+/// The standbys whose logged state differs from the leader's observation. The leader has been
+/// receiving heartbeats for `listened_ms`.
 pub fn standby_news(state: &State, listened_ms: u64, heard: &impl Heard) -> Vec<StandbyNews> {
     let gateways = state.tenants.values().flat_map(|home| home.gateways.values());
     let news = gateways.filter_map(|gateway| {
         let (vrouter, cvlan) = (gateway.standby()?, gateway.cvlan);
         let silent_ms = heard.silence_ms(vrouter).unwrap_or(u64::MAX);
         let fault = match silent_ms >= OFFLINE_MS {
-            // A new leader has to listen first.
+            // A new leader must wait for heartbeats first.
             true if listened_ms < OFFLINE_MS => return None,
             true => VROUTER_OFFLINE,
             false if heard.fails(vrouter, cvlan) => VROUTER_FAILING,
@@ -48,7 +47,7 @@ pub fn standby_news(state: &State, listened_ms: u64, heard: &impl Heard) -> Vec<
     news.collect()
 }
 
-/// Nothing if the gateway has changed since the leader looked.
+/// Returns no facts if the gateway has changed since the leader's observation.
 pub(super) fn standby_changed(home: &TenantState, news: &StandbyNews) -> Vec<Fact> {
     let gateway = home.gateways.get(&news.cvlan);
     let stands = |gateway: &&std::sync::Arc<Gateway>| {
@@ -61,8 +60,8 @@ pub(super) fn standby_changed(home: &TenantState, news: &StandbyNews) -> Vec<Fac
 }
 
 impl State {
-    /// Whether a vrouter is connected, and since which event time, as far as the log says it of the vrouter's
-    /// gateways.
+    /// Whether a vrouter is connected, and since which event time, derived from its gateways in the
+    /// log.
     pub(super) fn vrouter_seen(&self, vrouter: VRouterId) -> Option<(bool, Option<u64>)> {
         let seen = played(self, vrouter).filter_map(|(home, gateway)| {
             if gateway.active() != Some(vrouter) {
@@ -71,13 +70,13 @@ impl State {
             let last = home.presence.get(&gateway.node?)?;
             Some((last.online, Some(last.since_ms)))
         });
-        // It is connected if one of its gateways is.
+        // The vrouter is connected if any of its gateways is.
         seen.max()
     }
 }
 
 impl Gateway {
-    /// Why the second vrouter could not take over.
+    /// The reason why the standby vrouter could not take over.
     pub(super) fn standby_fault_shown(&self, state: &State) -> Option<v1::Fault> {
         let vrouter = state.vrouters.get(&self.standby()?)?;
         let name = &vrouter.name;
@@ -85,13 +84,16 @@ impl Gateway {
         let detail = match code {
             "" => return None,
             VROUTER_DRAINING => {
-                format!("vrouter {name} is draining, and takes over no gateway; end its draining")
+                format!("vrouter {name} is draining and will not take over any gateway; stop \
+                     draining it")
             }
             VROUTER_OFFLINE => format!(
-                "vrouter {name} is not connected to a controller; see that it is switched on and runs vrouterd"
+                "vrouter {name} is not connected to a controller; check that it is powered on \
+                 and running vrouterd"
             ),
             _ => format!(
-                "vrouter {name} cannot play this gateway; `vrouterctl status` on its host says why"
+                "vrouter {name} cannot host this gateway; run `vrouterctl status` on its host \
+                 for the cause"
             ),
         };
         Some(describe(new_fault(code, detail)))

@@ -1,4 +1,5 @@
-//! The cluster itself: its bootstrap, where its members' doors are, its checkpoints.
+//! Cluster-wide commands: bootstrap, the advertised listener URLs of cluster members, and
+//! checkpoints.
 
 use crate::access::{Permission, permit};
 use crate::ca::{self, CaLearner, CaReplacement};
@@ -23,40 +24,38 @@ use std::sync::Arc;
 pub use crate::member::URLS_MAX;
 pub use crate::state::SystemState;
 
-/// Checkpoints the state remembers.
+/// Maximum number of checkpoints kept in the state.
 pub const CHECKPOINTS_MAX: usize = 64;
 
-/// Commands about the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SystemCommand {
-    /// The first of a log.
+    /// The first command of a log.
     Bootstrap(Box<Bootstrap>),
-    /// Where a member's doors are; it asks for it itself at its start.
+    /// Advertises a cluster member's listener URLs. Each member sends this at startup.
     Advertise {
-        /// Which.
         member: MemberId,
-        /// Node doors.
+        /// URLs of the agent listener.
         node_urls: Vec<String>,
-        /// REST doors.
+        /// URLs of the admin listener.
         api_urls: Vec<String>,
     },
-    /// From the log itself.
+    /// Issued by the log itself.
     Fact(SystemFact),
     /// Sets the log's time back to the leader's clock.
     RepairTime,
-    /// A new certificate authority signs.
+    /// Rotates the certificate authority.
     CaReplace(Box<CaReplacement>),
-    /// A machine, vrouter or member trusts the new authority, and does not need the former one.
+    /// Records that a machine, vrouter or cluster member trusts the new CA and no longer needs the
+    /// former one.
     CaLearn {
-        /// The machine, vrouter or member.
         learner: CaLearner,
     },
-    /// The former authority is not trusted any more.
+    /// Stops trusting the former CA.
     CaRetire {
-        /// Also if machines, vrouters or members are lost.
+        /// Proceed even if machines, vrouters or cluster members would be cut off.
         force: bool,
     },
-    /// Another cluster key seals the log's secrets.
+    /// Rotates the cluster key that seals the log's secrets.
     KeyReplace(Box<KeyReplacement>),
 }
 
@@ -69,7 +68,7 @@ pub struct Bootstrap {
     pub ca_certificate: Vec<u8>,
     /// X25519.
     pub challenge_public_key: [u8; 32],
-    /// Sealed private half.
+    /// The sealed private key.
     #[serde(with = "crate::proto_serde")]
     pub challenge_key: Sealed,
     /// The first HMAC key.
@@ -77,7 +76,7 @@ pub struct Bootstrap {
     pub jwt_key: JwtKey,
     /// The first superadmin.
     pub admin_id: UserId,
-    /// Its login name.
+    /// The superadmin's login name.
     pub admin_name: String,
     /// PHC string, argon2id.
     pub admin_password_hash: String,
@@ -99,7 +98,7 @@ impl Noun for SystemCommand {
                 if !state.system.ca_certificate.is_empty() {
                     return Err(Rejection::conflict(
                         "already_bootstrapped",
-                        "this log has its first entry already",
+                        "this log is already bootstrapped",
                     ));
                 }
                 let bootstrapped = Kind::Bootstrapped(Box::new(v1::Bootstrapped {
@@ -147,7 +146,7 @@ impl Noun for SystemCommand {
                 if *first > context.next_seq {
                     return Err(Rejection::conflict(
                         "history_ahead",
-                        "events that are not there cannot be trimmed",
+                        "cannot trim events that do not exist yet",
                     ));
                 }
                 if first.0 <= state.system.history_from.0.max(1) {
@@ -163,7 +162,8 @@ impl Noun for SystemCommand {
                 if context.time_ms <= context.clock_ms + CLOCK_FAR_MS {
                     return Err(Rejection::conflict(
                         "log_time_right",
-                        "the log's time is not ahead of the leader's clock: there is nothing to repair",
+                        "the log's time is not ahead of the leader's clock, so there is nothing \
+                         to repair",
                     ));
                 }
                 Kind::TimeSetBack(v1::TimeSetBack { to: Some(timestamp(context.clock_ms)) })
@@ -362,7 +362,7 @@ fn set_back_to_ms(event: &v1::TimeSetBack) -> u64 {
     event.to.as_ref().map(timestamp_ms).unwrap_or_default()
 }
 
-/// Reads a fact of the log's own back.
+/// Converts an event back to the log's own fact, if it is one.
 pub(crate) fn fact_of(event: &v1::SystemEvent) -> Option<SystemFact> {
     match &event.kind {
         Some(Kind::CheckpointOpened(_)) => Some(SystemFact::CheckpointOpened),
@@ -392,7 +392,7 @@ pub(crate) fn fact_of(event: &v1::SystemEvent) -> Option<SystemFact> {
     }
 }
 
-/// The level of features from this event on, where it says so.
+/// The feature level from this event on, if the event sets one.
 pub(crate) fn level_of(event: &v1::SystemEvent) -> Option<u32> {
     match &event.kind {
         Some(Kind::Bootstrapped(e)) => Some(e.feature_level.max(1)),

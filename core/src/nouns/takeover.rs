@@ -1,13 +1,13 @@
-//! Two vrouters for one gateway: which ones play it, how the second gets its key, and when it takes
-//! over.
+//! Gateway failover between two vrouters: which vrouters host a gateway, how the standby gets the
+//! key, and when it takes over.
 //!
 //! ```text
 //! Set ─► [active, standby] ─► the active one seals the key ─► GatewaySealed ─► the standby can take over
 //! the active one is silent, drains or fails ─► due ─► Move ─► GatewayMoved, and the node has the other's endpoints
 //! ```
-//! Devices send to the address in their settings. Where it moves with the gateway, the gateway stays with
-//! its new vrouter. Where it does not, the gateway goes back to the vrouter that has the address
-//! ([`Gateway::home`]), once that has been steady.
+//! Devices send to the endpoint in their configuration. If that address floats with the gateway,
+//! the gateway stays on its new vrouter. Otherwise it fails back to the vrouter with that address
+//! ([`Gateway::home`]) once that vrouter is stable.
 
 use crate::cvlan::cvlan_unknown;
 use crate::event::{Fact, check_revision};
@@ -27,52 +27,50 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Gateways that one vrouter plays.
+/// Maximum number of gateways per vrouter.
 pub const GATEWAYS_MAX: usize = 1_000;
-/// Vrouters of one gateway.
+/// Maximum number of vrouters per gateway.
 const VROUTERS_MAX: usize = 2;
-/// A vrouter that the leader has not heard for so long plays no gateway that another one can play.
+/// A vrouter's gateways fail over, where possible, after the leader has had no heartbeat from it
+/// for this long.
 pub const SILENCE_MS: u64 = 2_500;
-/// Only a vrouter that the leader has heard within this time takes over.
+/// A standby takes over only if the leader has had a heartbeat from it within this time.
 pub const CONNECTED_MS: u64 = 1_500;
-/// A sealed private key: 32 bytes of the key, 32 of a public key, and 16 of a tag.
+/// Size of a sealed private key: 32 bytes of key, 32 of public key and 16 of tag.
 const SEALED_KEY_BYTES: usize = 80;
 
 /// Why a gateway moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveReason {
-    /// Its vrouter is silent.
+    /// The active vrouter sends no heartbeats.
     Silent,
-    /// Its vrouter is draining.
+    /// The active vrouter is draining.
     Draining,
-    /// Its vrouter cannot play it.
+    /// The active vrouter cannot host the gateway.
     Failing,
-    /// The vrouter whose address devices have is back.
+    /// Failback to the vrouter whose address the devices have.
     Back,
 }
 
-/// What the leader has heard of the vrouters.
+/// The leader's view of the vrouters' health.
 pub trait Heard {
-    /// How long ago a vrouter last gave a sign of life; `None` if it never did.
+    /// Time since the vrouter's last heartbeat; `None` if it has sent none.
     fn silence_ms(&self, vrouter: VRouterId) -> Option<u64>;
-    /// The vrouter says that it cannot play this gateway.
+    /// Returns true if the vrouter reports that it cannot host this gateway.
     fn fails(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
-    /// The vrouter could have played this gateway for so long that it may have it back.
+    /// Returns true if the vrouter has been able to host this gateway long enough for a failback.
     fn is_steady(&self, vrouter: VRouterId, cvlan: CvlanId) -> bool;
 }
 
-/// A gateway that should move now.
+/// A gateway move that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Due {
-    /// Whose.
     pub tenant: TenantId,
-    /// Where.
     pub cvlan: CvlanId,
     /// The active vrouter.
     pub from: VRouterId,
-    /// The next one.
+    /// The vrouter that takes over.
     pub to: VRouterId,
-    /// Why.
     pub reason: MoveReason,
 }
 
@@ -93,13 +91,13 @@ impl Gateway {
         self.vrouters.first().copied()
     }
 
-    /// The vrouter that takes over.
+    /// The standby vrouter.
     pub fn standby(&self) -> Option<VRouterId> {
         self.vrouters.get(1).copied()
     }
 
-    /// The vrouter that made the key, where its address does not move with the gateway: the settings of
-    /// devices have that address.
+    /// The vrouter that generated the key, if its address does not float with the gateway. Devices
+    /// are configured with that address.
     pub fn home(&self, state: &State) -> Option<VRouterId> {
         let [one, other] = &*self.vrouters else { return None };
         let endpoint = |id| state.vrouters.get(id).map(|vrouter| vrouter.endpoint(self.number));
@@ -108,7 +106,8 @@ impl Gateway {
         home.filter(|_| endpoint(one) != endpoint(other))
     }
 
-    /// Can this vrouter be the active one? Before there is a key any of them can make it.
+    /// Returns true if this vrouter can be the active one. Until the gateway has a key, either
+    /// vrouter can generate it.
     pub(crate) fn is_playable_by(&self, vrouter: VRouterId) -> bool {
         self.vrouters.contains(&vrouter)
             && (self.node.is_none() || self.keys.contains_key(&vrouter))
@@ -120,8 +119,9 @@ impl Gateway {
     }
 }
 
-/// The gateways that should move, if the leader has listened for `listened_ms`. A new leader has heard no
-/// vrouter yet. `every`: looks at those of healthy vrouters, too, which takes longer.
+/// Returns the gateways that should move. `listened_ms` is how long this leader has been receiving
+/// heartbeats, because a new leader has seen none. The last argument includes the gateways of
+/// healthy vrouters, which is slower.
 pub fn due(state: &State, listened_ms: u64, heard: &impl Heard, every: bool) -> Vec<Due> {
     let mut found = Vec::new();
     for vrouter in state.vrouters.values() {
@@ -151,7 +151,7 @@ pub fn due(state: &State, listened_ms: u64, heard: &impl Heard, every: bool) -> 
     found
 }
 
-/// The vrouters that a request names.
+/// Resolves the vrouters in a request.
 fn named<'a>(
     state: &'a State,
     request: &v1::GatewaySetRequest,
@@ -160,13 +160,14 @@ fn named<'a>(
     let count = |detail| Rejection::invalid("vrouters_count", detail);
     if names.is_empty() || names.len() > VROUTERS_MAX {
         let named = names.len();
-        return Err(count(format!("{named} vrouters are named; one or two play a gateway")));
+        return Err(count(format!("{named} vrouters were specified; a gateway needs one or two")));
     }
     let found = names.iter().map(|name| joined(state, name)).collect::<Result<Vec<_>, _>>()?;
     match found.as_slice() {
         [one, other] if one.id == other.id => {
             let name = &one.name;
-            Err(count(format!("vrouter {name} is named twice; name another one, or only this one")))
+            Err(count(format!("vrouter {name} is listed twice; specify it once, or specify a different second \
+                 vrouter")))
         }
         _ => Ok(found),
     }
@@ -175,11 +176,13 @@ fn named<'a>(
 fn joined<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejection> {
     let vrouter = state.vrouter_find(name).ok_or_else(|| {
         let detail = if state.vrouters.is_empty() {
-            "there is no vrouter yet: a superadmin runs `cvlanctl vrouter add NAME`, which prints a join token, and \
-             starts vrouterd with it on a host that machines and phones can reach"
+            "no vrouter exists yet; a superadmin must run `cvlanctl vrouter add NAME`, which \
+             prints a join token, and start vrouterd with that token on a host that machines and \
+             phones can reach"
                 .to_owned()
         } else {
-            format!("there is no vrouter {name:?}; a superadmin sees them with `cvlanctl vrouter list`")
+            format!("vrouter {name:?} not found; a superadmin can list the vrouters with `cvlanctl \
+                 vrouter list`")
         };
         Rejection::not_found("vrouter_not_found", detail)
     })?;
@@ -194,8 +197,8 @@ fn joined<'a>(state: &'a State, name: &str) -> Result<&'a Arc<VRouter>, Rejectio
     Err(Rejection::conflict("vrouter_not_joined", detail))
 }
 
-/// Gives a CVLAN a gateway, or an existing gateway other vrouters. One of these stays, and keeps the
-/// key.
+/// Creates a CVLAN's gateway, or changes its vrouters. One current vrouter must stay, to preserve
+/// the key.
 pub(super) fn set(
     state: &State,
     home: &TenantState,
@@ -219,14 +222,14 @@ pub(super) fn set(
     if added.is_empty() && staying.len() == gateway.vrouters.len() {
         return Ok(Vec::new());
     }
-    // Two that stay are all that there can be.
+    // At most one stays here: if both did, nothing would change.
     let Some(stays) = staying.first() else {
         let now = gateway.active().and_then(|id| state.vrouters.get(&id));
         let now = now.map_or("", |vrouter| &vrouter.name);
         let other = added.first().map_or("", |vrouter| &vrouter.name);
         let detail = format!(
-            "vrouter {now} runs the gateway of CVLAN {name}, and has its key. To replace it, add {other} as the \
-             second vrouter, and remove {now} once {other} is ready"
+            "vrouter {now} hosts the gateway of CVLAN {name} and holds its key. To replace it, \
+             add {other} as the second vrouter, and remove {now} once {other} is ready"
         );
         return Err(Rejection::conflict("gateway_exists", detail));
     };
@@ -242,8 +245,8 @@ pub(super) fn set(
         vrouter_check(home, gateway, vrouter)?;
         if state.played.contains_key(&(vrouter.id, gateway.number)) {
             let detail = format!(
-                "the UDP port {} of vrouter {} is taken by another gateway, and this gateway needs the same number on both \
-                 vrouters; name a vrouter with fewer gateways",
+                "UDP port {} of vrouter {} is used by another gateway, and a gateway needs the \
+                 same port offset on both vrouters; choose a vrouter with fewer gateways",
                 vrouter.endpoint(gateway.number).rsplit(':').next().unwrap_or_default(),
                 vrouter.name
             );
@@ -255,7 +258,7 @@ pub(super) fn set(
     Ok(played_by(state, home, gateway, &vrouters))
 }
 
-/// The facts by which these vrouters play a gateway; the first is the active one.
+/// The facts that assign these vrouters to a gateway. The first is the active one.
 fn played_by(
     state: &State,
     home: &TenantState,
@@ -271,7 +274,8 @@ fn played_by(
     [fact(gateway.tenant, set)].into_iter().chain(there).collect()
 }
 
-/// The facts that take a vrouter from a gateway. The gateway ends if no other vrouter can play it.
+/// The facts that remove a vrouter from a gateway. The gateway is removed if no other vrouter can
+/// host it.
 pub(super) fn leave(
     state: &State,
     home: &TenantState,
@@ -288,17 +292,17 @@ pub(super) fn leave(
 /// The lowest number that is free on all these vrouters.
 fn number_free(state: &State, vrouters: &[&Arc<VRouter>]) -> u32 {
     let is_taken = |n: &u32| vrouters.iter().any(|v| state.played.contains_key(&(v.id, *n)));
-    // So many cannot all be taken.
+    // This range is too large to be exhausted.
     let mut numbers = 0..=(VROUTERS_MAX * GATEWAYS_MAX) as u32;
     numbers.find(|n| !is_taken(n)).unwrap_or(u32::MAX)
 }
 
-/// Can this vrouter play one more gateway, at this number?
+/// Checks that this vrouter has capacity for another gateway with this number.
 fn room_check(state: &State, vrouter: &VRouter, number: u32) -> Result<(), Rejection> {
     let name = &vrouter.name;
     if vrouter.is_draining {
         let detail =
-            format!("vrouter {name} is draining and gets no new gateway; end its draining first");
+            format!("vrouter {name} is draining and accepts no new gateways; stop draining it first");
         return Err(Rejection::conflict("vrouter_draining", detail));
     }
     check_limit("gateways", "vrouter", played(state, vrouter.id).count() + 1, GATEWAYS_MAX)?;
@@ -306,14 +310,14 @@ fn room_check(state: &State, vrouter: &VRouter, number: u32) -> Result<(), Rejec
         return Ok(());
     }
     let detail = format!(
-        "vrouter {name} has no UDP port left: it uses one for each gateway, from that of its --endpoint on; start it with \
-         a lower one"
+        "vrouter {name} has no UDP port left: it uses one per gateway, counting up from its \
+         --endpoint port; restart it with a lower port"
     );
     Err(Rejection::conflict("vrouter_ports_exhausted", detail))
 }
 
-/// Where machines reach a gateway on this vrouter. They take addresses; if the vrouter has a name, it
-/// tells its addresses itself.
+/// A gateway's endpoints on this vrouter. Machines need IP addresses, so a vrouter with a DNS name
+/// reports its addresses itself.
 pub(super) fn endpoints(vrouter: &VRouter, number: u32) -> Vec<String> {
     let endpoint = vec![vrouter.endpoint(number)];
     if endpoints_check(&endpoint).is_ok() { endpoint } else { Vec::new() }
@@ -350,12 +354,13 @@ pub(super) fn seal(
     let Some(sender) = sender.filter(|_| to.box_key.is_some_and(|key| key.as_slice() == box_key))
     else {
         let detail =
-            "one of the two vrouters has another box key; GET /vrouter/gateways says which";
+            "the box key of one of the two vrouters has changed; GET /vrouter/gateways returns \
+             the current keys";
         return Err(Rejection::conflict("box_key_other", detail));
     };
     let sealed_key = BASE64.decode(&request.sealed_key).unwrap_or_default();
     if sealed_key.len() != SEALED_KEY_BYTES {
-        let detail = format!("a sealed key has {SEALED_KEY_BYTES} bytes, in base64");
+        let detail = format!("a sealed key must be {SEALED_KEY_BYTES} bytes in base64");
         return Err(Rejection::invalid("sealed_key_invalid", detail));
     }
     let sealed = v1::GatewaySealed {
@@ -367,7 +372,7 @@ pub(super) fn seal(
     Ok(vec![fact(gateway.tenant, Kind::Sealed(sealed))])
 }
 
-/// No person and no vrouter moves a gateway: they drain a vrouter, or fall silent.
+/// Only the leader moves gateways. Users drain a vrouter instead.
 pub(super) fn leader(meta: &Meta) -> Result<(), Rejection> {
     match meta.actor {
         Actor::System => Ok(()),
@@ -376,12 +381,13 @@ pub(super) fn leader(meta: &Meta) -> Result<(), Rejection> {
         | Actor::Token(_)
         | Actor::VRouter(..)
         | Actor::ApiKey(..) => {
-            Err(Rejection::forbidden("forbidden", "only the member that leads moves a gateway"))
+            Err(Rejection::forbidden("forbidden", "only the leader may move a gateway"))
         }
     }
 }
 
-/// Makes the other vrouter the active one; nothing if the gateway has changed since the leader looked.
+/// Makes the standby the active vrouter. A no-op if the gateway changed after the leader decided on
+/// the move.
 pub(super) fn moved(home: &TenantState, due: &Due, endpoints: &[String]) -> Vec<Fact> {
     let found = home.gateways.get(&due.cvlan);
     let stands = |gateway: &&Arc<Gateway>| {
@@ -400,7 +406,7 @@ pub(super) fn moved(home: &TenantState, due: &Due, endpoints: &[String]) -> Vec<
 }
 
 impl State {
-    /// Where machines reach a gateway after this move; `addresses` are those that its new vrouter said.
+    /// A gateway's endpoints after this move. `addresses` are those that its new vrouter reported.
     pub fn gateway_endpoints(&self, due: &Due, addresses: &[IpAddr]) -> Vec<String> {
         let home = self.tenants.get(&due.tenant);
         let gateway = home.and_then(|home| home.gateways.get(&due.cvlan));
@@ -475,13 +481,13 @@ mod tests {
     #[test]
     fn one_of_the_vrouters_always_has_the_key() {
         let mut w = world();
-        // A command; the gateway's vrouters after it, or why it is refused.
+        // A command, and the gateway's vrouters afterwards or the rejection code.
         type Step<'a> = ((Actor, Command), Result<&'a [u128], &'a str>);
         let steps: &[Step<'_>] = &[
             (set(1, &["edge1", "edge2", "edge3"]), Err("vrouters_count")),
             (set(1, &["edge1", "edge1"]), Err("vrouters_count")),
             (set(1, &["edge1", "edge2"]), Ok(&[1, 2])),
-            // Without a key, any of them can make it.
+            // Without a key, either vrouter can generate it.
             (moves(1, 2), Ok(&[2, 1])),
             (moves(2, 1), Ok(&[1, 2])),
             (key(2), Err("gateway_standby")),
@@ -492,7 +498,7 @@ mod tests {
             (seal(1, 9, SEALED_KEY_BYTES), Err("box_key_other")),
             (seal(1, 2, 32), Err("sealed_key_invalid")),
             (seal(1, 2, SEALED_KEY_BYTES), Ok(&[1, 2])),
-            // The same names again, in whatever order, move nothing.
+            // The same names in any order do not move the gateway.
             (set(1, &["edge2", "edge1"]), Ok(&[1, 2])),
             (moves(2, 1), Ok(&[1, 2])),
             (moves(1, 2), Ok(&[2, 1])),
@@ -510,7 +516,7 @@ mod tests {
             assert_eq!(done.map(|_| vrouters(&w)), wanted, "step {n}: {command:?}");
             crate::generator::check_invariants(&w.state).unwrap();
         }
-        // The gateway goes on without a removed vrouter, as the same node.
+        // The gateway survives the removal of a vrouter, as the same node.
         let at = |w: &World| w.state.tenants[&tenant(1)].nodes[&node(900)].endpoints.to_vec();
         assert_eq!(at(&w), ["192.0.2.3:51820"]);
         w.ok(Command::Vrouter(VRouterCommand::Remove { id: vrouter(3) }));
@@ -576,10 +582,10 @@ mod tests {
         check([Some(SILENCE_MS - 1), now], long, no, None);
         check([Some(SILENCE_MS), now], long, no, silent);
         check([None, now], long, no, silent);
-        // A new or paused leader has to listen first.
+        // A new or paused leader must wait for heartbeats first.
         check([None, now], SILENCE_MS - 1, no, None);
         check([Some(long), now], 0, no, None);
-        // There is no better place.
+        // No better vrouter is available.
         check([Some(SILENCE_MS), Some(CONNECTED_MS)], long, no, None);
         check([None, None], long, no, None);
         check([None, now], long, [false, true], None);
@@ -587,7 +593,7 @@ mod tests {
         check([now, now], long, [true, true], None);
     }
 
-    /// What edge1 and edge2 said.
+    /// What edge1 and edge2 reported.
     #[derive(Debug, Default)]
     struct Said {
         silence_ms: [Option<u64>; 2],
@@ -640,7 +646,7 @@ mod tests {
         check(&w, no, [false, true], None);
         check(&w, [true, false], yes, None);
         check(&w, no, yes, Some((1, MoveReason::Back)));
-        // An address that moves with the gateway leads to either.
+        // A floating address reaches either vrouter.
         let request = v1::VRouterAboutRequest {
             endpoint: "192.0.2.1:51820".into(),
             box_key: BASE64.encode([2; 32]),

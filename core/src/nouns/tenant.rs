@@ -1,4 +1,4 @@
-//! Tenants: who owns networks.
+//! Tenants, which own networks.
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::cluster_key::seal_check;
@@ -21,36 +21,32 @@ use std::sync::Arc;
 
 pub use crate::state::{SigningKey, Tenant};
 
-/// Commands about tenants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TenantCommand {
-    /// A new tenant, with the server's signing key for it.
+    /// Creates a tenant with a server-held signing key.
     Create {
-        /// New.
         id: TenantId,
         /// DNS label.
         slug: String,
-        /// For people; empty = the slug.
+        /// Display name; empty = the slug.
         name: String,
-        /// The server's key; `seed` must be there.
+        /// The server-held key; `seed` is required.
         key: SigningKey,
     },
-    /// Another display name.
+    /// Changes the display name.
     Update {
-        /// Which.
         id: TenantId,
-        /// `None` = as it is.
+        /// `None` = unchanged.
         name: Option<String>,
     },
-    /// Gone; refused while it has CVLANs or users.
+    /// Deletes a tenant. Rejected while it has CVLANs or users.
     Delete {
-        /// Which.
         id: TenantId,
     },
 }
 
 impl TenantState {
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self) -> v1::Tenant {
         let t = &self.record;
         let key = |k: &SigningKey| v1::SigningKey {
@@ -86,7 +82,7 @@ impl Noun for TenantCommand {
                 if state.slugs.contains_key(slug.as_str()) || state.tenants.contains_key(id) {
                     return Err(Rejection::conflict(
                         "tenant_exists",
-                        format!("there is a tenant {slug:?} already"),
+                        format!("tenant {slug:?} already exists"),
                     ));
                 }
                 let created = v1::TenantCreated {
@@ -122,7 +118,7 @@ impl Noun for TenantCommand {
                     return Err(Rejection::conflict(
                         "tenant_not_empty",
                         format!(
-                            "tenant {} has {} and {}; delete them first",
+                            "tenant {} still has {} and {}; delete them first",
                             tenant.record.slug,
                             plural(tenant.cvlans.len(), "CVLAN"),
                             plural(users, "user")
@@ -265,8 +261,8 @@ fn tenant_row(t: &TenantState) -> v1::SavedTenant {
     }
 }
 
-/// The name for people: the slug, unless a request says another one. A name of blanks alone would look
-/// like none. Only `decide` asks: a log may contain such a name.
+/// Validates the display name, which defaults to the slug. A whitespace-only name would look empty.
+/// Only `decide` checks this, because an existing log may contain such a name.
 fn shown_name<'a>(name: &'a str, slug: &'a str) -> Result<&'a str, Rejection> {
     text_check("tenant name", name)?;
     if name.is_empty() {
@@ -276,11 +272,11 @@ fn shown_name<'a>(name: &'a str, slug: &'a str) -> Result<&'a str, Rejection> {
         return Ok(name);
     }
     let detail =
-        format!("tenant name {name:?} has nothing but blanks; type a name, or leave it empty");
+        format!("tenant name {name:?} contains only whitespace; enter a name or leave it empty");
     Err(Rejection::invalid("text_invalid", detail))
 }
 
-/// Unicode counts the empty braille pattern as a symbol, though it shows nothing.
+/// Unicode counts the empty braille pattern as a symbol, although it is invisible.
 fn is_blank(c: char) -> bool {
     c.is_whitespace() || c == '\u{2800}'
 }

@@ -1,6 +1,6 @@
-//! Registration tokens: what lets a machine in. Signed, so that the machine can be told where to go
-//! and whom to trust without asking; counted in the log, so that "max uses" holds on every
-//! controller.
+//! Registration tokens, with which machines enrol. A token is signed and carries the controllers'
+//! URLs and the CA pin. Uses are counted in the log, so that the limit holds across all
+//! controllers.
 //!
 //! ```text
 //! cvj_ + base64url( claims (protobuf TokenClaims) ‖ 64-byte Ed25519 signature over "cvlan-token-v1\0" ‖ claims )
@@ -32,53 +32,47 @@ use uuid::Uuid;
 
 pub use crate::state::Token;
 
-/// What every token starts with.
 pub const PREFIX: &str = "cvj_";
-/// The longest token text, bytes.
+/// Maximum length of a token in bytes.
 pub const TOKEN_MAX: usize = 8192;
-/// Machines one token may let in.
+/// Maximum number of machines that one token may enrol.
 pub const USES_MAX: u32 = 1_000_000;
-/// Tokens of a tenant, old ones too until they are deleted.
+/// Maximum number of tokens per tenant, including expired ones that are not yet deleted.
 pub const TOKENS_MAX: usize = 100_000;
-/// The shortest and longest life of a token, milliseconds.
+/// Minimum and maximum token lifetime in milliseconds.
 pub const LIFE_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
 
 const DOMAIN: &[u8] = b"cvlan-token-v1\0";
 const SIGNATURE_BYTES: usize = 64;
 
-/// Commands about tokens.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TokenCommand {
-    /// A new one.
     Create {
-        /// Whose.
         tenant: TenantId,
-        /// Where it leads.
+        /// The CVLAN that its machines join.
         cvlan: CvlanId,
-        /// New.
         id: TokenId,
         /// The signing key.
         key: KeyId,
-        /// Tags its nodes get.
+        /// Tags that its nodes receive.
         tags: Vec<String>,
-        /// Machines it lets in.
+        /// Number of machines that it may enrol.
         max_uses: u32,
-        /// From the event's time on: whoever asks and the log need not agree on what time it is.
+        /// Counted from the event's time, so that the caller's clock need not agree with the log's.
         life_ms: u64,
-        /// For people.
+        /// A human-readable note.
         note: String,
     },
-    /// No longer good; nodes that came with it stay.
+    /// Revokes a token. Nodes that enrolled with it are not affected.
     Delete {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         id: TokenId,
     },
 }
 
 impl Token {
-    /// The token by itself at `now_ms`. The API shows [`TenantState::token_proto`].
+    /// Converts to the API form as of `now_ms`, ignoring its CVLAN. The API uses
+    /// [`TenantState::token_proto`].
     pub fn to_proto(&self, now_ms: u64) -> v1::Token {
         let status = if self.expires_ms <= now_ms {
             "expired"
@@ -99,7 +93,7 @@ impl Token {
             revision: self.revision.0,
             status: status.to_owned(),
             note: self.note.to_string(),
-            // The record has it, not the state.
+            // The audit log has it, not the state.
             created_by: None,
         }
     }
@@ -122,35 +116,34 @@ impl TenantState {
     }
 }
 
-/// No such token in this tenant.
+/// The rejection for a token that does not exist in the tenant.
 pub fn token_unknown() -> Rejection {
     Rejection::not_found(
         "token_not_found",
-        "there is no such token in this tenant; `cvlanctl token list` shows them",
+        "token not found in this tenant; `cvlanctl token list` shows the tokens",
     )
 }
 
-/// A token's text, taken apart; nothing is proven until [`token_verify`].
+/// A parsed token. Its claims are unverified until [`token_verify`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedToken {
-    /// What it says.
     pub claims: TokenClaims,
     signed: Vec<u8>,
     signature: [u8; SIGNATURE_BYTES],
 }
 
 impl ParsedToken {
-    /// Whose it says it is.
+    /// The claimed tenant.
     pub fn tenant(&self) -> TenantId {
         TenantId(uuid_of(&self.claims.tenant_id))
     }
 
-    /// Which it says it is.
+    /// The claimed token ID.
     pub fn token(&self) -> TokenId {
         TokenId(uuid_of(&self.claims.token_id))
     }
 
-    /// The key it says it is signed with.
+    /// The claimed signing key.
     pub fn key(&self) -> KeyId {
         KeyId(uuid_of(&self.claims.key_id))
     }
@@ -163,7 +156,7 @@ fn uuid_of(bytes: &[u8]) -> Uuid {
 fn malformed() -> Rejection {
     Rejection::invalid(
         "token_malformed",
-        "this is not a registration token; copy all of it, from cvj_ to its end",
+        "this is not a valid registration token; copy the whole token, starting with cvj_",
     )
 }
 
@@ -174,11 +167,12 @@ fn expired() -> Rejection {
 fn refused() -> Rejection {
     Rejection::unproven(
         "token_invalid",
-        "this token was altered, revoked, or signed by a key that is not this tenant's; ask for a new one",
+        "this token was altered, revoked, or signed by a key that does not belong to this \
+         tenant; ask for a new one",
     )
 }
 
-/// Signs claims: the text that a machine is given.
+/// Signs the claims and encodes them as a token.
 pub fn token_sign(claims: &TokenClaims, seed: &[u8; 32]) -> String {
     let mut bytes = claims.encode_to_vec();
     let signature = SigningKey::from_bytes(seed).sign(&[DOMAIN, &bytes].concat());
@@ -186,7 +180,7 @@ pub fn token_sign(claims: &TokenClaims, seed: &[u8; 32]) -> String {
     format!("{PREFIX}{}", BASE64URL.encode(bytes))
 }
 
-/// Takes a token's text apart.
+/// Parses a token without verifying it.
 pub fn token_parse(text: &str) -> Result<ParsedToken, Rejection> {
     let text = secret_pasted(text);
     if text.len() > TOKEN_MAX {
@@ -208,21 +202,21 @@ pub fn token_parse(text: &str) -> Result<ParsedToken, Rejection> {
     })
 }
 
-/// Is it signed by a key of the tenant that it names? Expiry and uses are for `decide`, against the
-/// head, but for one that is not there any more.
+/// Verifies the signature against the claimed tenant's keys. `decide` checks expiry and uses
+/// against the head; this checks only the expiry of a deleted token.
 pub fn token_verify(state: &State, token: &ParsedToken, now_ms: u64) -> Result<(), Rejection> {
     let home = state.tenants.get(&token.tenant()).ok_or_else(refused)?;
     let key = home.record.signing_keys.iter().find(|k| k.id == token.key()).ok_or_else(refused)?;
     let key = VerifyingKey::from_bytes(&key.public_key).map_err(|_| refused())?;
     let message = [DOMAIN, &token.signed].concat();
     key.verify_strict(&message, &Signature::from_bytes(&token.signature)).map_err(|_| refused())?;
-    // Tokens are deleted some time after their end.
+    // Tokens are deleted some time after they expire.
     let over = token.claims.expires_at <= now_ms / 1000;
     if over && !home.tokens.contains_key(&token.token()) { Err(expired()) } else { Ok(()) }
 }
 
-/// May a machine come in with it now? Uses are counted by the caller, who knows whether it has come
-/// before.
+/// Returns the token if a machine may enrol with it now. The caller counts uses, because it knows
+/// whether the request is a retry.
 pub(crate) fn usable<'a>(
     home: &'a TenantState,
     ctx: &Context,
@@ -233,8 +227,8 @@ pub(crate) fn usable<'a>(
     if token.key != key || !home.record.signing_keys.iter().any(|k| k.id == key) {
         return Err(refused());
     }
-    // Known limit: a registration that was carried out but not answered is refused if it is repeated
-    // after the token's end.
+    // Known limitation: if a registration's response is lost, a retry after the token has expired
+    // is rejected.
     if token.expires_ms <= ctx.present_ms() {
         return Err(expired());
     }
@@ -255,7 +249,7 @@ pub fn proof_make(
     proof_mac(shared, tenant, token, wg_public, csr_sha256, nonce).finalize().into_bytes().into()
 }
 
-/// Checks [`proof_make`] in constant time.
+/// Verifies the output of [`proof_make`] in constant time.
 pub fn proof_check(
     proof: &[u8],
     shared: &[u8; 32],
@@ -296,13 +290,14 @@ impl Noun for TokenCommand {
                 if !(1..=USES_MAX).contains(max_uses) {
                     return Err(Rejection::invalid(
                         "max_uses_invalid",
-                        format!("max_uses is from 1 to {USES_MAX}"),
+                        format!("max_uses must be between 1 and {USES_MAX}"),
                     ));
                 }
                 if !LIFE_MS.contains(life_ms) {
                     let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
                     let detail =
-                        format!("a token lives from {least} s to {most} s (a minute to a year)");
+                        format!("a token's lifetime must be between {least} s and {most} s (one \
+                             minute to one year)");
                     return Err(Rejection::invalid("expiry_invalid", detail));
                 }
                 if home.tokens.contains_key(id)
@@ -310,7 +305,7 @@ impl Noun for TokenCommand {
                 {
                     return Err(Rejection::conflict(
                         "token_exists",
-                        "there is a token with this id, or no such signing key",
+                        "a token with this id already exists, or the signing key was not found",
                     ));
                 }
                 check_limit("tokens", "tenant", home.tokens.len() + 1, TOKENS_MAX)?;
@@ -412,7 +407,7 @@ impl Noun for TokenCommand {
     }
 }
 
-/// Puts back which registration a nonce belongs to.
+/// Loads the row that maps a nonce to its registration.
 pub(crate) fn load_nonce(
     state: &mut State,
     tenant: TenantId,
@@ -496,7 +491,7 @@ mod tests {
             Err("token_invalid"),
             "another tenant's key by its name"
         );
-        // One that is not there any more is over, or was revoked.
+        // A token that no longer exists has expired or was revoked.
         let gone = token_sign(&TokenClaims { token_id: vec![9; 16], ..claims() }, &seed(1));
         let at = |now_ms| {
             token_parse(&gone).and_then(|t| token_verify(&state, &t, now_ms)).map_err(|r| r.code)
@@ -581,7 +576,7 @@ mod tests {
             let ends = w.state.tenants[&tenant(1)].tokens.get(&token(5)).map(|t| t.expires_ms);
             assert_eq!(ends, taken.then(|| w.now_ms + life_ms), "{life_ms} ms");
         }
-        // Good up to the very end, and no longer.
+        // Valid until the moment of expiry, and no longer.
         for (later_ms, comes) in [(59_999, Ok(1)), (60_000, Err("token_expired"))] {
             let mut w = given();
             w.ok(token_create(1, 5, 1, 60_000));

@@ -1,5 +1,4 @@
-//! Users: people, what they may do, and how they log in. Passwords are hashed at the door
-//! (argon2id, RFC 9106).
+//! Users, their roles and their credentials. The listener hashes passwords (argon2id, RFC 9106).
 
 use crate::access::{Permission, permit, tenant_unknown};
 use crate::event::{
@@ -20,78 +19,71 @@ use std::sync::Arc;
 
 pub use crate::state::User;
 
-/// What stands in a redacted event where a password's hash was.
+/// Replaces the password hash in a redacted event.
 const REDACTED: &str = "redacted";
 
-/// The shortest password that is taken, characters.
+/// Minimum password length in characters.
 pub const PASSWORD_MIN: usize = 12;
-/// The longest password that is hashed, bytes.
+/// Maximum password length in bytes.
 pub const PASSWORD_MAX: usize = 1024;
 
-/// Sessions of a user that were logged out and are remembered; one more ends all that the user has.
+/// Maximum number of logged-out sessions remembered per user. One more revokes all the user's
+/// sessions.
 pub const ENDED_MAX: usize = 1024;
-/// How long they are remembered, by the log's time: twice as long as a session may last, as that
-/// time may be ahead.
+/// How long a logged-out session is remembered, in log time. Twice a session's lifetime, because
+/// log time may be ahead.
 pub const ENDED_MS: u64 = 14 * 24 * 3_600_000;
 
-/// Users of a tenant.
+/// Maximum number of users per tenant.
 pub const USERS_MAX: usize = 10_000;
 
-/// Commands about users.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
-    /// A new one.
     Create {
         /// Nil = global.
         tenant: TenantId,
-        /// New.
         id: UserId,
         /// Login name.
         name: String,
-        /// One of [`Role`]'s words.
+        /// The name of a [`Role`].
         role: String,
         /// PHC string.
         password_hash: String,
     },
-    /// Another password; one's own, or by who may write people.
+    /// Changes the caller's own password, or another user's if the caller may manage users.
     Password {
-        /// Which.
         id: UserId,
         /// PHC string.
         password_hash: String,
     },
-    /// Gone, and every session with it.
+    /// Deletes a user and revokes all their sessions.
     Delete {
         /// Nil = global.
         tenant: TenantId,
-        /// Which.
         id: UserId,
     },
-    /// Logs out, everywhere.
+    /// Logs a session out on every cluster member.
     EndSession {
-        /// Whose.
         id: UserId,
-        /// Which.
         session: SessionId,
     },
-    /// Another role; every session ends.
+    /// Changes the role and revokes all the user's sessions.
     Role {
         /// Nil = global.
         tenant: TenantId,
-        /// Which.
         id: UserId,
-        /// One of [`Role`]'s words.
+        /// The name of a [`Role`].
         role: String,
     },
 }
 
 impl User {
-    /// Was this session logged out?
+    /// Returns true if this session was logged out.
     pub fn has_ended(&self, session: SessionId) -> bool {
         self.ended.binary_search_by_key(&session, |ended| ended.0).is_ok()
     }
 
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn to_proto(&self) -> v1::User {
         v1::User {
             id: self.id.to_string(),
@@ -106,14 +98,15 @@ impl User {
     }
 }
 
-/// Is the password one that may be set?
+/// Validates the length of a new password.
 pub fn password_check(password: &str) -> Result<(), Rejection> {
     if password.chars().count() >= PASSWORD_MIN && password.len() <= PASSWORD_MAX {
         return Ok(());
     }
     Err(Rejection::invalid(
         "password_weak",
-        format!("a password has {PASSWORD_MIN} characters or more, up to {PASSWORD_MAX} bytes"),
+        format!("a password must have at least {PASSWORD_MIN} characters and at most {PASSWORD_MAX} \
+             bytes"),
     ))
 }
 
@@ -134,12 +127,12 @@ fn fact(tenant: TenantId, kind: Kind) -> Fact {
 fn user_unknown() -> Rejection {
     Rejection::not_found(
         "user_not_found",
-        "there is no such user here; `cvlanctl user list` shows them",
+        "user not found; `cvlanctl user list` shows the users",
     )
 }
 
-/// One's own, or one that the actor may write. Another tenant's user is as unknown as one that
-/// never was.
+/// Returns the user if it is the actor or the actor may manage it. Another tenant's user is
+/// reported as not found.
 fn own_or_written<'s>(state: &'s State, meta: &Meta, id: UserId) -> Result<&'s User, Rejection> {
     let user = state.users.get(&id).ok_or_else(user_unknown)?;
     if !matches!(&meta.actor, Actor::User(own, _) if *own == id) {
@@ -174,7 +167,7 @@ impl Noun for UserCommand {
                 if state.user_find(*tenant, name).is_some() || state.users.contains_key(id) {
                     return Err(Rejection::conflict(
                         "user_exists",
-                        format!("there is a user {name:?} already"),
+                        format!("user {name:?} already exists"),
                     ));
                 }
                 let from = (*tenant, Arc::from(""));
@@ -248,7 +241,7 @@ impl Noun for UserCommand {
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
             Self::Create { .. } => (TrustedSender::Person, "user.create"),
-            // `cvlan-api admin reset-password` has nobody to name.
+            // `cvlan-api admin reset-password` runs without a user as its actor.
             Self::Password { .. } => (TrustedSender::PersonOrFolder, "user.password"),
             Self::Role { .. } => (TrustedSender::Person, "user.role"),
             Self::Delete { .. } => (TrustedSender::Person, "user.delete"),
@@ -397,7 +390,7 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
     })
 }
 
-/// Somebody must be left who may do everything.
+/// At least one superadmin must remain.
 fn not_the_last(state: &State, user: &User) -> Result<(), Rejection> {
     let others = || state.users.values().any(|u| u.role == Role::Superadmin && u.id != user.id);
     if user.role != Role::Superadmin || others() {
@@ -405,17 +398,17 @@ fn not_the_last(state: &State, user: &User) -> Result<(), Rejection> {
     }
     Err(Rejection::conflict(
         "last_superadmin",
-        "this is the last superadmin; make another one first",
+        "this is the last superadmin; create another one first",
     ))
 }
 
-/// A word for a role that a user or an API key may have in this tenant (nil = global).
+/// Validates a role name for a user or API key in this tenant (nil = global).
 pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> {
     let words = || Role::ALL.map(Role::as_str).join(", ");
     let role = Role::of(role).ok_or_else(|| {
         Rejection::invalid(
             "role_invalid",
-            format!("role {role:?} is not known; use one of {}", words()),
+            format!("unknown role {role:?}; use one of {}", words()),
         )
     })?;
     let fits = match role {
@@ -426,11 +419,11 @@ pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> 
     if fits {
         return Ok(());
     }
-    let place = if tenant.is_nil() { "needs a tenant" } else { "is global; leave the tenant out" };
+    let place = if tenant.is_nil() { "must belong to a tenant" } else { "is global; omit the tenant" };
     Err(Rejection::invalid("role_place", format!("a {} {place}", role.as_str())))
 }
 
-/// Sessions are of one revision of their user: all that there are end with it.
+/// Revokes all sessions, which are bound to the user's revision.
 fn end_all(user: &mut User, stamp: Stamp) {
     user.sessions_valid_from_ms = stamp.time_ms;
     user.ended = Arc::default();
@@ -438,7 +431,7 @@ fn end_all(user: &mut User, stamp: Stamp) {
     user.revision = stamp.seq;
 }
 
-/// Puts a user and what is derived from it into the state.
+/// Inserts a user into the state and updates the indexes.
 pub(crate) fn insert(state: &mut State, user: User) {
     state.user_names.insert((user.tenant, user.name.clone()), user.id);
     state.users.insert(user.id, Arc::new(user));

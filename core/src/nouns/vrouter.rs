@@ -1,11 +1,11 @@
-//! Vrouters: programs that play the gateways of CVLANs.
+//! Vrouters: the programs that host the gateways of CVLANs.
 //!
 //! ```text
 //! Admit ─► VRouterAdmitted ─► join token ─► Join (secret) ─► VRouterJoined ─► About ─► VRouterUpdated
 //! Drain ─► VRouterDrained, and its gateways move: see `takeover.rs`
 //! Remove ─► VRouterRemoved; its gateways go to their other vrouters, or end
 //! ```
-//! `vrouter_token.rs` has the text that a new vrouter is given.
+//! `vrouter_token.rs` defines the token that a new vrouter receives.
 
 use crate::access::{Permission, permit};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
@@ -35,27 +35,25 @@ pub use crate::vrouter_token::{
     vrouter_token_parse,
 };
 
-/// Vrouters of a cluster, those that have not joined yet included.
+/// Maximum number of vrouters, including those that have not joined yet.
 pub const VROUTERS_MAX: usize = 256;
 
-/// Commands about vrouters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VRouterCommand {
-    /// A program may become a vrouter.
+    /// Admits a new vrouter.
     Admit {
-        /// New.
         id: VRouterId,
         /// DNS label.
         name: String,
         /// [`secret_hash`] of the join token's secret.
         secret_hash: [u8; 32],
-        /// From the event's time on.
+        /// Counted from the event's time.
         life_ms: u64,
     },
-    /// It comes, with its join token. The same key again is the same vrouter; another one comes too
-    /// late.
+    /// An admitted vrouter joins with its token. Idempotent for the same key; a different key is
+    /// rejected.
     Join {
-        /// As in the token.
+        /// From the token.
         id: VRouterId,
         /// [`secret_hash`] of the secret that it sent.
         secret_hash: [u8; 32],
@@ -63,27 +61,25 @@ pub enum VRouterCommand {
         key_sha256: [u8; 32],
         /// HOST:PORT of its first gateway.
         endpoint: String,
-        /// What it runs.
+        /// Its software version.
         version: String,
     },
-    /// It says where it is, what it runs, and how to seal a key for it.
+    /// A vrouter reports its endpoint, version and box key.
     About {
-        /// Itself.
+        /// The sender's own ID.
         id: VRouterId,
-        /// As the port has it; an empty endpoint stays as it is.
+        /// The request as the listener received it. An empty endpoint means unchanged.
         #[serde(with = "crate::proto_serde")]
         request: v1::VRouterAboutRequest,
     },
-    /// Gone, with every gateway that no other vrouter can play.
+    /// Removes a vrouter, and every gateway that no other vrouter can host.
     Remove {
-        /// Which.
         id: VRouterId,
     },
-    /// Its gateways move to their other vrouters, and it gets no new ones; or that ends.
+    /// Starts or stops draining. A draining vrouter's gateways move to their standbys, and it gets
+    /// no new ones.
     Drain {
-        /// Which.
         id: VRouterId,
-        /// From now on.
         is_draining: bool,
     },
 }
@@ -99,7 +95,7 @@ impl VRouter {
         endpoint.unwrap_or_default()
     }
 
-    /// The highest number that still has a port.
+    /// The highest gateway number that has a valid port.
     pub(crate) fn number_max(&self) -> u32 {
         let first = self.joined.as_ref().and_then(|joined| joined.endpoint.rsplit_once(':'));
         let port = first.and_then(|(_, port)| port.parse::<u16>().ok()).unwrap_or(u16::MAX);
@@ -114,7 +110,7 @@ impl State {
         by_id.or_else(|| self.vrouters.values().find(|vrouter| *vrouter.name == *text))
     }
 
-    /// As people and scripts see it.
+    /// Converts to the API form.
     pub fn vrouter_proto(&self, vrouter: &VRouter) -> v1::VRouter {
         let joined = vrouter.joined.as_ref();
         let seen = joined.and_then(|_| self.vrouter_seen(vrouter.id));
@@ -132,7 +128,7 @@ impl State {
             draining: vrouter.is_draining,
             answers_names: joined.is_some_and(|j| j.answers_names),
             connects_sites: joined.is_some_and(|j| j.connects_sites),
-            // The record has it, not the state.
+            // The audit log has it, not the state.
             created_by: None,
             online: seen.map(|(is_online, _)| is_online),
             last_seen_at: seen
@@ -143,15 +139,15 @@ impl State {
     }
 }
 
-/// No such vrouter.
+/// The rejection for a vrouter that does not exist.
 pub fn vrouter_unknown() -> Rejection {
     Rejection::not_found(
         "vrouter_not_found",
-        "there is no such vrouter; `cvlanctl vrouter list` shows them",
+        "vrouter not found; `cvlanctl vrouter list` shows the vrouters",
     )
 }
 
-/// A vrouter speaks for itself alone.
+/// A vrouter may act only on its own behalf.
 pub(crate) fn itself(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
     match &meta.actor {
         Actor::System => Ok(()),
@@ -161,7 +157,7 @@ pub(crate) fn itself(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
         | Actor::Token(_)
         | Actor::VRouter(..)
         | Actor::ApiKey(..) => {
-            Err(Rejection::forbidden("forbidden", "only the vrouter itself says this"))
+            Err(Rejection::forbidden("forbidden", "only the vrouter itself may send this request"))
         }
     }
 }
@@ -240,7 +236,7 @@ impl Noun for VRouterCommand {
                     key_sha256: e.key_sha256.as_slice().try_into().unwrap_or_default(),
                     endpoint: e.endpoint.as_str().into(),
                     version: e.version.as_str().into(),
-                    // It says both with its first `About`.
+                    // It reports these with its first `About`.
                     answers_names: false,
                     connects_sites: false,
                     reports_devices: false,
@@ -347,7 +343,7 @@ impl Noun for VRouterCommand {
             _ => Self::Join {
                 id,
                 secret_hash: vrouter.admission.secret_hash,
-                // Few keys, so that some are another vrouter's.
+                // A small key space, so that some keys belong to another vrouter.
                 key_sha256: [rng.below(8) as u8; 32],
                 endpoint,
                 version: "0.1.0".to_owned(),
@@ -421,12 +417,13 @@ fn admit(
     name_check("vrouter", name)?;
     if !LIFE_MS.contains(&life_ms) {
         let (least, most) = (LIFE_MS.start() / 1000, LIFE_MS.end() / 1000);
-        let detail = format!("a join token lives from {least} s to {most} s (a minute to a week)");
+        let detail = format!("a join token's lifetime must be between {least} s and {most} s (one minute to one \
+             week)");
         return Err(Rejection::invalid("expiry_invalid", detail));
     }
     if state.vrouter_find(name).is_some() || state.vrouters.contains_key(&id) {
         let detail = format!(
-            "there is a vrouter {name:?} already; if it never joined, or is lost: `cvlanctl vrouter remove {name}` first"
+            "vrouter {name:?} already exists; if it never joined or is lost, run `cvlanctl vrouter remove {name}` first"
         );
         return Err(Rejection::conflict("vrouter_exists", detail));
     }
@@ -439,8 +436,8 @@ fn admit(
     })
 }
 
-/// The vrouter that this secret lets in now. An unknown one, a removed one and a wrong secret look
-/// alike. A vrouter that has joined may repeat its request after the token's end.
+/// Returns the vrouter that this secret authenticates. An unknown vrouter, a removed one and a
+/// wrong secret are indistinguishable. A joined vrouter may retry after the token has expired.
 fn proven<'a>(
     state: &'a State,
     ctx: &Context,
@@ -452,14 +449,16 @@ fn proven<'a>(
     let Some(vrouter) = known else {
         return Err(Rejection::unproven(
             "vrouter_token_invalid",
-            "this join token was altered, or its vrouter was removed; make a new one with `cvlanctl vrouter add`",
+            "this join token was altered, or its vrouter was removed; create a new token with \
+             `cvlanctl vrouter add`",
         ));
     };
     let again = vrouter.joined.as_ref().is_some_and(|joined| joined.key_sha256 == *key_sha256);
     if vrouter.admission.expires_ms <= ctx.present_ms() && !again {
         return Err(Rejection::unproven(
             "vrouter_token_expired",
-            "this join token has expired; remove its vrouter and make a new one with `cvlanctl vrouter add`",
+            "this join token has expired; remove its vrouter and create a new token with \
+             `cvlanctl vrouter add`",
         ));
     }
     Ok(vrouter)
@@ -475,8 +474,9 @@ fn join(
     match &vrouter.joined {
         Some(joined) if joined.key_sha256 != *key_sha256 => {
             let detail = format!(
-                "vrouter {name} has joined with another key; a program without its state folder is a new vrouter: \
-                 `cvlanctl vrouter remove {name}`, then `cvlanctl vrouter add {name}`"
+                "vrouter {name} joined with a different key; without its state directory it must \
+                 join as a new vrouter: run `cvlanctl vrouter remove {name}`, then `cvlanctl \
+                 vrouter add {name}`"
             );
             return Err(Rejection::conflict("vrouter_other_key", detail));
         }
@@ -495,7 +495,7 @@ fn join(
     let has_key =
         |v: &&Arc<VRouter>| v.joined.as_ref().is_some_and(|j| j.key_sha256 == *key_sha256);
     if let Some(other) = state.vrouters.values().find(has_key) {
-        let detail = format!("vrouter {} has this key; every vrouter makes its own", other.name);
+        let detail = format!("vrouter {} already uses this key; every vrouter must generate its own", other.name);
         return Err(Rejection::conflict("vrouter_key_in_use", detail));
     }
     endpoint_check(endpoint)?;
@@ -508,7 +508,7 @@ fn join(
     })))
 }
 
-/// What the vrouter says of itself, if that is new.
+/// Returns the event for a vrouter's report about itself, if anything changed.
 fn about(vrouter: &VRouter, request: &v1::VRouterAboutRequest) -> Result<Option<Kind>, Rejection> {
     let Some(joined) = &vrouter.joined else {
         let detail = format!("vrouter {} has not joined yet", vrouter.name);
@@ -547,7 +547,7 @@ fn box_key_read(text: &str) -> Result<[u8; 32], Rejection> {
     key.filter(|key| !is_weak_x25519(key)).ok_or_else(|| {
         Rejection::invalid(
             "box_key_invalid",
-            "a box key is an X25519 public key: 32 bytes in base64, and not a low-order point",
+            "a box key must be an X25519 public key: 32 bytes in base64, and not a low-order point",
         )
     })
 }
@@ -555,8 +555,8 @@ fn box_key_read(text: &str) -> Result<[u8; 32], Rejection> {
 fn endpoint_check(endpoint: &str) -> Result<(), Rejection> {
     address_check(endpoint).map_err(|_| {
         let detail = format!(
-            "{endpoint:?} is not HOST:PORT that machines and phones can send to ([..] around IPv6); start vrouterd \
-             with --endpoint"
+            "{endpoint:?} is not a valid HOST:PORT that machines and phones can send to (put an \
+             IPv6 address in brackets); start vrouterd with --endpoint"
         );
         Rejection::invalid("endpoint_invalid", detail)
     })
@@ -601,7 +601,7 @@ mod tests {
         assert_eq!(w.code(join(2, 2, 7, "b.example:1")), "vrouter_key_in_use");
         w.now_ms += 3_600_000;
         assert_eq!(w.code(join(2, 2, 8, "b.example:1")), "vrouter_token_expired");
-        // The answer was lost, and the program repeats its request.
+        // The response was lost, and the vrouter retries.
         assert!(w.ok(join(1, 1, 7, "a.example:1")).is_empty());
         assert_eq!(w.ok(join(1, 1, 7, "a.example:2")).len(), 1);
         assert_eq!(w.code(join(1, 1, 8, "a.example:1")), "vrouter_token_expired");

@@ -1,4 +1,5 @@
-//! Access rules as machines have them: for connections within one CVLAN, and with labels in the place of groups and tags.
+//! Compiled access rules as machines receive them: scoped to one CVLAN, with labels in place of
+//! groups and tags.
 //!
 //! ```text
 //!  Policy ─ rules_of ─► v1::AccessRule ─ controller, agent ─► Access ─ sides ─► the rules about a machine, for each end
@@ -7,7 +8,7 @@
 //! Controllers use the same [`Access`] to decide which machines see each other. `external.rs` finds the [`Sides`] of
 //! addresses behind routers.
 //!
-//! Deliberately absent: owners. No machine has one, so selectors of users match none.
+//! Owners are deliberately absent: no machine has one, so user selectors match nothing.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::Bits;
@@ -23,16 +24,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
-/// A condition of selectors: the first 8 bytes of the hash of its text in the log.
+/// A selector term, as the first 8 bytes of the hash of its text in the log.
 pub(crate) type Label = u64;
 
-/// Every machine has this label. It tells `same-cvlan` from `any`, which also matches external addresses.
+/// Every machine has this label. It distinguishes `same-cvlan` from `any`, which also matches
+/// external addresses.
 static MACHINE_LABEL: LazyLock<Label> = LazyLock::new(|| label("machine"));
 
 /// The endpoints that compiled rules can match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Endpoints {
-    /// For every agent. Selectors of external addresses are left out.
+    /// For every agent. Selectors of external addresses are omitted.
     Machines,
     /// For agents with the feature `subnets`.
     All,
@@ -43,7 +45,7 @@ pub(crate) fn label(text: &str) -> Label {
     hash.first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// As messages have them.
+/// Packs labels into their wire format.
 pub(crate) fn packed(labels: impl Iterator<Item = Label>) -> Vec<u8> {
     labels.flat_map(Label::to_be_bytes).collect()
 }
@@ -61,7 +63,8 @@ pub(crate) fn labels(home: &TenantState, node: &Node) -> Vec<u8> {
     packed(tags.chain(groups.map(|group| label(&Term::Group(group.id).to_string()))))
 }
 
-/// The labels that an endpoint of this CVLAN needs for a selector; `None` if no endpoint there matches it.
+/// The labels that an endpoint of this CVLAN needs to match a selector; `None` if no endpoint there
+/// can match.
 fn needed(selector: &Selector, cvlan: CvlanId, endpoints: Endpoints) -> Option<Vec<u8>> {
     let (mut needed, is_external) = (Vec::new(), selector.is_external());
     if selector.0.is_empty() || is_external && endpoints == Endpoints::Machines {
@@ -120,7 +123,7 @@ pub(crate) fn has_both_ends(rule: &v1::AccessRule) -> bool {
     [&rule.from, &rule.to].iter().all(|end| end.as_ref().is_some_and(|end| !end.any_of.is_empty()))
 }
 
-/// The rules that may be about two machines of this CVLAN, in the order of their numbers.
+/// The rules that may apply between two machines of this CVLAN, ordered by number.
 pub(crate) fn rules_of(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
     let rules = policy.rules.iter();
     let rules =
@@ -128,7 +131,8 @@ pub(crate) fn rules_of(policy: &Policy, cvlan: CvlanId) -> Vec<v1::AccessRule> {
     rules.filter(has_both_ends).collect()
 }
 
-/// What two parts of a map or delta say of the machine itself: the later one only brings more rules and prefixes.
+/// Merges the machine's own entry from two parts of a map or delta. The later part only adds rules
+/// and prefixes.
 pub fn own_joined(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<v1::Self_> {
     let Some(mut own) = first else { return later };
     if let Some(more) = later.and_then(|later| later.access) {
@@ -143,7 +147,7 @@ pub fn own_joined(first: Option<v1::Self_>, later: Option<v1::Self_>) -> Option<
     Some(own)
 }
 
-/// The labels that rules name, of those that a machine has. Machines with the same ones are one class.
+/// A machine's labels that rules refer to. Machines with the same set form one equivalence class.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Class(Vec<Label>);
 
@@ -157,7 +161,7 @@ impl Class {
     }
 }
 
-/// The rules about an endpoint as the initiator, and those about it as the responder.
+/// The rules that match an endpoint as the initiator, and those that match it as the responder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sides {
     pub(crate) from: Bits,
@@ -165,20 +169,20 @@ pub struct Sides {
 }
 
 impl Sides {
-    /// True if the rule at this place is about the machine.
+    /// Returns true if the rule at this index matches the machine.
     pub(crate) fn has(&self, at: usize) -> bool {
         self.from.has(at) || self.to.has(at)
     }
 }
 
-/// A rule by its place among the others.
+/// The result of evaluating a connection, with the index of the deciding rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judgement {
-    /// It passes because of this rule.
+    /// This rule allows the port.
     Open(usize),
-    /// This rule closes the port.
+    /// This rule denies the port.
     Denied(usize),
-    /// No rule opens the port.
+    /// No rule allows the port.
     Closed,
 }
 
@@ -192,7 +196,7 @@ struct Known {
     to: Needed,
 }
 
-/// Labels of selectors, and of exceptions.
+/// The labels of a rule end's selectors and exceptions.
 #[derive(Debug)]
 struct Needed {
     any_of: Vec<Vec<Label>>,
@@ -219,11 +223,11 @@ impl Needed {
     }
 }
 
-/// The rules of a CVLAN, or those of it that are about one machine.
+/// The rules of a CVLAN, or the subset that concerns one machine.
 #[derive(Debug, Default)]
 pub struct Access {
     rules: Vec<Known>,
-    /// Sorted.
+    /// All labels that the rules refer to, sorted.
     named: Vec<Label>,
     networks: Vec<(IpNet, Label)>,
     /// `None` if each external address has the rules of its router.
@@ -231,7 +235,8 @@ pub struct Access {
 }
 
 impl Access {
-    /// Reads what a controller sent, at `now_ms`. `host_addresses` are those of this machine's network interfaces.
+    /// Compiles the rules that a controller sent, at `now_ms`. `host_addresses` are those of this
+    /// machine's network interfaces.
     pub fn from_rules(
         sent: &v1::AccessRules,
         host_addresses: &BTreeSet<IpAddr>,
@@ -243,14 +248,14 @@ impl Access {
         Self { addresses: Some(Arc::new(table)), ..Self::read(&subnets.rules, now_ms) }
     }
 
-    /// The rules whose time is not over at `now_ms`, milliseconds since 1970.
+    /// Compiles the rules that have not expired at `now_ms`, milliseconds since 1970.
     pub fn read(rules: &[v1::AccessRule], now_ms: u64) -> Self {
         let live = rules.iter().filter(|rule| rule.until_ms == 0 || rule.until_ms > now_ms);
         let mut networks = BTreeMap::new();
         let known = live.map(|rule| {
             let read = |text: &String| Some((text.parse::<IpNet>().ok()?, label(text)));
             networks.extend(rule.networks.iter().filter_map(read));
-            // What only a later version knows opens nothing here, and closes everything.
+            // Fail closed: a port syntax from a newer version allows nothing and denies everything.
             let unknown = || if rule.deny { Ports::all() } else { Ports::default() };
             let mut ports = Ports::default();
             for text in &rule.ports {
@@ -272,12 +277,12 @@ impl Access {
         Self { rules, named, networks, addresses: None }
     }
 
-    /// Numbers and names of the rules, by place.
+    /// Numbers and names of the rules, by index.
     pub fn rules(&self) -> impl Iterator<Item = (u32, &Arc<str>)> {
         self.rules.iter().map(|rule| (rule.number, &rule.name))
     }
 
-    /// The class of a machine; `labels` as a controller told them.
+    /// The class of a machine. `labels` are as received from a controller.
     pub fn class(&self, node: NodeId, addresses: &[IpAddr], labels: &[u8]) -> Class {
         let is_in = |network: &IpNet| addresses.iter().any(|address| network.contains(address));
         let networks = self.networks.iter().filter(|(network, _)| is_in(network));
@@ -286,7 +291,7 @@ impl Access {
         Class::of(all.filter(|label| self.named.binary_search(label).is_ok()))
     }
 
-    /// The rules about the machines of a class.
+    /// The rules that match the machines of a class.
     pub fn sides(&self, class: &Class) -> Sides {
         let none = || Bits::with_room(self.rules.len());
         let mut sides = Sides { from: none(), to: none() };
@@ -301,7 +306,7 @@ impl Access {
         sides
     }
 
-    /// Adds the denies that are about another class: that of a standby router.
+    /// Adds the deny rules that match another class, that of a standby router.
     pub(crate) fn add_denies(&self, sides: &mut Sides, class: &Class) {
         let rules = self.rules.iter().enumerate();
         for (index, rule) in rules.filter(|(_, rule)| rule.effect == Effect::Deny) {
@@ -314,7 +319,7 @@ impl Access {
         }
     }
 
-    /// What the rules say about a connection from one machine to this port of another one.
+    /// Evaluates a connection from one machine to this port of another.
     pub fn judge(&self, from: &Sides, to: &Sides, port: Port) -> Judgement {
         let mut judgement = Judgement::Closed;
         for at in from.from.common(&to.to) {
@@ -329,13 +334,14 @@ impl Access {
         judgement
     }
 
-    /// The rule that opens something from one machine to another; `None` if all is closed.
+    /// Returns a rule that allows some traffic from one machine to another; `None` if there is
+    /// none.
     pub fn opens(&self, from: &Sides, to: &Sides) -> Option<usize> {
         let opened = |port| match self.judge(from, to, port) {
             Judgement::Open(at) => Some(at),
             Judgement::Denied(_) | Judgement::Closed => None,
         };
-        // What is open begins with a port that a rule allows first, or with the one behind those that a rule denies.
+        // An open range starts at the first port of an allowed range, or just after a denied range.
         from.from.common(&to.to).filter_map(|at| self.rules.get(at)).find_map(|rule| {
             match rule.effect {
                 Effect::Allow => rule.ports.firsts().find_map(opened),

@@ -1,6 +1,7 @@
 //! The analysis budget: bounds on the work that `subnet:` selectors cause in tests, previews and peer visibility.
 //!
-//! The work depends on the policy, the routes and the machines together. A policy without `subnet:` is never refused.
+//! The work depends on the policy, the routes and the machines together. A policy without `subnet:`
+//! is never rejected.
 
 use crate::policy::check::Moment;
 use crate::policy::classes::{Class, Classes, Failover, Scope};
@@ -10,22 +11,24 @@ use crate::policy::rule::Policy;
 use crate::rejection::Rejection;
 use crate::state::TenantState;
 
-/// Address ranges between the edges of routes and `subnet:` prefixes. A range counts once for each router or exit node.
+/// Maximum number of address ranges between the edges of routes and `subnet:` prefixes. A range
+/// counts once for each router or exit node.
 pub const RANGES_MAX: u64 = 100_000;
-/// For all `subnet:` prefixes together, the address ranges that each contains.
+/// Maximum sum, over all `subnet:` prefixes, of the address ranges that each contains.
 pub const OVERLAPS_MAX: u64 = 2_000_000;
-/// Address ranges, times the selector terms of all rules and tests.
+/// Maximum product of address ranges and the selector terms of all rules and tests.
 pub const MATCHES_MAX: u64 = 500_000_000;
-/// Pairs of classes with an external end, times the number of rules and tests.
+/// Maximum product of class pairs with an external end and the number of rules and tests.
 pub const PAIR_CHECKS_MAX: u64 = 100_000_000_000;
 /// A pair has a fixed cost too, so fewer rules and tests count as this many.
 const ENTRIES_COUNTED_MIN: u64 = 1_000;
 /// A preview analyzes two policies at once, which can double both factors of a product.
 const PREVIEW_FACTOR: u64 = 4;
 
-/// Refuses a change after which the analysis exceeds its budget.
+/// Rejects a change after which the analysis exceeds its budget.
 ///
-/// Machines and route offers are never refused, and may exceed it too. So a change that only deletes is always accepted.
+/// Machines and route offers are never rejected, and may exceed it too. So a change that only
+/// deletes is always accepted.
 pub fn check_budget(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Result<(), Rejection> {
     let (routes, earlier) = (&after.home.routes, &before.home.routes);
     let adds_no_route = routes.ptr_eq(earlier) || routes.len() < earlier.len();
@@ -35,7 +38,7 @@ pub fn check_budget(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Resul
     check_entries(after.home, &after.entries(now_ms), 1)
 }
 
-/// As [`check_budget`], and for the comparison of the two policies.
+/// Like [`check_budget`], and also covers the comparison of the two policies.
 pub fn check_preview_budget(
     home: &TenantState,
     (before, after): (&Policy, &Policy),
@@ -76,13 +79,13 @@ fn check_entries(home: &TenantState, entries: &[Entry<'_>], factor: u64) -> Resu
     let topologies = topologies(home);
     let space = Space::cut(routed(&topologies).chain(named.iter().copied()));
     let what = "address ranges, each counted once per router or exit node";
-    // Agents receive a prefix even if no route carries it.
+    // Agents receive a prefix even if no route covers it.
     check(space.block_count() as u64, RANGES_MAX, what)?;
     let (mut pieces, mut ranges) = (Vec::new(), 0);
     for mut piece in space.each_piece(home, &topologies) {
         ranges += piece.carriers.len() as u64;
         check(ranges, RANGES_MAX, what)?;
-        // Peer visibility looks at both directions of every route.
+        // Peer visibility considers both directions of every route.
         piece.carriers.iter_mut().for_each(|carrier| carrier.is_inbound = true);
         pieces.push(piece);
     }

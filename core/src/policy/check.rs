@@ -1,7 +1,8 @@
-//! Whether the tests of a policy hold for every pair of endpoints that they name.
+//! Runs a policy's tests against every pair of endpoints that they match.
 //!
-//! A deny test matches external addresses as an allow rule does, and an allow test only through `subnet:` and `internet`.
-//! A test has to hold with every router and exit node that carries them, so a failover cannot break it.
+//! A deny test matches external addresses as an allow rule does, and an allow test only through
+//! `subnet:` and `internet`. A test must pass with every router and exit node for those addresses,
+//! so a failover cannot break it.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, first_pair};
@@ -26,24 +27,23 @@ const EXPIRIES_MAX: usize = 8;
 
 /// The results of a policy's tests.
 pub struct Report {
-    /// Tests that fail, by index, each with a sentence about one failing pair.
+    /// Tests that fail, by index, each with a description of one failing pair.
     pub broken: BTreeMap<usize, String>,
     /// Deny tests that pass only until a deny expires, by index, each with the name of that deny.
     pub expiring: BTreeMap<usize, Arc<str>>,
-    /// Rules that are about no endpoint at one end.
+    /// Rules with an end that matches no endpoint.
     pub idle_rules: Vec<Arc<Rule>>,
-    /// Indexes of such tests.
+    /// Indexes of tests with an end that matches no endpoint.
     pub idle_tests: Vec<usize>,
     /// Selectors that match nothing: those of the newest rule first, those of tests last.
     pub unmatched: Vec<Unmatched>,
 }
 
-/// The rules of a tenant, and its machines, at one moment.
+/// A tenant's policy and machines at one point in time.
 #[derive(Clone, Copy)]
 pub struct Moment<'s> {
     /// Machines, groups and tags.
     pub home: &'s TenantState,
-    /// Rules and tests.
     pub policy: &'s Policy,
 }
 
@@ -81,7 +81,8 @@ impl<'s> Run<'s> {
         Self { moment, space, pieces, classes, rules, tests }
     }
 
-    /// The failures of a pair that these entries are about. Many pairs share their entries, hence the cache.
+    /// The failures of a pair that matches these entries. Cached, because many pairs match the same
+    /// entries.
     fn failures(&self, about: Bits, cache: &mut Memo<Failures>) -> Failures {
         let failures = cache.get(about, |about| {
             let rules = about.iter().filter_map(|at| self.rules.get(at));
@@ -154,7 +155,7 @@ impl<'s> Run<'s> {
         Some(format!("{addresses} (via {node})"))
     }
 
-    /// Why a test fails for two members of two classes: a sentence with the ports and the rule.
+    /// Describes why a test fails for a pair, with the ports and the rule.
     fn reason(
         &self,
         test: usize,
@@ -168,14 +169,14 @@ impl<'s> Run<'s> {
         let rule = rules.find(|(rule, has)| rule.effect != expect && has.overlaps(ports));
         let (from, to) = (self.name(source)?, self.name(destination)?);
         Some(match (expect, rule.map(|(rule, _)| &rule.name)) {
-            (Effect::Deny, Some(rule)) => format!("rule {rule} lets {from} reach {to} on {ports}"),
-            (Effect::Allow, Some(rule)) => format!("rule {rule} keeps {from} from {to} on {ports}"),
-            (_, None) => format!("no rule lets {from} reach {to} on {ports}"),
+            (Effect::Deny, Some(rule)) => format!("rule {rule} allows {from} to reach {to} on {ports}"),
+            (Effect::Allow, Some(rule)) => format!("rule {rule} blocks {from} from reaching {to} on {ports}"),
+            (_, None) => format!("no rule allows {from} to reach {to} on {ports}"),
         })
     }
 }
 
-/// Runs the tests with the rules that count at `now_ms`.
+/// Runs the tests with the rules in effect at `now_ms`.
 pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
     let (moment, topologies) = (Moment { home, policy }, topologies(home));
     let space = Space::cut(routed(&topologies).chain(named_prefixes(&moment.entries(now_ms))));
@@ -198,7 +199,7 @@ pub fn check(home: &TenantState, policy: &Policy, now_ms: u64) -> Report {
     };
     let entries = moment.entries(now_ms);
     let mut found = unmatched(&entries, &run.classes, &space, &run.pieces);
-    // A response lists a bounded number, and has to name those of the rule that was just added.
+    // A response lists a bounded number, which must include those of the rule that was just added.
     found.sort_by_key(|(position, _)| match position.at < rules.len() {
         true => rules.len() - 1 - position.at,
         false => position.at,
@@ -312,9 +313,11 @@ impl<'s> Baseline<'s> {
     }
 }
 
-/// Refuses a change that adds a failure: a test, a pair and a port that did not fail together before.
+/// Rejects a change that adds a failure: a test, a pair and a port that did not fail together
+/// before.
 ///
-/// Earlier failures do not count, because a machine that registers is never refused and may have caused them.
+/// Existing failures are ignored, because a registration is never rejected and may have caused
+/// them.
 pub fn check_change(before: Moment<'_>, after: Moment<'_>, now_ms: u64) -> Result<(), Rejection> {
     if after.policy.tests.is_empty() {
         return Ok(());
@@ -386,7 +389,7 @@ mod tests {
                 "rule within-cvlan lets ci reach db on tcp/1-5431, tcp/5433-65535",
             ),
             (test("node:far", "tag:ci", "udp/53", "allow"), "no rule lets far reach ci on udp/53"),
-            // One machine is no pair.
+            // A single machine does not form a pair.
             (test("tag:db", "tag:db", "all", "deny"), ""),
             (test("group:dba", "group:dba", "tcp/1", "deny"), "lets ann-1 reach ann-2 on tcp/1"),
         ] {

@@ -1,5 +1,5 @@
-//! Endpoints by what rules see of them. Endpoints that no rule tells apart are one class, so that a question
-//! about all endpoints costs as much as there are classes.
+//! Groups endpoints into equivalence classes. Endpoints that no rule distinguishes form one class,
+//! so a query over all endpoints scales with the number of classes.
 //!
 //! ```text
 //!  rules ─► conditions that they name ─► those that a machine meets ─► its class ─► rules about it as source and as destination
@@ -20,12 +20,12 @@ use crate::policy::subnet::Routers;
 use crate::state::{Node, TenantState};
 use std::collections::BTreeMap;
 
-/// A set of rules and tests, by their places.
+/// A bit set of rule and test indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bits(Vec<u64>);
 
 impl Bits {
-    /// With room for so many.
+    /// An empty set with capacity for `len` entries.
     pub(crate) fn with_room(len: usize) -> Self {
         Self(vec![0; len.div_ceil(64)])
     }
@@ -52,7 +52,7 @@ impl Bits {
         Self(self.0.iter().zip(&other.0).map(|(one, other)| one & other).collect())
     }
 
-    /// True if all three have something in common.
+    /// Returns true if the three sets intersect.
     fn meet(&self, other: &Self, third: &Self) -> bool {
         let mut words = self.0.iter().zip(&other.0).zip(&third.0);
         words.any(|((one, other), third)| one & other & third != 0)
@@ -62,13 +62,13 @@ impl Bits {
         places(self.0.iter().copied())
     }
 
-    /// What both have, without a new set.
+    /// Iterates over the intersection without allocating.
     pub(crate) fn common(&self, other: &Self) -> impl Iterator<Item = usize> {
         places(self.0.iter().zip(&other.0).map(|(one, other)| one & other))
     }
 }
 
-/// Where the bits of these words are.
+/// The indexes of the set bits in these words.
 fn places(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
     words.enumerate().flat_map(|(at, word)| {
         let mut rest = word;
@@ -80,7 +80,8 @@ fn places(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
     })
 }
 
-/// What tells machines apart: CVLAN, owner if a rule compares owners, and the conditions that they meet, sorted.
+/// What distinguishes machines: the CVLAN, the owner if a rule compares owners, and the sorted
+/// conditions that they meet.
 type Likeness = (CvlanId, Option<UserId>, Vec<Number>);
 
 /// Which routers of a prefix an analysis covers.
@@ -105,12 +106,13 @@ pub(crate) struct Scope<'s> {
 /// A machine, or a block of external addresses behind one router or exit node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Member {
-    /// The machine or the carrier. Two members with the same node are no pair: their packets use no tunnel.
+    /// The machine or the carrier. Two members with the same node do not form a pair, because their
+    /// packets use no tunnel.
     pub(crate) node: NodeId,
     pub(crate) block: Option<usize>,
 }
 
-/// The node of all these members, which are sorted; `None` if they have several.
+/// The node shared by all these sorted members; `None` if there are several.
 pub(crate) fn sole_node(members: &[Member]) -> Option<NodeId> {
     let node = members.first()?.node;
     (members.last()?.node == node).then_some(node)
@@ -126,14 +128,15 @@ pub(crate) fn first_pair(from: &[Member], to: &[Member]) -> Option<(Member, Memb
     found.or_else(|| Some((other(from, destination)?, *destination)))
 }
 
-/// Machines, external sources or external destinations that no rule tells apart.
+/// Machines, external sources or external destinations that no rule distinguishes.
 pub(crate) struct Class {
     /// Sorted, and never empty.
     pub(crate) members: Vec<Member>,
     likeness: Likeness,
-    /// The entries about it as a source, in each of [`Relations::cases`]. Empty for external destinations.
+    /// The entries that match it as a source, in each of [`Relations::cases`]. Empty for external
+    /// destinations.
     from: Vec<Bits>,
-    /// The same as a destination. Empty for external sources.
+    /// The entries that match it as a destination. Empty for external sources.
     to: Vec<Bits>,
 }
 
@@ -146,7 +149,7 @@ impl Class {
         self.members.first().is_some_and(|member| member.block.is_some())
     }
 
-    /// Whether it can be a source, or else a destination.
+    /// Returns true if it can be a source (`is_source`) or a destination (otherwise).
     pub(crate) fn has_role(&self, is_source: bool) -> bool {
         !self.role(is_source).is_empty()
     }
@@ -161,7 +164,7 @@ impl Class {
     }
 }
 
-/// Comparisons of the two machines of a pair that a rule names.
+/// Which comparisons between the two machines of a pair the rules use.
 #[derive(Clone, Copy, Default)]
 struct Relations {
     cvlan: bool,
@@ -169,13 +172,13 @@ struct Relations {
 }
 
 impl Relations {
-    /// Every case that rules can tell apart: same CVLAN, same owner.
+    /// Every case that rules can distinguish: same CVLAN, same owner.
     fn cases(self) -> Vec<(bool, bool)> {
         let all = [(false, false), (true, false), (false, true), (true, true)].into_iter();
         all.filter(|(cvlan, owner)| (self.cvlan || !cvlan) && (self.owner || !owner)).collect()
     }
 
-    /// The place of a pair of classes among [`Self::cases`].
+    /// The index of a pair of classes in [`Self::cases`].
     fn case(self, one: &Class, other: &Class) -> usize {
         let (one, other) = (&one.likeness, &other.likeness);
         let same_cvlan = self.cvlan && one.0 == other.0;
@@ -184,13 +187,13 @@ impl Relations {
     }
 }
 
-/// The endpoints of a tenant.
+/// The endpoint classes of a tenant.
 pub(crate) struct Classes<'p> {
     /// Machines first.
     pub(crate) all: Vec<Class>,
     /// The selectors that match no endpoint, in the order of their entries.
     pub(crate) unmatched: Vec<Position<'p>>,
-    /// By number.
+    /// Indexed by condition number.
     conditions: Vec<Condition<'p>>,
     relations: Relations,
 }
@@ -241,7 +244,8 @@ impl<'p> Classes<'p> {
         Self { all, unmatched, conditions, relations }
     }
 
-    /// The entries about each of two classes; `None` if no connection can lead from the first to the second.
+    /// The entries that match each of two classes; `None` if the first cannot connect to the
+    /// second.
     fn sides<'c>(&self, from: &'c Class, to: &'c Class) -> Option<(&'c Bits, &'c Bits)> {
         if !from.can_pair(to) {
             return None;
@@ -255,13 +259,13 @@ impl<'p> Classes<'p> {
         self.all.iter().filter(move |class| class.role(is_source).iter().any(|bits| bits.has(at)))
     }
 
-    /// The entries that are about connections from one class to another.
+    /// The entries that match connections from one class to another.
     pub(crate) fn about(&self, from: &Class, to: &Class) -> Bits {
         self.sides(from, to).map(|(from, to)| from.and(to)).unwrap_or_default()
     }
 
-    /// Visits all pairs of classes that some of `wanted` are about, by their indexes, with all entries about
-    /// them. Two classes are a pair only if they have a [`first_pair`].
+    /// Visits, by index, each pair of classes that matches any of `wanted`, with all its matching
+    /// entries. Two classes form a pair only if they have a [`first_pair`].
     pub(crate) fn each_pair(&self, wanted: &Bits, mut visit: impl FnMut(usize, usize, Bits)) {
         let is_about = |bits: &[Bits]| bits.iter().any(|bits| bits.meet(wanted, wanted));
         let all = || self.all.iter().enumerate();
@@ -278,7 +282,7 @@ impl<'p> Classes<'p> {
         }
     }
 
-    /// The rules and tests that are about no endpoint at one end.
+    /// The rules and tests with an end that matches no endpoint.
     pub(crate) fn idle(&self, len: usize) -> Vec<usize> {
         let (mut from, mut to) = (Bits::with_room(len), Bits::with_room(len));
         for class in &self.all {
@@ -288,8 +292,8 @@ impl<'p> Classes<'p> {
         (0..len).filter(|at| !(from.has(*at) && to.has(*at))).collect()
     }
 
-    /// The conditions that all machines of these classes meet, of those that rules name, and their CVLAN if it
-    /// is one.
+    /// The terms used in rules that all machines of these classes match, plus their CVLAN if they
+    /// share one.
     pub(crate) fn shared_terms(&self, classes: &[&Class]) -> Vec<Term> {
         let Some((first, others)) = classes.split_first() else { return Vec::new() };
         let has = |class: &&Class, number: &Number| class.likeness.2.binary_search(number).is_ok();
@@ -306,7 +310,7 @@ impl<'p> Classes<'p> {
     }
 }
 
-/// Sorts pieces into classes. Owners are not compared: a router has none.
+/// Sorts address segments into classes. Owners are not compared, because a router has none.
 struct Externals<'e, 'p> {
     conditions: &'e [Condition<'p>],
     known: &'e KnownTerms<'e>,
@@ -318,7 +322,7 @@ struct Externals<'e, 'p> {
     any: Matched,
     /// What the addresses behind a router inherit from it.
     routers: BTreeMap<NodeId, Matched>,
-    /// By CVLAN, whether they are sources, and the entries about them.
+    /// Keyed by CVLAN, whether they are sources, and their matching entries.
     alike: BTreeMap<(CvlanId, bool, Bits), Vec<Member>>,
 }
 
@@ -350,7 +354,7 @@ impl<'e, 'p> Externals<'e, 'p> {
         Self { conditions, known, selectors, inheriting, denies, any, routers, alike }
     }
 
-    /// The entries about an address behind this node, as a source and as a destination.
+    /// The entries that match an address behind this node, as a source and as a destination.
     fn sides(&mut self, home: &TenantState, node: NodeId, address: &Matched) -> [Bits; 2] {
         let inherited = self.routers.entry(node).or_insert_with(|| {
             let numbers = home.nodes.get(&node).map(|node| self.known.numbers(node));

@@ -1,4 +1,5 @@
-//! The policy of one CVLAN, compiled with its routes: what each agent is sent, and what lies behind each router.
+//! The policy of one CVLAN, compiled with its routes: the rules sent to each agent, and the
+//! addresses behind each router.
 //!
 //! ```text
 //!  Policy, Topology ─► exact rules, prefixes ─► AccessRules.subnets   agents with the feature `subnets`
@@ -32,7 +33,7 @@ impl Policy {
             || self.rules.values().any(|rule| rule.pairs.terms().any(Term::is_external))
     }
 
-    /// Whether an external address can have other rules than its active router.
+    /// Whether an external address can have different rules from its active router.
     fn distinguishes_subnets(&self, topology: &Topology) -> bool {
         let has_standby = topology.prefixes.values().any(|routers| routers.all.len() > 1);
         self.matches_addresses()
@@ -59,7 +60,7 @@ pub(crate) struct RuleSet {
 }
 
 impl RuleSet {
-    /// Rules count until an event ends them.
+    /// Rules apply until an event removes them, regardless of the clock.
     fn new(rules: Vec<v1::AccessRule>) -> Self {
         Self { access: Access::read(&rules, 0), rules }
     }
@@ -70,7 +71,8 @@ impl RuleSet {
         self.access.class(node.id, &addresses, &labels(home, node))
     }
 
-    /// The rules about a machine and the addresses that it carries. A gateway needs all, for its devices.
+    /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
+    /// rules, for its devices.
     fn about(&self, home: &TenantState, node: &Node, carried: &[Sides]) -> Vec<v1::AccessRule> {
         let own = self.access.sides(&self.class(home, node));
         let is_about = |index: usize| {
@@ -83,7 +85,7 @@ impl RuleSet {
     }
 }
 
-/// The rules that tell external addresses from their routers.
+/// The rules that distinguish external addresses from their routers.
 #[derive(Debug)]
 struct Exact {
     rules: RuleSet,
@@ -126,7 +128,7 @@ impl Compiled {
         let (table, active) = source.table(cvlan);
         let addresses = AddressTable::read(&table);
         let [behind, nested] = [false, true].map(|nested| source.behind(&addresses, nested));
-        // A standby router alone must not change what a wider route's router allows.
+        // A standby router alone must not change what a less specific route's router allows.
         let router_fallback = (policy.matches_addresses() && nested != behind).then(|| {
             RuleSet::new(fallback_rules(&machine_rules, &source.routers(&addresses, nested)))
         });
@@ -146,7 +148,8 @@ impl Compiled {
         self.exact.as_ref()?.carried.get(&node)
     }
 
-    /// What the agent of `node` needs to enforce the rules. `knows_subnets`: it has the feature `subnets`.
+    /// The rules that the agent of `node` enforces. `knows_subnets`: it supports the feature
+    /// `subnets`.
     pub(crate) fn access_rules(
         &self,
         home: &TenantState,
@@ -275,7 +278,8 @@ impl Source<'_> {
         behind.into_iter().map(router).collect()
     }
 
-    /// With `counts_nested`, the addresses of a more specific route are also behind the router of a wider route.
+    /// With `counts_nested`, the addresses of a more specific route are also behind the router of a
+    /// less specific route.
     fn behind(&self, table: &AddressTable, counts_nested: bool) -> BTreeMap<NodeId, Behind> {
         let beyond = beyond_internet();
         let routes = self.topology.prefixes.iter();

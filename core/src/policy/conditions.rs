@@ -1,4 +1,5 @@
-//! The conditions that rules and tests name, numbered and indexed, so that matching an endpoint scans no rule.
+//! Numbers and indexes the conditions used in rules and tests, so that matching an endpoint needs
+//! no scan of the rules.
 
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::classes::Bits;
@@ -9,17 +10,17 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Number of a condition.
+/// The index of a condition.
 pub(super) type Number = u32;
 
 /// A term, and whether it is a named subnet as a draft defines it.
 pub(super) type Condition<'p> = (&'p Term, bool);
 
-/// A rule, a test or a query. A [`Bits`] has entries by their indexes.
+/// A rule, a test or a query. A [`Bits`] holds entries by index.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'p> {
     pub(crate) pairs: &'p Pairs,
-    /// Has its named subnets and its `routers` mode.
+    /// Provides its named subnets and `routers` mode.
     pub(crate) policy: &'p Policy,
     /// `None` for a test or a query.
     pub(crate) effect: Option<Effect>,
@@ -61,7 +62,7 @@ impl<'p> Entry<'p> {
     }
 }
 
-/// Each condition of the entries once, with its prefixes.
+/// The distinct conditions of the entries, with their prefixes.
 pub(super) fn conditions<'p>(entries: &[Entry<'p>]) -> BTreeMap<Condition<'p>, &'p [IpNet]> {
     let mut conditions = BTreeMap::new();
     for entry in entries {
@@ -77,7 +78,8 @@ pub(crate) fn named_prefixes(entries: &[Entry<'_>]) -> Vec<IpNet> {
     conditions(entries).into_values().flatten().copied().collect()
 }
 
-/// The number of a term that is no named subnet. A term that no entry names gets one that no selector has.
+/// The number of a term other than a named subnet. A term that no entry uses gets a number that no
+/// selector has.
 pub(super) fn number_of(conditions: &[Condition<'_>], term: &Term) -> Number {
     let found = conditions.binary_search_by(|(known, _)| (*known).cmp(term));
     found.map_or(Number::MAX, |at| at as Number)
@@ -97,7 +99,7 @@ pub(super) fn with_relations(
     numbers
 }
 
-/// Finds the conditions that a machine meets, without a look at all conditions.
+/// Finds the conditions that a machine meets, without scanning all of them.
 #[derive(Default)]
 pub(super) struct KnownTerms<'t> {
     tags: BTreeMap<&'t str, Number>,
@@ -107,16 +109,17 @@ pub(super) struct KnownTerms<'t> {
     /// Of the owner, and of the owner's groups.
     owners: BTreeMap<UserId, Vec<Number>>,
     networks: BTreeMap<IpNet, Number>,
-    /// The lengths of those networks' prefixes: of IPv6, and how long.
+    /// The prefix lengths of those networks, as (is IPv6, length).
     lengths: BTreeSet<(bool, u8)>,
-    /// Groups that are searched for each machine, in place of an index of their members.
+    /// Groups that are searched for each machine, instead of indexing their members.
     groups: Vec<(&'t Group, Number)>,
     /// The `subnet:` conditions that have a prefix.
     pub(super) subnets: BTreeMap<IpNet, Vec<Number>>,
 }
 
 impl<'t> KnownTerms<'t> {
-    /// `is_for_few`: only a few machines are looked up, so an index of group members would not pay.
+    /// `is_for_few`: only a few machines are looked up, so an index of group members would not pay
+    /// off.
     pub(super) fn of(
         home: &'t TenantState,
         conditions: &BTreeMap<Condition<'t>, &[IpNet]>,
@@ -184,7 +187,7 @@ impl<'t> KnownTerms<'t> {
     }
 }
 
-/// A selector, and where it stands.
+/// A selector and its position in an entry.
 #[derive(Clone, Copy)]
 pub(crate) struct Position<'p> {
     /// The index of its entry.
@@ -197,7 +200,7 @@ pub(crate) struct Position<'p> {
 pub(super) struct Place<'p> {
     pub(super) position: Position<'p>,
     conditions: Vec<Number>,
-    /// It has matched an endpoint.
+    /// True once it has matched an endpoint.
     pub(super) is_matched: bool,
 }
 
@@ -222,7 +225,7 @@ impl Matched {
         self
     }
 
-    /// The entries about the endpoint as a source, and as a destination.
+    /// The entries that match the endpoint as a source, and as a destination.
     pub(super) fn sides(self) -> [Bits; 2] {
         let [mut from, mut to, not_from, not_to] = self.0;
         from.remove(&not_from);
@@ -234,7 +237,8 @@ impl Matched {
 /// The selectors of all entries.
 pub(super) struct Selectors<'p> {
     pub(super) places: Vec<Place<'p>>,
-    /// Indexes of places, by the number of one of their conditions: an external one, if they have any.
+    /// Selector indexes, keyed by the number of one of their conditions: an external one, if they
+    /// have any.
     by_condition: Vec<Vec<usize>>,
     /// The numbers of `subnet:` and `internet` conditions begin here, because these terms sort last.
     first_external: Number,

@@ -1,4 +1,4 @@
-//! A policy that somebody asks for: checked, and compared with the one that there is.
+//! A requested policy: validates it, and computes its difference from the current one.
 //!
 //! ```text
 //!  request with names ─► Draft ─┬─► tests
@@ -21,18 +21,18 @@ use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Rules of a tenant.
+/// Maximum number of rules per tenant.
 pub const RULES_MAX: usize = 10_000;
-/// Tests of a tenant.
+/// Maximum number of tests per tenant.
 pub const TESTS_MAX: usize = 1_000;
-/// Services of a tenant.
+/// Maximum number of services per tenant.
 pub const SERVICES_MAX: usize = 1_000;
-/// Selectors, and ports, in one list.
+/// Maximum number of selectors or ports in one list.
 pub const LIST_MAX: usize = 100;
-/// Words for ports, which no service may have as its name.
+/// Port keywords, which cannot be used as service names.
 const PORT_WORDS: [&str; 3] = ["all", "tcp", "udp"];
 
-/// All that a policy is to have.
+/// The complete desired content of a policy.
 #[derive(Clone, Debug)]
 pub struct Draft {
     rules: Vec<Arc<Rule>>,
@@ -46,12 +46,12 @@ fn check_count(things: &str, count: usize, most: usize) -> Result<(), Rejection>
     if count <= most {
         return Ok(());
     }
-    Err(invalid(format!("{count} {things}; a tenant has at most {most}")))
+    Err(invalid(format!("{count} {things}; a tenant can have at most {most}")))
 }
 
 impl Draft {
-    /// The whole policy, as a request has it. An error names the rule, the field and the value: `rule 3 of 7,
-    /// "dba": from: …`. Rules that expired before `now_ms` are skipped.
+    /// Parses a request for the whole policy. An error names the rule, the field and the value:
+    /// `rule 3 of 7, "dba": from: …`. Rules that expired before `now_ms` are skipped.
     pub fn of(
         names: &Names<'_>,
         request: &v1::PolicySetRequest,
@@ -76,7 +76,7 @@ impl Draft {
             if !known.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",
-                    "another rule has this name; choose a new one",
+                    "another rule has the same name; choose a different one",
                 )));
             }
             read.push(Arc::new(rule));
@@ -93,7 +93,8 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Refuses rules that may have been written for `include-subnets`. Under `separate` their denies would close less.
+    /// Rejects rules that may have been written for `include-subnets`. Under `separate` their
+    /// denies would block less.
     fn check_mode_implied(&self, current: &Policy, now_ms: u64) -> Result<(), Rejection> {
         let rules = self.rules.iter().map(|rule| &rule.pairs);
         let pairs = rules.chain(self.tests.iter().map(|test| &test.pairs));
@@ -107,13 +108,13 @@ impl Draft {
         if known.len() == self.rules.len() && self.rules.iter().all(is_known) {
             return Ok(());
         }
-        let detail = "the policy has `routers: separate`, but these rules name no mode, no subnet: and no internet. \
-                      If they predate the switch, their denies would not cover subnets. \
-                      Add `routers: separate` or `routers: include-subnets`";
+        let detail = "the policy has `routers: separate`, but these rules specify no mode and use neither \
+             subnet: nor internet. If they predate the switch, their denies would not cover \
+             subnets. Add `routers: separate` or `routers: include-subnets`";
         Err(Rejection::conflict("policy_routers_missing", detail))
     }
 
-    /// The policy that there is, with the changes of a request.
+    /// Applies an update request to the current policy.
     pub fn updated(
         names: &Names<'_>,
         request: &v1::PolicyUpdateRequest,
@@ -125,7 +126,8 @@ impl Draft {
         for name in remove_rules {
             let at = rules.iter().position(|rule| *rule.name == **name).ok_or_else(|| {
                 let detail = format!(
-                    "there is no rule {name:?} in this tenant; `cvlanctl policy show` shows them"
+                    "rule {name:?} not found in this tenant; `cvlanctl policy show` lists the \
+                     rules"
                 );
                 Rejection::not_found("rule_not_found", detail)
             })?;
@@ -136,7 +138,8 @@ impl Draft {
         for name in &removed {
             subnets.remove(name).ok_or_else(|| {
                 let detail = format!(
-                    "there is no subnet {name:?} in this tenant; `cvlanctl policy show` lists them"
+                    "subnet {name:?} not found in this tenant; `cvlanctl policy show` lists the \
+                     subnets"
                 );
                 Rejection::not_found("subnet_not_found", detail)
             })?;
@@ -157,7 +160,7 @@ impl Draft {
                 false => error.named("rule", &request.name),
             })?;
             rule.until_ms = rule.until_ms.or(ends_ms);
-            // The same command again adds nothing.
+            // Repeating the command adds no duplicate.
             let is_known =
                 |known: &Arc<Rule>| Rule { name: rule.name.clone(), ..(**known).clone() } == rule;
             if is_new && rules.iter().any(is_known) {
@@ -181,7 +184,7 @@ impl Draft {
         size.check(current).map_err(invalid)
     }
 
-    /// Refuses to delete a subnet that a rule or a test names.
+    /// Rejects deleting a subnet that a rule or a test refers to.
     fn check_subnet_unused(&self, name: &str) -> Result<(), Rejection> {
         let subnet = Term::Subnet(name.into());
         let names = |pairs: &Pairs| pairs.terms().any(|term| *term == subnet);
@@ -190,14 +193,14 @@ impl Draft {
         let user = rule.map(|rule| format!("rule {}", rule.name));
         match user.or(test.map(|at| format!("test {}", at + 1))) {
             Some(user) if !self.subnets.contains_key(name) => {
-                let detail = format!("{user} names subnet {name}; change it first");
+                let detail = format!("subnet {name} is used by {user}; change that first");
                 Err(Rejection::conflict("subnet_in_use", detail))
             }
             _ => Ok(()),
         }
     }
 
-    /// An earlier policy, without the rules whose time is over.
+    /// Builds a draft that restores an earlier policy, without its expired rules.
     pub(crate) fn again(policy: &Policy, now_ms: u64) -> Self {
         let Policy { services, subnets, routers, tests, .. } = policy;
         let rules = policy.live(now_ms).cloned().collect();
@@ -205,8 +208,8 @@ impl Draft {
         Self { rules, services, subnets, routers: *routers, tests }
     }
 
-    /// What makes a policy of it; `None` if the policy is so already. A rule is another one also if its
-    /// service has other ports.
+    /// The change that turns `policy` into this draft; `None` if they are equal. A rule also counts
+    /// as changed if its service's ports changed.
     pub fn change(&self, policy: &Policy) -> Option<v1::PolicyChanged> {
         let known = policy.rules.iter().map(|(number, rule)| (&*rule.name, (*number, rule)));
         let known: BTreeMap<&str, (u32, &Arc<Rule>)> = known.collect();
@@ -217,7 +220,8 @@ impl Draft {
         let routers = (self.routers != policy.routers).then(|| self.routers.as_str().to_owned());
         for rule in &self.rules {
             let same = known.get(&*rule.name).filter(|(_, before)| is_same(rule, before));
-            // A new mode renumbers the default rule, so that `Policy::is_first` ends and agents get the rules.
+            // A new mode renumbers the default rule, so that `Policy::is_first` becomes false and
+            // agents get the rules.
             let same = same.filter(|(number, _)| routers.is_none() || *number > 1);
             let number = same.map_or(last + 1, |(number, _)| *number);
             last = last.max(number);
@@ -262,7 +266,7 @@ impl Draft {
     }
 }
 
-/// `rule-7`: a name that no rule has.
+/// Generates an unused rule name such as `rule-7`.
 fn free_name(rules: &[Arc<Rule>], last_number: u32) -> String {
     let names: BTreeSet<&str> = rules.iter().map(|rule| &*rule.name).collect();
     let mut free = (last_number + 1..).map(|number| format!("rule-{number}"));
@@ -277,17 +281,17 @@ fn services_of(services: &[v1::PolicyService]) -> Result<Services, Rejection> {
         if PORT_WORDS.contains(&name.as_str()) {
             return Err(fault(
                 "name",
-                "this word stands for ports; choose another name".to_owned(),
+                "this name is a reserved port keyword; choose another".to_owned(),
             ));
         }
-        check_list("ports", ports, "name ports, as tcp/443")
+        check_list("ports", ports, "specify ports, such as tcp/443")
             .map_err(|error| error.named("service", name))?;
         let ports = ports.iter().map(|text| Ports::qualify(text));
         let ports = ports.collect::<Result<_, _>>().map_err(|message| fault("ports", message))?;
         if read.insert(name.clone(), ports).is_some() {
             return Err(fault(
                 "name",
-                "another service has this name; choose a new one".to_owned(),
+                "another service has the same name; choose a different one".to_owned(),
             ));
         }
     }
@@ -301,7 +305,7 @@ fn with_subnets(mut subnets: Subnets, set: &[v1::PolicySubnet]) -> Result<Arc<Su
         let fault =
             |field, message: String| FieldError::new(field, message).named("subnet", &subnet.name);
         if !seen.insert(&subnet.name) {
-            return Err(fault("name", "another subnet has this name; choose a new one".to_owned()));
+            return Err(fault("name", "another subnet has the same name; choose a different one".to_owned()));
         }
         name_check("subnet", &subnet.name).map_err(|refusal| fault("name", refusal.detail))?;
         let prefixes = parse_subnet(subnet).map_err(|message| fault("prefixes", message))?;
@@ -311,18 +315,18 @@ fn with_subnets(mut subnets: Subnets, set: &[v1::PolicySubnet]) -> Result<Arc<Su
     Ok(Arc::new(subnets))
 }
 
-/// Refuses a list that is empty, or too long.
+/// Rejects a list that is empty or too long.
 fn check_list(field: &'static str, list: &[String], hint: &str) -> Result<(), FieldError> {
     match list.len() {
         0 => Err(FieldError::new(field, format!("{field} is empty; {hint}"))),
         1..=LIST_MAX => Ok(()),
         many => {
-            Err(FieldError::new(field, format!("{field} has {many} items; at most {LIST_MAX}")))
+            Err(FieldError::new(field, format!("{field} has {many} items; the maximum is {LIST_MAX}")))
         }
     }
 }
 
-/// Reads rules and tests. An error names the field and the value.
+/// Parses rules and tests. An error names the field and the value.
 struct Reader<'r> {
     names: &'r Names<'r>,
     services: &'r Services,
@@ -350,11 +354,11 @@ impl<'r> Reader<'r> {
             (true, true) => {
                 return Err(FieldError::new(
                     "",
-                    "it neither allows nor denies; add allow or deny, with ports",
+                    "the rule has neither allow nor deny; add one of them, with ports",
                 ));
             }
             (false, false) => {
-                return Err(FieldError::new("", "it allows and denies; make two rules of it"));
+                return Err(FieldError::new("", "the rule has both allow and deny; split it into two rules"));
             }
         };
         let pairs = Pairs {
@@ -365,7 +369,7 @@ impl<'r> Reader<'r> {
         if until_ms.is_some_and(|until_ms| until_ms <= self.now_ms) {
             return Err(FieldError::new(
                 "until",
-                "until is in the past; choose a later time, or leave the rule out",
+                "until is in the past; choose a later time, or remove the rule",
             ));
         }
         let ports = self.ports(effect.as_str(), ports)?;
@@ -379,13 +383,13 @@ impl<'r> Reader<'r> {
             to: self.end(("to", to), ("", &[]))?,
         };
         let expect = Effect::of(expect).ok_or_else(|| {
-            FieldError::new("expect", format!("expect is {expect:?}; write allow or deny"))
+            FieldError::new("expect", format!("expect is {expect:?}; use allow or deny"))
         })?;
         Ok(Test { pairs, ports: self.ports("ports", ports)?, expect })
     }
 
     fn ports(&self, field: &'static str, names: &[String]) -> Result<Vec<String>, FieldError> {
-        check_list(field, names, "name ports, as tcp/443")?;
+        check_list(field, names, "specify ports, such as tcp/443")?;
         let qualify = |name: &String| match self.services.contains_key(name) {
             true => Ok(name.clone()),
             false => Ports::qualify(name).map_err(|message| FieldError::in_list(field, message)),
@@ -405,8 +409,8 @@ impl<'r> Reader<'r> {
                 }
                 Term::Subnet(name) if !self.subnets.contains_key(&**name) => {
                     return Err(format!(
-                        "there is no subnet {name:?} in this policy; define it under `subnets`, \
-                         or write its prefix, as subnet:192.168.1.0/24"
+                        "subnet {name:?} is not defined in this policy; define it under \
+                         `subnets`, or use its prefix, such as subnet:192.168.1.0/24"
                     ));
                 }
                 _ => {}
@@ -415,13 +419,13 @@ impl<'r> Reader<'r> {
         Ok(selector)
     }
 
-    /// Two lists, each with the name of its field.
+    /// Parses one end of a rule from its selectors and exceptions, each with its field name.
     fn end(
         &self,
         (field, any_of): (&'static str, &[String]),
         (except_field, except): (&'static str, &[String]),
     ) -> Result<End, FieldError> {
-        check_list(field, any_of, "write any for all machines")?;
+        check_list(field, any_of, "use any to match all machines")?;
         if !except.is_empty() {
             check_list(except_field, except, "")?;
         }
@@ -525,7 +529,7 @@ mod tests {
         }
     }
 
-    /// Numbers and names of what a change adds and ends.
+    /// Numbers and names of the rules that a change adds and removes.
     fn told(change: &v1::PolicyChanged) -> (Vec<String>, Vec<String>) {
         let added = change.added.iter().map(|added| {
             format!("{} {}", added.number, added.rule.as_ref().map_or("", |rule| &rule.name))

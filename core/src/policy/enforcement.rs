@@ -1,7 +1,7 @@
-//! Names the machines, gateways and IPsec sites that do not enforce access rules.
+//! Reports the machines, gateways and IPsec sites that do not enforce access rules.
 //!
-//! A gateway is assessed by what its vrouters have registered. So the warning is there for a preview and for the first
-//! rule, before the vrouter has received any rules and reported a fault.
+//! A gateway is assessed by what its vrouters have registered. The warning therefore appears for a
+//! preview and for the first rule, before the vrouter has received any rules and reported a fault.
 
 use crate::fault::RULES_UNENFORCED;
 use crate::id::NodeId;
@@ -9,7 +9,7 @@ use crate::policy::rule::Policy;
 use crate::state::{Gateway, State, TenantState, VRouter};
 use std::collections::BTreeSet;
 
-/// The versions of vrouterd that know no access rules.
+/// The versions of vrouterd that do not support access rules.
 const VERSION_WITHOUT_RULES: &str = "0.1.";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
 const NAMED_MAX: usize = 10;
@@ -21,7 +21,7 @@ fn reason(vrouter: &VRouter) -> Option<String> {
         return Some(format!("vrouter {name} forwards with VPP; start its vrouterd without --vpp"));
     }
     let is_old = joined.version.starts_with(VERSION_WITHOUT_RULES);
-    is_old.then(|| format!("vrouter {name} is too old; upgrade CVLAN there"))
+    is_old.then(|| format!("vrouter {name} is too old; upgrade CVLAN on its host"))
 }
 
 /// The warning about a gateway whose active or standby vrouter does not filter.

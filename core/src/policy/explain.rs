@@ -1,5 +1,6 @@
-//! What is open from one endpoint to another, and by which rules. It looks at two endpoints and all rules, so
-//! its cost does not grow with the tenant. This is the reference that classes and packet filters are tested against.
+//! Explains which ports are open from one endpoint to another, and by which rules. It evaluates two
+//! endpoints against all rules, so its cost does not grow with the tenant. This is the reference
+//! that classes and packet filters are tested against.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
 use crate::policy::port::Ports;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 /// An endpoint, as selectors see it: a machine, or an external address.
 pub struct Subject<'s> {
     cvlan: CvlanId,
-    /// The machine, or the router or exit node that carries the external address.
+    /// The machine, or the router or exit node that forwards to the external address.
     machine: Option<Machine<'s>>,
     external: Option<External<'s>>,
 }
@@ -34,7 +35,7 @@ struct External<'s> {
 }
 
 impl<'s> Machine<'s> {
-    /// With its groups, and those of its owner.
+    /// Includes the machine's groups and those of its owner.
     fn new(home: &TenantState, node: &'s Node) -> Self {
         let is_in = |group: &&Arc<Group>| group.contains(node);
         Self { node, groups: home.groups.values().filter(is_in).map(|group| group.id).collect() }
@@ -104,7 +105,8 @@ impl<'s> Subject<'s> {
         self.machine.as_ref()?.node.owner
     }
 
-    /// Whether the selector matches. `machine` lends its selectors to an external address.
+    /// Returns true if the selector matches. An external address inherits the selectors of
+    /// `machine`.
     fn has(
         &self,
         policy: &Policy,
@@ -143,7 +145,7 @@ impl<'s> Subject<'s> {
         };
         match (&self.external, policy.routers, effect) {
             (Some(_), Routers::Separate, _) => with(None),
-            // A deny holds whichever router is active.
+            // A deny applies whichever router is active.
             (Some(external), Routers::IncludeSubnets, Effect::Deny) => with(self.machine.as_ref())
                 .or_else(|| external.standbys.iter().find_map(|standby| with(Some(standby)))),
             _ => with(self.machine.as_ref()),
@@ -151,27 +153,26 @@ impl<'s> Subject<'s> {
     }
 }
 
-/// A rule that is about a pair of machines.
+/// A rule that matches a pair of machines.
 pub struct Match<'p> {
-    /// The rule.
     pub rule: &'p Arc<Rule>,
     /// All of its ports.
     pub ports: Ports,
-    /// The selector that the first machine has.
+    /// The selector that matches the source.
     pub from: &'p Selector,
-    /// The selector that the second machine has.
+    /// The selector that matches the destination.
     pub to: &'p Selector,
 }
 
-/// What is open from one machine to another.
+/// The ports that are open from one machine to another, with the matching rules.
 pub struct Explanation<'p> {
-    /// The rules that are about the two.
+    /// The rules that match the pair.
     pub rules: Vec<Match<'p>>,
-    /// What they leave open.
+    /// The ports that they leave open.
     pub open: Ports,
 }
 
-/// Whether ports are open.
+/// Whether the requested ports are open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// All of them.
@@ -183,7 +184,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Of these ports, with this much open.
+    /// The verdict for the requested ports, given the open ones.
     pub fn of(asked: &Ports, open: &Ports) -> Self {
         match (open.covers(asked), open.overlaps(asked)) {
             (true, _) => Self::Allow,
@@ -192,7 +193,6 @@ impl Verdict {
         }
     }
 
-    /// The word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Allow => "allow",
@@ -202,7 +202,7 @@ impl Verdict {
     }
 }
 
-/// What the rules that count at `now_ms` say about connections between two machines.
+/// Evaluates the rules in effect at `now_ms` for connections between two machines.
 pub fn explain<'p>(
     policy: &'p Policy,
     from: &Subject<'_>,
@@ -215,7 +215,7 @@ pub fn explain<'p>(
     Explanation { rules, open }
 }
 
-/// The selectors by which a rule is about two endpoints; `None` if it is not about them.
+/// The selectors by which a rule matches two endpoints; `None` if it does not match.
 pub(crate) fn match_rule<'p>(
     policy: &Policy,
     rule: &'p Arc<Rule>,
@@ -227,7 +227,7 @@ pub(crate) fn match_rule<'p>(
     Some(Match { rule, ports: policy.ports(&rule.ports), from: first, to: second })
 }
 
-/// What rules leave open together: allows, without denies.
+/// The ports that rules leave open: all allows minus all denies.
 pub(crate) fn open<'p>(rules: impl Iterator<Item = (Effect, &'p Ports)>) -> Ports {
     let (mut allowed, mut denied) = (Ports::default(), Ports::default());
     for (effect, ports) in rules {
@@ -240,7 +240,7 @@ pub(crate) fn open<'p>(rules: impl Iterator<Item = (Effect, &'p Ports)>) -> Port
 }
 
 impl<'p> Explanation<'p> {
-    /// The rules that decide about these ports. Where denies close all of them, allows do not matter.
+    /// The rules that decide these ports. If denies close all of them, allows are omitted.
     pub fn deciding(&self, asked: &Ports) -> Vec<&Match<'p>> {
         let mut about: Vec<_> =
             self.rules.iter().filter(|found| found.ports.overlaps(asked)).collect();

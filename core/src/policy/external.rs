@@ -33,7 +33,7 @@ pub(crate) enum Path {
     Remote,
 }
 
-/// External addresses that no rule tells apart.
+/// External addresses that no rule distinguishes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct External {
     pub(crate) path: Path,
@@ -44,7 +44,8 @@ pub(crate) struct External {
 }
 
 impl External {
-    /// The rules about these addresses. `exit` is the class of the exit node that lends them its selectors.
+    /// The rules that match these addresses. `exit` is the class of the exit node whose selectors
+    /// they inherit.
     pub(crate) fn sides(&self, access: &Access, exit: &Class) -> Sides {
         let labels = || self.labels.iter().copied();
         let mut classes = self.routers.iter().map(|own| Class::of(labels().chain(unpacked(own))));
@@ -55,7 +56,7 @@ impl External {
     }
 }
 
-/// What the table has for one prefix.
+/// The table's data for one prefix.
 #[derive(Default)]
 struct Entry<'t> {
     labels: Vec<Label>,
@@ -111,7 +112,7 @@ impl AddressTable {
         Some((index, self.externals.get(index)?.path))
     }
 
-    /// The class that an exit node lends to the internet.
+    /// The class that internet addresses inherit from an exit node.
     pub(crate) fn lent_class(&self, exit: Class) -> Class {
         if self.is_separate { Class::default() } else { exit }
     }
@@ -158,7 +159,7 @@ fn external_in(containing: &[(&IpNet, &Entry<'_>)]) -> Option<External> {
     Some(External { path, labels, routers: route.routers.clone() })
 }
 
-/// The rules about every external address, for one packet filter.
+/// The rules that match each external address, for one packet filter.
 #[derive(Debug)]
 pub struct ExternalSides {
     table: Arc<AddressTable>,
@@ -196,7 +197,8 @@ impl ExternalSides {
             && self.table.find(address).is_none_or(|(_, path)| path == Path::Internet)
     }
 
-    /// An address behind this machine, which is `own`. Returns `None` if the machine does not carry it.
+    /// An address behind this machine, which is `own`. Returns `None` if the machine does not
+    /// forward to it.
     pub fn local(&self, address: IpAddr, own: NodeId) -> Option<&Sides> {
         self.behind(address, own, Path::Local)
     }

@@ -29,7 +29,7 @@ const NODES: u64 = 6;
 const ROUTES: &str =
     "192.168.0.0/16 192.168.1.0/24 192.168.1.0/25 203.0.113.0/24 fd99::/64 0.0.0.0/0 ::/0";
 const SUBNETS: &str = "192.168.1.0/24 192.168.1.77/32 192.168.0.0/22 8.8.8.0/24 fd99::/48";
-/// An address of every piece that [`ROUTES`] and [`SUBNETS`] can form.
+/// An address of every segment that [`ROUTES`] and [`SUBNETS`] can form.
 const SAMPLES: &str = "192.168.9.1 192.168.0.1 192.168.1.1 192.168.1.77 192.168.1.200 203.0.113.1 \
                        8.8.8.8 1.1.1.1 10.9.9.9 fd99::1 fd99:0:0:1::1 2606:4700::1";
 const SOURCES: &str = "any any same-cvlan cvlan:net tag:t0 tag:t0 tag:t1 node:n1 node:n2 tag:t0+tag:t1 \
@@ -132,14 +132,15 @@ fn random_request(rng: &mut Rng) -> v1::PolicySetRequest {
     wanted
 }
 
-/// The policy after a first change. Its revision matters, because a later change omits what stays.
+/// The policy after a first change. Its revision matters, because a later change omits unchanged
+/// rules.
 pub(super) fn stored(w: &World, request: &v1::PolicySetRequest) -> Policy {
     Policy { revision: Seq(1), ..changed(w, &Policy::default(), request).unwrap() }
 }
 
 /// A machine, or an address with its carrier.
 type Key = (NodeId, Option<IpAddr>);
-/// The open ports of every pair, also where none is open.
+/// The open ports of every pair, including pairs with none.
 type Table = BTreeMap<(Key, Key), Ports>;
 
 /// The reference: one call of `explain` for each pair.
@@ -178,7 +179,8 @@ fn failures(home: &TenantState, policy: &Policy) -> BTreeMap<(usize, (Key, Key))
     let mut failures = BTreeMap::new();
     let open = table(home, policy, Failover::Included);
     for (at, test) in policy.tests.iter().enumerate() {
-        // A test names what an allow with its selectors opens. An allow test names addresses only explicitly.
+        // A test matches what an allow rule with its selectors would open. An allow test matches
+        // addresses only explicitly.
         let (mut pairs, mut routers) = (test.pairs.clone(), policy.routers);
         if test.expect == Effect::Allow {
             let selectors = pairs.from.any_of.iter_mut().chain(&mut pairs.to.any_of);
@@ -313,7 +315,7 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
             assert_eq!(broken.contains_key(&at), fails, "seed {seed} test {at}: {policy:?}");
         }
 
-        // One thing changes, and the tests stay.
+        // One input changes, and the tests stay the same.
         let (other, mut later) = (random_request(&mut rng), copy(&w));
         match rng.below(4) {
             0 => wanted.subnets = other.subnets,
@@ -328,7 +330,7 @@ fn tests_and_previews_agree_with_the_reference_for_addresses_at_scale() {
         assert_eq!(found, [beyond(&new, &old), beyond(&old, &new)], "seed {seed}: {after:?}");
         gains += usize::from(!found[0].is_empty());
 
-        // Equal tests are one test.
+        // Identical tests count as one.
         let first =
             |at: usize| policy.tests.iter().position(|test| *test == policy.tests[at]).unwrap();
         let adds = failures(home(&later), &after).iter().any(|((at, pair), ports)| {

@@ -1,9 +1,11 @@
 //! Rules for agents without the feature `subnets`. Such an agent treats an external address as its router.
 //!
-//! A port is therefore open only if the policy opens it for the router and for every address behind the router:
-//! - A deny that matches any of these endpoints also names the router.
+//! A port is therefore open only if the policy opens it for the router and for every address behind
+//! the router:
+//! - A deny that matches any of these endpoints also matches the router.
 //! - An allow that misses any of them excepts the router.
-//! - Several allows can cover the endpoints together. Their intersection becomes an allow that names the router.
+//! - Several allows can cover the endpoints together. Their intersection becomes an allow for the
+//!   router.
 //!
 //! Every bound in this file drops allows, so reaching a bound never opens a port.
 
@@ -17,9 +19,9 @@ use cvlan_proto::v1::{AccessEnd, AccessRule};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Intersections that one allow yields for one router.
+/// Maximum number of intersections that one allow yields for one router.
 const INTERSECTIONS_MAX: usize = 16;
-/// How often the selectors of one allow are intersected with different selectors.
+/// Maximum number of times that one allow's selectors are intersected with different selectors.
 const DEPTH_MAX: usize = 4;
 
 /// An active subnet router or an exit node. Its [`Sides`] refer to the exact rules.
@@ -78,7 +80,8 @@ impl Router {
         packed([label(&Term::Node(self.node).to_string())].into_iter())
     }
 
-    /// Whether the rule's match of the machine is `own`, and that of an address behind it is the opposite.
+    /// Returns true if the rule's match result is `own` for the machine, but the opposite for an
+    /// address behind it.
     fn differs(&self, role: Role, rule: usize, own: bool) -> bool {
         role.rules(&self.own).has(rule) == own
             && self.behind(role).iter().any(|sides| role.rules(sides).has(rule) != own)
@@ -126,7 +129,8 @@ pub(crate) fn fallback_rules(rules: &[AccessRule], routers: &[Router]) -> Vec<Ac
     all
 }
 
-/// The allows that the router has lost, as far as other allows open the same ports for every address behind it.
+/// Restores the allows that the router has lost, to the extent that other allows open the same
+/// ports for every address behind it.
 fn intersections(allows: &[Option<Allow>], router: &Router, role: Role) -> Vec<AccessRule> {
     let of = |sides: &Sides| -> Vec<&Allow> {
         role.rules(sides).iter().filter_map(|index| allows.get(index)?.as_ref()).collect()

@@ -1,4 +1,5 @@
-//! What refuses a change of a policy with subnets, or warns of it: deny tests, the `routers` mode and the analysis budget.
+//! Tests of the safeguards that reject or warn about a change to a policy with subnets: deny tests,
+//! the `routers` mode and the analysis budget.
 
 use crate::event::timestamp;
 use crate::policy::budget::{check_budget, check_preview_budget};
@@ -18,7 +19,7 @@ fn routed() -> World {
     w
 }
 
-/// Rules, and a test that n1 does not reach `to`.
+/// Rules, and a test that n1 cannot reach `to`.
 fn guarded(rules: &[&str], to: &str) -> v1::PolicySetRequest {
     let list = |text: &str| vec![text.to_owned()];
     let (from, to, ports) = (list("node:n1"), list(to), list("all"));
@@ -36,7 +37,7 @@ fn a_deny_test_guards_the_addresses_that_its_selectors_match_in_a_rule() {
         ("include-subnets", "node:n4", "internet", true),
         ("include-subnets", "node:n4", "subnet:192.168.1.0/24", false),
         ("separate", "node:n2", "subnet:192.168.1.0/24", false),
-        // The test passed before rules could name addresses.
+        // The test passed before rules could match addresses.
         ("include-subnets", "node:n3", "node:n2", false),
     ] {
         let of = |rules: &[&str]| {
@@ -59,7 +60,7 @@ fn a_deny_test_that_an_expiry_will_break_is_reported() {
     for (ends, expected) in [
         ([None, Some(60), None], Some("b")),
         ([Some(90), Some(60), None], Some("b")),
-        // The allow ends first.
+        // The allow expires first.
         ([Some(30), Some(60), None], None),
         ([None, None, Some(60)], None),
     ] {

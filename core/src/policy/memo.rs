@@ -1,4 +1,5 @@
-//! A bounded cache of results by the set of rules that they depend on. Most pairs of classes share a few such sets.
+//! A bounded cache of results, keyed by the set of rules that they depend on. Most pairs of classes
+//! share a few such sets.
 
 use crate::policy::classes::Bits;
 use std::collections::BTreeMap;
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 /// Maximum number of cached results. With 10,000 rules their keys take 20 MiB.
 const ENTRIES_MAX: usize = 16_384;
 
-/// Starts again when it is full.
+/// Cleared completely when it is full.
 pub(super) struct Memo<V>(BTreeMap<Bits, V>);
 
 impl<V> Memo<V> {

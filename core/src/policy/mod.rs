@@ -9,11 +9,11 @@
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
 //!                                                                                  └─ sight   peer visibility
 //! ```
-//! Rules have no order: an allow opens, a deny wins over every allow, all else is closed. A tenant that has no
-//! policy in its state has [`Policy::default`]: all machines of a CVLAN reach each other.
+//! Rules are unordered: a deny overrides every allow, and the default is deny. A tenant without a
+//! stored policy has [`Policy::default`], in which all machines of a CVLAN can reach each other.
 //!
-//! Deliberately absent: connections between CVLANs. A machine is told of no machine of another one, whatever the rules
-//! say.
+//! Connections between CVLANs are deliberately absent. A machine never receives peers from another
+//! CVLAN, whatever the rules allow.
 
 pub mod access;
 pub mod budget;

@@ -1,5 +1,6 @@
-//! Selectors as people write them, with names: `group:dba+tag:eu`. The log has ids, so that a rule stays what
-//! it is when a thing gets another name, or a new thing gets an old name.
+//! Translates between the selectors that users write, such as `group:dba+tag:eu`, and the log's
+//! form. The log stores IDs, so that a rule keeps its meaning when a resource is renamed or a name
+//! is reused.
 
 use crate::address::overlap;
 use crate::event::timestamp;
@@ -14,28 +15,26 @@ use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::str::FromStr;
 
-/// What can be written.
-const SELECTORS: &str = "write group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, \
-                         subnet:NAME, subnet:192.168.1.0/24, internet, any, same-cvlan or same-user";
-/// Networks that no CVLAN has, of which a policy is warned at a time.
+/// Syntax help for error messages.
+const SELECTORS: &str = "use group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, subnet:NAME, \
+     subnet:192.168.1.0/24, internet, any, same-cvlan or same-user";
+/// Maximum number of warnings about networks that are outside every CVLAN.
 const ELSEWHERE_MAX: usize = 10;
-/// Conditions that `+` may join.
+/// Maximum number of terms that `+` may join.
 const TERMS_MAX: usize = 8;
 
-/// The names of one tenant's things.
+/// Resolves the names of one tenant's resources.
 pub struct Names<'s> {
-    /// All of it.
     pub state: &'s State,
-    /// The tenant.
     pub home: &'s TenantState,
-    /// The policy that there is: ids of things that were deleted may stay where it has them.
+    /// The current policy. IDs of deleted resources remain valid if it already contains them.
     pub policy: &'s Policy,
-    /// The reader may list the tenant's users. Others see and write ids.
+    /// True if the caller may list the tenant's users. Other callers see and write IDs.
     pub shows_users: bool,
 }
 
 impl Names<'_> {
-    /// Reads a selector. An error says what is wrong with it.
+    /// Parses a selector.
     pub fn selector(&self, text: &str) -> Result<Selector, String> {
         let terms = text.split('+').map(|term| self.term(term.trim()));
         let terms = terms.collect::<Result<Vec<_>, _>>()?;
@@ -45,12 +44,12 @@ impl Names<'_> {
         if terms.iter().any(Term::is_external) && !terms.iter().all(is_joinable) {
             return Err(format!(
                 "{text:?} matches nothing: subnet: and internet match addresses, not machines; \
-                 join them only with cvlan:, or write a list"
+                 join them only with cvlan:, or use a list"
             ));
         }
         match terms.len() {
             ..=TERMS_MAX => Ok(Selector(terms)),
-            many => Err(format!("{many} conditions in one selector; at most {TERMS_MAX}")),
+            many => Err(format!("{many} conditions in one selector; the maximum is {TERMS_MAX}")),
         }
     }
 
@@ -65,7 +64,7 @@ impl Names<'_> {
                 "same-cvlan" => Ok(Term::SameCvlan),
                 "same-user" => Ok(Term::SameUser),
                 "internet" => Ok(Term::Internet),
-                _ => Err(format!("{text:?} is no selector; {}", selector_meant(text))),
+                _ => Err(format!("{text:?} is not a valid selector; {}", selector_meant(text))),
             };
         }
         let found = match kind {
@@ -84,10 +83,11 @@ impl Names<'_> {
                 name_check("tag", name).map_err(|refusal| refusal.detail)?;
                 return Ok(Term::Tag(name.into()));
             }
-            _ => return Err(format!("{text:?} is no selector; {}", selector_meant(text))),
+            _ => return Err(format!("{text:?} is not a valid selector; {}", selector_meant(text))),
         };
         found.or_else(|| self.deleted(text)).ok_or_else(|| {
-            format!("there is no {kind} {name:?} in this tenant; `cvlanctl {kind} list` shows them")
+            format!("{kind} {name:?} not found in this tenant; `cvlanctl {kind} list` shows the \
+                 existing ones")
         })
     }
 
@@ -97,7 +97,7 @@ impl Names<'_> {
             return Ok(self.home.node_in_dns(name).map(|node| &**node));
         }
         let found = self.home.node_find(name).map_err(|_| {
-            format!("several CVLANs have a node {name:?}; say which: node:{name}.CVLAN")
+            format!("several CVLANs have a node {name:?}; specify one as node:{name}.CVLAN")
         });
         Ok(found?.map(|node| &**node))
     }
@@ -105,10 +105,10 @@ impl Names<'_> {
     fn user(&self, name: &str) -> Result<Option<UserId>, String> {
         let tenant = self.home.record.id;
         if !self.shows_users {
-            // An id that the policy has may stay.
+            // An ID that is already in the policy may stay.
             return match self.deleted(&format!("user:{name}")) {
                 Some(Term::User(id)) => Ok(Some(id)),
-                _ => Err("your role does not show users; name a group instead".to_owned()),
+                _ => Err("your role cannot view users; specify a group instead".to_owned()),
             };
         }
         let by_id = name.parse().ok().and_then(|id: UserId| self.state.users.get(&id));
@@ -116,7 +116,7 @@ impl Names<'_> {
         Ok(by_id.or_else(|| self.state.user_find(tenant, name)).map(|user| user.id))
     }
 
-    /// A condition with an id that the policy has already.
+    /// Parses a term with an ID, if the policy already contains it.
     fn deleted(&self, text: &str) -> Option<Term> {
         let term = Term::from_str(text).ok()?;
         let rules = self.policy.rules.values().map(|rule| &rule.pairs);
@@ -124,7 +124,7 @@ impl Names<'_> {
         all.any(|pairs| pairs.terms().any(|known| *known == term)).then_some(term)
     }
 
-    /// A condition, with the name that its thing has now. What is deleted keeps its id.
+    /// Formats a term with its resource's current name. A deleted resource keeps its ID.
     pub fn text(&self, term: &Term) -> String {
         let name = match term {
             Term::Cvlan(id) => self.cvlan_name(*id).map(|name| format!("cvlan:{name}")),
@@ -142,7 +142,7 @@ impl Names<'_> {
         enforcement::warnings(self.state, self.home, self.policy, |_| true)
     }
 
-    /// The policy, as people and scripts see it.
+    /// Converts the policy to its API form.
     pub fn policy_proto(&self) -> v1::Policy {
         let policy = self.policy;
         let term = |term: &Term| self.text(term);
@@ -162,7 +162,7 @@ impl Names<'_> {
         }
     }
 
-    /// Rules about networks that no CVLAN has addresses in: a sentence for each network.
+    /// One warning for each network in a rule that overlaps no CVLAN.
     fn networks_elsewhere(&self) -> Vec<String> {
         let ranges = self.home.cvlans.values().flat_map(|cvlan| {
             let ipv6 = cvlan.record.ipv6.map(IpNet::V6);
@@ -180,7 +180,8 @@ impl Names<'_> {
                     return found;
                 }
                 found.push(format!(
-                    "rule {}: no CVLAN has addresses in {network}; for addresses behind a router write subnet:{network}",
+                    "rule {}: no CVLAN has addresses in {network}; for addresses behind a subnet \
+                     router, use subnet:{network}",
                     rule.name
                 ));
             }
@@ -210,11 +211,11 @@ impl Names<'_> {
     }
 }
 
-/// What to write in the place of a text that is no selector.
+/// Suggests a correction for an invalid selector.
 fn selector_meant(text: &str) -> String {
     match name_check("", text) {
         Ok(()) => format!(
-            "no group, tag, node, CVLAN or subnet has this name; for a new tag write tag:{text}"
+            "no group, tag, node, CVLAN or subnet has this name; for a new tag, use tag:{text}"
         ),
         Err(_) => SELECTORS.to_owned(),
     }
@@ -230,7 +231,7 @@ mod tests {
         World, cvlan_create, given, machine, node, node_create, tenant, user_create,
     };
 
-    /// Tenant 1 has the CVLANs net and lab, web in both, db in net alone, and the user ann.
+    /// Tenant 1 has the CVLANs net and lab, web in both, db only in net, and the user ann.
     fn world() -> World {
         let mut w = given();
         w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));

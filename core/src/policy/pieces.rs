@@ -1,4 +1,5 @@
-//! The external address space, cut so that all addresses of a piece have the same routers and match the same rules.
+//! Partitions the external address space into segments whose addresses have the same routers and
+//! match the same rules.
 //!
 //! ```text
 //!  routes, subnet: prefixes ─► a tree of nested prefixes ─► block: a prefix without the prefixes nested in it
@@ -32,24 +33,24 @@ struct Block {
     end: usize,
     /// Its first address; `None` if nested prefixes cover the whole prefix.
     address: Option<IpAddr>,
-    /// Exit nodes forward to it.
+    /// True if exit nodes forward to it.
     is_public: bool,
 }
 
 /// All blocks, sorted by prefix. A block's descendants follow it directly.
 pub(crate) struct Space(Vec<Block>);
 
-/// A router or an exit node of a piece.
+/// A router or an exit node of a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Carrier {
     pub(crate) node: NodeId,
     /// False for a standby or disabled router.
     pub(crate) is_active: bool,
-    /// Hosts behind it may open connections.
+    /// True if hosts behind it may open connections.
     pub(crate) is_inbound: bool,
 }
 
-/// A block that a route or an exit node of one CVLAN carries.
+/// A block that is covered by a route or an exit node of one CVLAN.
 #[derive(Clone, Debug)]
 pub(crate) struct Piece {
     pub(crate) cvlan: CvlanId,
@@ -67,7 +68,7 @@ pub struct Addresses {
     pub prefix: IpNet,
     /// Sorted and disjoint.
     pub except: Vec<IpNet>,
-    /// The internet of both address families.
+    /// True for the internet of both address families.
     pub is_dual_stack: bool,
 }
 
@@ -174,12 +175,12 @@ impl Space {
         blocks.map(|block| &block.prefix)
     }
 
-    /// The blocks that approved routes carry, sorted by CVLAN and block.
+    /// The blocks that approved routes cover, sorted by CVLAN and block.
     pub(crate) fn pieces(&self, home: &TenantState, topologies: &[Topology]) -> Vec<Piece> {
         self.each_piece(home, topologies).collect()
     }
 
-    /// The same, one at a time.
+    /// Iterates over the same segments lazily.
     pub(crate) fn each_piece(
         &self,
         home: &TenantState,
@@ -235,7 +236,8 @@ impl Space {
         (!carriers.is_empty()).then_some(Piece { cvlan, block, route, carriers })
     }
 
-    /// Describes blocks that routes carry. A private subnet stays apart from the internet, also if one node carries both.
+    /// Describes routed blocks. A private subnet is listed separately from the internet, even if
+    /// one node forwards to both.
     pub(crate) fn describe_carried(&self, blocks: &BTreeSet<usize>) -> Vec<Addresses> {
         let is = |at: &usize, test: fn(&Block) -> bool| self.0.get(*at).is_some_and(test);
         if !blocks.iter().any(|at| is(at, |block| block.parent.is_none())) {

@@ -5,21 +5,19 @@ use std::fmt;
 /// First and last port.
 type Range = (u16, u16);
 
-/// No program uses port 0.
+/// All valid ports; port 0 is unused.
 const WHOLE: Range = (1, u16::MAX);
 
-/// What one packet is for.
+/// The protocol and destination port of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
-    /// A port of TCP.
     Tcp(u16),
-    /// A port of UDP.
     Udp(u16),
     /// All other protocols.
     Other,
 }
 
-/// As rules name it.
+/// Formats it in rule syntax.
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -30,7 +28,8 @@ impl fmt::Display for Port {
     }
 }
 
-/// Ports of TCP and UDP, and all other protocols together. Ranges are sorted, and do not touch.
+/// A set of TCP and UDP ports, with one flag for all other protocols. Ranges are sorted and never
+/// adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ports {
     tcp: Vec<Range>,
@@ -39,12 +38,12 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Everything that machines can send.
+    /// All ports and protocols.
     pub fn all() -> Self {
         Self { tcp: vec![WHOLE], udp: vec![WHOLE], others: true }
     }
 
-    /// Reads `all`, `tcp`, `udp`, `tcp/443` and `udp/1000-1010`. A bare port or range means TCP.
+    /// Parses `all`, `tcp`, `udp`, `tcp/443` and `udp/1000-1010`. A bare port or range means TCP.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "all" {
             return Ok(Self::all());
@@ -60,22 +59,21 @@ impl Ports {
         match (protocol, range) {
             ("tcp", Some(range)) => Ok(Self { tcp: vec![range], ..Self::default() }),
             ("udp", Some(range)) => Ok(Self { udp: vec![range], ..Self::default() }),
-            _ => Err(format!("{text:?} is no port; {}", port_meant(protocol, numbers))),
+            _ => Err(format!("{text:?} is not a valid port; {}", port_meant(protocol, numbers))),
         }
     }
 
-    /// Validates a port, and returns it with its protocol: earlier versions read no bare port in the log.
+    /// Validates a port and returns it with its protocol, because earlier versions cannot read a
+    /// bare port in the log.
     pub fn qualify(text: &str) -> Result<String, String> {
         Self::parse(text)?;
         Ok(if range_parse(text).is_some() { format!("tcp/{text}") } else { text.to_owned() })
     }
 
-    /// True if nothing is in it.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// True if this port is in it.
     pub fn has(&self, port: Port) -> bool {
         let within = |ranges: &[Range], port: u16| {
             ranges.iter().any(|(first, last)| (*first..=*last).contains(&port))
@@ -94,7 +92,7 @@ impl Ports {
         tcp.chain(udp).chain(self.others.then_some(Port::Other))
     }
 
-    /// The port behind each range.
+    /// The port just after each range.
     pub(crate) fn nexts(&self) -> impl Iterator<Item = Port> {
         let tcp = self.tcp.iter().filter_map(|(_, last)| last.checked_add(1)).map(Port::Tcp);
         tcp.chain(self.udp.iter().filter_map(|(_, last)| last.checked_add(1)).map(Port::Udp))
@@ -107,7 +105,7 @@ impl Ports {
         self.others |= more.others;
     }
 
-    /// The ports that the other set does not have.
+    /// The set difference.
     pub fn without(&self, less: &Self) -> Self {
         Self {
             tcp: difference(&self.tcp, &less.tcp),
@@ -116,12 +114,12 @@ impl Ports {
         }
     }
 
-    /// True if the other set has some of these ports.
+    /// Returns true if the sets intersect.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.without(other) != *self
     }
 
-    /// True if this set has all ports of the other one.
+    /// Returns true if this set is a superset of the other.
     pub fn covers(&self, other: &Self) -> bool {
         other.without(self).is_empty()
     }
@@ -159,11 +157,11 @@ fn range_parse(text: &str) -> Option<Range> {
     (range.0 <= range.1).then_some(range)
 }
 
-/// What to write in the place of a text that is no port.
+/// Suggests a correction for an invalid port.
 fn port_meant(protocol: &str, numbers: &str) -> String {
     match (range_parse(protocol).is_some(), numbers) {
-        (true, "tcp" | "udp") => format!("write {numbers}/{protocol}"),
-        _ => "write a service's name, tcp/443, udp/1000-1010, tcp, udp or all".to_owned(),
+        (true, "tcp" | "udp") => format!("use {numbers}/{protocol}"),
+        _ => "use a service name, tcp/443, udp/1000-1010, tcp, udp or all".to_owned(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Who gains and who loses by a change of the rules.
+//! Previews which connections a policy change would open and close.
 //!
 //! ```text
 //!  rules before and after, each once ─► pairs of classes that a changed rule is about ─► what is open before and after
@@ -18,9 +18,9 @@ use crate::state::TenantState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Differences of one kind that are told.
+/// Maximum number of gains, and of losses, that are reported.
 const TOLD_MAX: usize = 100;
-/// Machines of a set that are named.
+/// Maximum number of machines listed for a set.
 const NAMED_MAX: usize = 5;
 /// Maximum number of differences that are collected to find the largest. Later ones only count in the totals.
 const COLLECTED_MAX: usize = 100_000;
@@ -32,7 +32,7 @@ const COLLECTED_CLASSES_MAX: usize = 4_000_000;
 pub struct Machines {
     /// The number of machines, or of address ranges.
     pub count: usize,
-    /// The conditions that all of them meet, of those that rules name, and their CVLAN.
+    /// The terms used in rules that all of them match, and their CVLAN.
     pub terms: Vec<Term>,
     /// The names of some machines, or some of the address ranges.
     pub names: Vec<Arc<str>>,
@@ -40,30 +40,30 @@ pub struct Machines {
     pub is_external: bool,
 }
 
-/// What all machines of one set gain or lose towards all machines of another one.
+/// The access that all machines of one set gain or lose to all machines of another.
 #[derive(Debug)]
 pub struct Difference {
-    /// They open connections.
+    /// The initiators.
     pub from: Machines,
-    /// They take connections.
+    /// The responders.
     pub to: Machines,
-    /// On these ports.
     pub ports: Ports,
-    /// Pairs of endpoints.
+    /// Number of endpoint pairs.
     pub pairs: u64,
 }
 
-/// What a change of the rules does.
+/// The effect of a policy change.
 #[derive(Debug)]
 pub struct Preview {
-    /// Most pairs first; some of very many.
+    /// Newly allowed connections, largest first, truncated if there are many.
     pub gains: Vec<Difference>,
-    /// The same for what is closed.
+    /// Newly blocked connections, likewise.
     pub losses: Vec<Difference>,
-    /// Pairs that gain something. Pairs with external addresses count only if a policy has `subnet:`, `internet`
-    /// or `routers: separate`; otherwise these addresses count as their router.
+    /// Number of pairs that gain access. Pairs with external addresses count only if a policy has
+    /// `subnet:`, `internet` or `routers: separate`; otherwise these addresses count as their
+    /// router.
     pub pairs_gaining: u64,
-    /// The same for pairs that lose something.
+    /// Number of pairs that lose access, counted likewise.
     pub pairs_losing: u64,
 }
 
@@ -145,7 +145,7 @@ pub fn preview(home: &TenantState, before: &Policy, after: &Policy, now_ms: u64)
     preview_with(home, (before, after), Failover::Ignored, now_ms)
 }
 
-/// As [`preview`], with a choice of routers.
+/// Like [`preview`], with a choice of routers.
 pub fn preview_with(
     home: &TenantState,
     (before, after): (&Policy, &Policy),
@@ -223,7 +223,8 @@ impl<'s> Summary<'s> {
         indexes.iter().filter_map(|at| self.classes.all.get(*at)).collect()
     }
 
-    /// The pairs between two sorted sets of classes. A node is no pair with itself, nor with what it carries.
+    /// Counts the pairs between two sorted sets of classes. A node does not pair with itself or
+    /// with addresses behind it.
     fn count_pairs(&self, from: &[usize], to: &[usize], is_external: (bool, bool)) -> u64 {
         let size =
             |set: &[usize]| -> usize { self.resolve(set).iter().map(|c| c.members.len()).sum() };

@@ -1,4 +1,4 @@
-//! What is open to or from a machine or a set of external addresses.
+//! Reachability queries: which ports are open to or from a machine or a set of external addresses.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::classes::{
@@ -57,7 +57,7 @@ impl<'e> Endpoint<'e> {
     }
 }
 
-/// What is open between an endpoint and several addresses, or through several exit nodes.
+/// The open ports between an endpoint and several addresses, or through several exit nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Open {
     /// For at least one of them.
@@ -97,7 +97,7 @@ impl Open {
 /// External addresses with the same access through the same nodes.
 #[derive(Clone, Debug)]
 pub struct External {
-    /// The CVLAN whose routes carry them.
+    /// The CVLAN whose routes cover them.
     pub cvlan: CvlanId,
     /// The address range.
     pub addresses: Addresses,
@@ -160,9 +160,9 @@ impl<'p> Query<'p> {
     }
 }
 
-/// The other ends of what the rules leave open, with the active routers.
+/// The endpoints that the rules allow at the other end, with the active routers.
 pub struct Reach<'s> {
-    /// By name.
+    /// Sorted by name.
     pub machines: Vec<(&'s Arc<Node>, Open)>,
     /// As sources, only the addresses behind inbound routes.
     pub external: Vec<External>,
@@ -170,7 +170,7 @@ pub struct Reach<'s> {
     pub coverage: Coverage,
 }
 
-/// Everything at the other end of what is open to or from `subject`.
+/// Finds every endpoint with open ports to or from `subject`.
 pub fn reach<'s>(
     home: &'s TenantState,
     policy: &Policy,
@@ -221,12 +221,12 @@ pub fn reach<'s>(
     Reach { machines, external, coverage: Coverage::of(policy, &space, subject, &own) }
 }
 
-/// How routes and exit nodes carry the external subject of a query. Empty for a machine.
+/// How routes and exit nodes cover the external subject of a query. Empty for a machine.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The active routers and the exit nodes. Empty if nothing carries any of the addresses.
+    /// The active routers and the exit nodes. Empty if none of the addresses is routed.
     pub via: BTreeSet<NodeId>,
-    /// The addresses that nothing carries. Results leave them out.
+    /// The unrouted addresses, which results omit.
     pub gaps: Vec<Addresses>,
 }
 
@@ -246,13 +246,14 @@ impl Coverage {
     }
 }
 
-/// What is open between two endpoints, of which at least one is external.
+/// The open ports between two endpoints, of which at least one is external.
 pub struct ExternalExplanation<'p> {
-    /// `None` if they are no pair: nothing carries the addresses, or both ends are at the same node.
+    /// `None` if they do not form a pair: the addresses are unrouted, or both ends are at the same
+    /// node.
     pub open: Option<Open>,
-    /// The rules that decide about the asked ports for at least one address.
+    /// The rules that decide the requested ports for at least one address.
     pub rules: Vec<Match<'p>>,
-    /// The destination by its access; the source if the destination is a machine.
+    /// The destination, split by access; or the source if the destination is a machine.
     pub parts: Vec<External>,
     /// The routes of the source and of the destination.
     pub coverage: [Coverage; 2],
@@ -268,14 +269,15 @@ fn topologies_between(home: &TenantState, from: Endpoint<'_>, to: Endpoint<'_>) 
     vec![topology]
 }
 
-/// The first and the last address that a query is about; `None` for the internet.
+/// The first and the last address of a query; `None` for the internet.
 fn bounds(policy: &Policy, pairs: &Pairs) -> Option<(IpAddr, IpAddr)> {
     let asked = || pairs.terms().flat_map(|term| policy.prefixes(term));
     let bounds = asked().map(IpNet::network).min().zip(asked().map(IpNet::broadcast).max());
     bounds.filter(|_| !pairs.terms().any(|term| *term == Term::Internet))
 }
 
-/// What the rules say about connections between two endpoints, with the active routers and every exit node.
+/// Evaluates the rules for connections between two endpoints, with the active routers and every
+/// exit node.
 pub fn explain_external<'p>(
     home: &TenantState,
     policy: &'p Policy,
@@ -285,7 +287,8 @@ pub fn explain_external<'p>(
 ) -> ExternalExplanation<'p> {
     let pairs = Pairs { from: from.end(), to: to.end() };
     let [source, destination] = [from, to].map(|end| end.node().map(|n| Subject::new(home, n)));
-    // Only the prefixes and rules near the asked addresses count, so that a query about one host stays cheap.
+    // Only the prefixes and rules near the requested addresses count, so that a query about one
+    // host stays cheap.
     let bounds = bounds(policy, &pairs);
     let is_near = |prefix: &IpNet| {
         bounds.is_none_or(|(first, last)| prefix.network() <= last && first <= prefix.broadcast())
@@ -363,7 +366,8 @@ pub fn explain_external<'p>(
     }
 }
 
-/// The indexes of the rules that decide about the asked ports. Where denies close all of them, allows do not matter.
+/// The indexes of the rules that decide the requested ports. If denies close all of them, allows
+/// are omitted.
 fn deciding_rules(query: &Query<'_>, about: &Bits, open: &Ports, asked: &Ports) -> Vec<usize> {
     let overlaps =
         |at: &usize| query.rules.get(*at).is_some_and(|(_, ports)| ports.overlaps(asked));

@@ -7,7 +7,7 @@ use crate::rejection::Rejection;
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 
-/// Maximum number of rules that one list in a message names.
+/// Maximum number of rules in one list of a message.
 const NAMED_MAX: usize = 50;
 
 /// Returns true if the rule's `until` has passed. A whole policy is applied without such rules.
@@ -18,13 +18,13 @@ pub(crate) fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
 /// A request for the whole policy, and its effect.
 #[derive(Clone, Copy)]
 pub struct Replacement<'r> {
-    /// The owner of the policy.
+    /// The tenant that owns the policy.
     pub tenant: TenantId,
     /// As the client sent it.
     pub request: &'r v1::PolicySetRequest,
     /// The current policy.
     pub before: &'r Policy,
-    /// The policy that the request leads to.
+    /// The policy that the request results in.
     pub after: &'r Policy,
     /// Milliseconds since 1970.
     pub now_ms: u64,
@@ -38,7 +38,7 @@ struct Unmatched<'p> {
 }
 
 impl<'r> Replacement<'r> {
-    /// Refuses an edit of an earlier revision, unless it equals the current policy.
+    /// Rejects an edit of an earlier revision, unless it equals the current policy.
     pub fn check_base(&self) -> Result<(), Rejection> {
         let Self { tenant, request, before, after, .. } = *self;
         let is_own =
@@ -94,14 +94,16 @@ impl<'r> Replacement<'r> {
         list_names("subnet", &names.map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Warnings for a preview: the expired rules, and the reasons for which the request itself would be refused.
+    /// Warnings for a preview: the expired rules, and the reasons for which the request itself
+    /// would be rejected.
     pub fn preview_warnings(&self) -> Vec<String> {
         let stale = self.check_base().err().map(|refusal| refusal.detail);
         let is_blocked = self.before.trial.is_some()
             && self.request.confirm_within_seconds == 0
             && self.before != self.after;
         let blocked = is_blocked.then(|| {
-            "another change awaits confirmation; until then, a change without a rollback timer is refused"
+            "another change is awaiting confirmation; until then, a change without a rollback \
+             timer is rejected"
                 .to_owned()
         });
         [self.skipped(), stale, blocked].into_iter().flatten().collect()
@@ -161,7 +163,8 @@ mod tests {
     const SSH: &str = "ssh allow tcp/22 from any to any";
     const STOLEN: &str = "stolen deny postgres from tag:ci to any";
 
-    /// Applies a request to SSH and STOLEN at revision 9, and returns the refusal or the warnings.
+    /// Applies a request to SSH and STOLEN at revision 9, and returns the rejection or the
+    /// warnings.
     fn apply(request: &v1::PolicySetRequest) -> String {
         let (w, now_ms) = (world(), 2000);
         let before = Policy { revision: Seq(9), ..policy(&[SSH, STOLEN]) };

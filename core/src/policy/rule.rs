@@ -1,7 +1,7 @@
-//! The access rules of a tenant, as the state has them.
+//! The in-memory form of a tenant's access rules.
 //!
-//! Rules have numbers, so that machines can be told of one without the others. An edited rule is another
-//! rule with another number.
+//! Rules are numbered, so that they can be sent to machines individually. An edited rule gets a new
+//! number.
 
 use crate::event::{timestamp, timestamp_ms};
 use crate::id::Seq;
@@ -14,21 +14,18 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The rule that every tenant begins with.
+/// The name of every tenant's default rule.
 pub const FIRST_RULE: &str = "within-cvlan";
 
-/// What a rule does with connections. A deny wins over every allow.
+/// Whether a rule allows or denies. A deny overrides every allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Effect {
-    /// Opens.
     #[default]
     Allow,
-    /// Closes.
     Deny,
 }
 
 impl Effect {
-    /// The word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Allow => "allow",
@@ -36,29 +33,27 @@ impl Effect {
         }
     }
 
-    /// Reads the word.
     pub fn of(text: &str) -> Option<Self> {
         [Self::Allow, Self::Deny].into_iter().find(|effect| effect.as_str() == text)
     }
 }
 
-/// Ports for pairs of machines.
+/// Allows or denies ports between pairs of machines.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rule {
     /// Unique in the policy.
     pub name: Arc<str>,
-    /// What it does.
     pub effect: Effect,
-    /// Names of services, and ports.
+    /// Service names and ports.
     pub ports: Vec<String>,
-    /// Which pairs of machines.
+    /// The pairs of machines that it matches.
     pub pairs: Pairs,
-    /// When it ends, milliseconds since 1970.
+    /// Expiry time, milliseconds since 1970.
     pub until_ms: Option<u64>,
 }
 
 impl Rule {
-    /// As the API and the log have it, with each condition as `term` says it.
+    /// Converts to the form used by the API and the log. `term` formats each term.
     pub fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicyRule {
         let (allow, deny) = match self.effect {
             Effect::Allow => (self.ports.clone(), Vec::new()),
@@ -78,7 +73,7 @@ impl Rule {
         }
     }
 
-    /// From the log.
+    /// Parses the log's form.
     pub(crate) fn of(rule: &v1::PolicyRule) -> Self {
         let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
         let (effect, ports) =
@@ -93,7 +88,7 @@ impl Rule {
         }
     }
 
-    /// True until its time is over.
+    /// Returns true if the rule has not expired.
     pub fn is_live(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until_ms| until_ms > now_ms)
     }
@@ -104,19 +99,18 @@ fn end_of(any_of: &[String], except: &[String]) -> End {
     End { any_of: read(any_of), except: read(except) }
 }
 
-/// What has to hold for every pair of machines that it names.
+/// An assertion that must hold for every pair of machines that it matches.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Test {
-    /// Which pairs.
     pub pairs: Pairs,
-    /// Names of services, and ports.
+    /// Service names and ports.
     pub ports: Vec<String>,
     /// [`Effect::Allow`]: all of these ports are open. [`Effect::Deny`]: none of them is.
     pub expect: Effect,
 }
 
 impl Test {
-    /// As the API and the log have it, with each condition as `term` says it.
+    /// Converts to the form used by the API and the log. `term` formats each term.
     pub fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicyTest {
         let texts = |end: &End| end.any_of.iter().map(|s| s.text(&term)).collect();
         v1::PolicyTest {
@@ -127,7 +121,7 @@ impl Test {
         }
     }
 
-    /// From the log.
+    /// Parses the log's form.
     pub(crate) fn of(test: &v1::PolicyTest) -> Self {
         let v1::PolicyTest { from, to, ports, expect } = test;
         Self {
@@ -138,10 +132,11 @@ impl Test {
     }
 }
 
-/// Names for ports.
+/// Named sets of ports.
 pub type Services = BTreeMap<String, Vec<String>>;
 
-/// All ports of a list of services and ports. What is neither has none: `decide` lets no such list in.
+/// Resolves a list of services and ports. An invalid item adds no ports; `decide` rejects such
+/// lists.
 pub fn ports_of(services: &Services, names: &[String]) -> Ports {
     let mut all = Ports::default();
     for name in names {
@@ -153,7 +148,6 @@ pub fn ports_of(services: &Services, names: &[String]) -> Ports {
     all
 }
 
-/// The access rules of a tenant.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     /// By number.
@@ -164,34 +158,34 @@ pub struct Policy {
     pub subnets: Arc<Subnets>,
     /// Whether a router's selectors include the addresses behind it.
     pub routers: Routers,
-    /// In their order.
+    /// In the order given.
     pub tests: Arc<[Test]>,
     /// The highest number that a rule ever had.
     pub last_number: u32,
-    /// When the next rule ends, milliseconds since 1970; derived.
+    /// The earliest expiry time of any rule, milliseconds since 1970; derived.
     pub next_end_ms: Option<u64>,
     /// Event time.
     pub updated_ms: u64,
-    /// Last change; 0 = none yet.
+    /// The event of the last change; 0 = none yet.
     pub revision: Seq,
-    /// Last event that changed the rules, or in which a person changed a group or tags: tests that ran on a
-    /// state before it say nothing.
+    /// The last event that changed the rules, or in which a user changed a group or tags. Test
+    /// results from before it are stale.
     pub edited: Seq,
-    /// There if the last change is on trial.
+    /// Set while the last change is awaiting confirmation.
     pub trial: Option<Arc<Trial>>,
 }
 
-/// A change that stays only if somebody confirms it.
+/// A change that is rolled back unless an administrator confirms it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Trial {
-    /// The earlier rules come back then, milliseconds since 1970.
+    /// The rollback deadline, milliseconds since 1970.
     pub until_ms: u64,
-    /// What the policy was when somebody last meant it to stay.
+    /// The last confirmed policy, which a rollback restores.
     pub before: Policy,
 }
 
 impl Default for Policy {
-    /// What every tenant begins with: all machines of a CVLAN reach each other.
+    /// The default policy: all machines of a CVLAN can reach each other.
     fn default() -> Self {
         let end = |term| End { any_of: vec![Selector(vec![term])], except: Vec::new() };
         let rule = Rule {
@@ -206,7 +200,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Without a rule: everything is closed.
+    /// A policy without rules, which denies everything.
     pub(crate) fn empty() -> Self {
         Self {
             rules: OrdMap::new(),
@@ -223,18 +217,18 @@ impl Policy {
         }
     }
 
-    /// When the leader has to end a rule, or to take back a change; milliseconds since 1970.
+    /// When the leader must next expire a rule or roll back a change; milliseconds since 1970.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.next_end_ms.into_iter().chain(self.trial.as_ref().map(|trial| trial.until_ms)).min()
     }
 
-    /// True if there never was another rule than the one that every tenant begins with. Machines then are told of no
-    /// rule: all that they are told of is open.
+    /// Returns true if the tenant has only ever had the default rule. Machines then receive no
+    /// rules, and all their peers are fully open.
     pub fn is_first(&self) -> bool {
         self.last_number <= 1 && self.rules.len() == 1
     }
 
-    /// The rules whose time is not over.
+    /// The rules that have not expired.
     pub fn live(&self, now_ms: u64) -> impl Iterator<Item = &Arc<Rule>> {
         self.rules.values().filter(move |rule| rule.is_live(now_ms))
     }
@@ -253,20 +247,20 @@ impl Policy {
         }
     }
 
-    /// Whether rules can tell external addresses from their routers.
+    /// Whether rules can distinguish external addresses from their routers.
     pub fn names_addresses(&self) -> bool {
         let mut terms = self.rules.values().flat_map(|rule| rule.pairs.terms());
         self.routers == Routers::Separate || terms.any(Term::is_external)
     }
 
-    /// Whether a change of routes can break a test. That takes something that needs feature level 8: otherwise an
-    /// external address fails a deny test only if its router does.
+    /// Whether a change of routes can break a test. That requires a feature of level 8: otherwise
+    /// an external address fails a deny test only if its router does.
     pub fn tests_addresses(&self) -> bool {
         self.tests.iter().flat_map(|test| test.pairs.terms()).any(Term::is_external)
             || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.names_addresses()
     }
 
-    /// The policy after a change. The first change of a tenant has all rules.
+    /// The policy after a change. A tenant's first change contains all rules.
     pub fn with(&self, change: &v1::PolicyChanged) -> Self {
         let is_first = self.revision == Seq(0) && *change != v1::PolicyChanged::default();
         let mut after = if is_first { Self::empty() } else { self.clone() };
@@ -274,7 +268,7 @@ impl Policy {
         after.trial = match &change.confirm_by {
             Some(until) => Some(Arc::new(Trial {
                 until_ms: timestamp_ms(until),
-                // Several changes on trial are taken back together.
+                // Several unconfirmed changes are rolled back together.
                 before: self
                     .trial
                     .as_ref()
@@ -285,12 +279,12 @@ impl Policy {
         after
     }
 
-    /// Adds and removes what an event, or a row of the saved state, says.
+    /// Applies the additions and removals of an event or a snapshot row.
     pub(crate) fn change(&mut self, change: &v1::PolicyChanged) {
         let v1::PolicyChanged { added, ended, services, tests, subnets, routers, .. } = change;
         for rule in ended {
             self.rules.remove(&rule.number);
-            // The rule that every tenant begins with has a number, too, and no event.
+            // The default rule also has a number, although no event added it.
             self.last_number = self.last_number.max(rule.number);
         }
         for v1::PolicyRuleAdded { number, rule } in added {
@@ -314,7 +308,7 @@ impl Policy {
         self.next_end_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
     }
 
-    /// All of it, as the log and the saved state have it.
+    /// The whole policy as a single change, in the form of the log and snapshots.
     pub(crate) fn whole(&self) -> v1::PolicyChanged {
         let rule = |(number, rule): (&u32, &Arc<Rule>)| v1::PolicyRuleAdded {
             number: *number,
@@ -344,7 +338,7 @@ pub fn has_external(change: &v1::PolicyChanged) -> bool {
         || pairs.any(|pairs| pairs.terms().any(Term::is_external))
 }
 
-/// As the API and the log have them: by name.
+/// Converts services to the form used by the API and the log, sorted by name.
 pub fn services_proto(services: &Services) -> Vec<v1::PolicyService> {
     let service = |(name, ports): (&String, &Vec<String>)| v1::PolicyService {
         name: name.clone(),

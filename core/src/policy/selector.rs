@@ -1,4 +1,5 @@
-//! Selectors: which machines a rule is about. The log has them as texts with ids: `group:ID+tag:db`.
+//! Selectors determine which machines a rule matches. The log stores them as text with IDs:
+//! `group:ID+tag:db`.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
 use ipnet::IpNet;
@@ -6,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// One condition. What is deleted matches no machine, and neither does a new thing of its name.
+/// One condition. A term for a deleted resource matches nothing, even if its name is reused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Term {
     /// Every machine and every external address.
@@ -61,7 +62,7 @@ impl fmt::Display for Term {
     }
 }
 
-/// The text is no term with an id.
+/// The text is not a valid term in the log's form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoTerm;
 
@@ -91,12 +92,12 @@ impl FromStr for Term {
     }
 }
 
-/// Conditions that hold together. Without any it matches no machine.
+/// A conjunction of terms. An empty selector matches nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector(pub Vec<Term>);
 
 impl Selector {
-    /// As the log has it. A text that no version wrote matches no machine: `apply` cannot fail.
+    /// Parses the log's form. Invalid text matches nothing, because `apply` cannot fail.
     pub(crate) fn of(text: &str) -> Self {
         Self(text.split('+').map(Term::from_str).collect::<Result<_, _>>().unwrap_or_default())
     }
@@ -111,7 +112,7 @@ impl Selector {
         !self.0.is_empty() && self.0.iter().all(|term| *term == Term::Any)
     }
 
-    /// With each condition as `term` says it.
+    /// Formats the selector, using `term` for each term.
     pub fn text(&self, term: impl Fn(&Term) -> String) -> String {
         self.0.iter().map(term).collect::<Vec<_>>().join("+")
     }
@@ -126,23 +127,23 @@ impl fmt::Display for Selector {
 /// Machines at one end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct End {
-    /// It is one of these.
+    /// A machine must match one of these.
     pub any_of: Vec<Selector>,
-    /// And none of these.
+    /// It must match none of these.
     pub except: Vec<Selector>,
 }
 
-/// Pairs of machines: who opens a connection, and who takes it.
+/// The pairs of machines that a rule or test matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pairs {
-    /// Who opens it.
+    /// The initiator.
     pub from: End,
-    /// Who takes it.
+    /// The responder.
     pub to: End,
 }
 
 impl Pairs {
-    /// Every condition in it.
+    /// All terms of both ends.
     pub fn terms(&self) -> impl Iterator<Item = &Term> {
         let Self { from, to } = self;
         let selectors = [&from.any_of, &from.except, &to.any_of, &to.except].into_iter().flatten();

@@ -1,10 +1,12 @@
-//! The switch from `routers: include-subnets` to `routers: separate`, with the selectors that keep everybody's access.
+//! Converts a policy from `routers: include-subnets` to `routers: separate`, adding the selectors
+//! that preserve existing access.
 //!
 //! ```text
 //!  each end of a rule or test ─► the routes and exit nodes that it names through their routers ─► subnet: and internet
 //! ```
-//! An address cannot depend on its router after the switch. So an allow keeps a prefix only if it held with every router,
-//! and a deny keeps it if it held with any. The switch never opens more.
+//! An address cannot depend on its router after the switch. So an allow keeps a prefix only if it
+//! applied with every router, and a deny keeps it if it applied with any. The switch never widens
+//! access.
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::check::check;
@@ -29,7 +31,7 @@ const INLINE_MAX: usize = 8;
 /// The result of the switch.
 #[derive(Debug, Default)]
 pub struct Separation {
-    /// `None` if the mode is `separate` already.
+    /// `None` if the mode is already `separate`.
     pub change: Option<v1::PolicyChanged>,
     /// The names of the rules that get selectors.
     pub changed_rules: Vec<Arc<str>>,
@@ -59,7 +61,7 @@ struct Routes<'s> {
 impl<'s> Routes<'s> {
     fn of(home: &'s TenantState) -> Self {
         let mut topologies = topologies(home);
-        // A disabled exit node may be enabled again, and a deny that names it must hold then.
+        // A disabled exit node may be enabled again, and a deny that matches it must then apply.
         for topology in &mut topologies {
             let routes = home.routes.values().filter(|route| route.cvlan == topology.cvlan);
             let exits = routes.filter(|route| !route.waits && !route.is_network());
@@ -113,7 +115,8 @@ fn is_general(selector: &Selector) -> bool {
     !selector.0.is_empty() && selector.0.iter().all(is_general)
 }
 
-/// The names of the allow rules that open a subnet or the internet by naming a router or an exit node.
+/// The names of the allow rules that open a subnet or the internet by matching a router or an exit
+/// node.
 pub fn routers_named(home: &TenantState, policy: &Policy, now_ms: u64) -> Vec<Arc<str>> {
     if policy.routers == Routers::Separate || home.routes.is_empty() {
         return Vec::new();
@@ -178,7 +181,7 @@ struct Role<'r> {
 struct Translator<'s> {
     policy: &'s Policy,
     routes: &'s Routes<'s>,
-    /// The same prefix may be routed in another CVLAN, so selectors name theirs.
+    /// The same prefix may be routed in another CVLAN, so selectors must include their CVLAN.
     names_cvlan: bool,
     subnets: Subnets,
     subnet_names: BTreeMap<Vec<IpNet>, String>,
@@ -281,7 +284,7 @@ impl Translator<'_> {
         terms
     }
 
-    /// The test, extended to the addresses behind the routers that it names.
+    /// The test, extended to the addresses behind the routers that it matches.
     fn test(&mut self, test: &Test) -> Test {
         let mut after = test.clone();
         for (end, is_source) in [(&mut after.pairs.from, true), (&mut after.pairs.to, false)] {
@@ -304,7 +307,7 @@ fn longest_list(Pairs { from, to }: &Pairs) -> usize {
     lists.iter().map(|list| list.len()).max().unwrap_or_default()
 }
 
-/// What allow rules have in common if they differ only in their destinations.
+/// The fields shared by allow rules that differ only in their destinations.
 type Grant<'p> = (&'p [Selector], &'p [Selector], Ports, Option<u64>);
 
 /// `None` for a deny, and for a rule that excludes addresses, which another rule must not open again.
@@ -377,7 +380,7 @@ pub fn separate_routers(
     }
     after.subnets = Arc::new(translator.subnets);
     if after.tests != policy.tests {
-        // A test that would fail for its new addresses stays as it is.
+        // A test that would fail for its new addresses is left unchanged.
         let broken = check(home, &after, now_ms).broken;
         let tests = policy.tests.iter().zip(after.tests.iter()).enumerate();
         let tests = tests.map(|(at, (old, new))| if broken.contains_key(&at) { old } else { new });

@@ -1,6 +1,8 @@
-//! Bare names in selectors: `db` stands for the only group, tag, node, CVLAN or subnet of that name.
+//! Bare names in selectors: `db` resolves to the only group, tag, node, CVLAN or subnet of that
+//! name.
 //!
-//! The policy stores the qualified selector, so a later namesake does not change a rule.
+//! The policy stores the qualified selector, so a later resource with the same name does not change
+//! a rule.
 
 use crate::policy::names::Names;
 use crate::policy::selector::Term;
@@ -8,7 +10,7 @@ use crate::policy::subnet::Subnets;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-/// Selectors without a name. They take precedence over resources that are called the same.
+/// Selectors without a name. They take precedence over resources with the same name.
 const KEYWORDS: [&str; 4] = ["any", "same-cvlan", "same-user", "internet"];
 
 /// Resolves the bare names of one request.
@@ -24,7 +26,8 @@ impl<'s> Shorthand<'s> {
         Self { names, subnets, tags: OnceCell::new() }
     }
 
-    /// Qualifies each bare name of a selector. Unknown names stay, for [`Names::selector`] to refuse.
+    /// Qualifies each bare name of a selector. Unknown names stay, for [`Names::selector`] to
+    /// reject.
     pub(crate) fn qualify(&self, selector: &str) -> Result<String, String> {
         let terms = selector.split('+').map(|term| self.qualify_term(term.trim()));
         Ok(terms.collect::<Result<Vec<_>, _>>()?.join("+"))
@@ -49,11 +52,11 @@ impl<'s> Shorthand<'s> {
         match &candidates[..] {
             [] => Ok(name.to_owned()),
             [only] => Ok(only.clone()),
-            several => Err(format!("{name:?} is ambiguous; write {}", several.join(" or "))),
+            several => Err(format!("{name:?} is ambiguous; use {}", several.join(" or "))),
         }
     }
 
-    /// The tags that nodes have, or that the current rules name.
+    /// The tags that nodes have, or that the current rules use.
     fn tags(&self) -> &BTreeSet<&'s str> {
         let Names { home, policy, .. } = *self.names;
         self.tags.get_or_init(|| {

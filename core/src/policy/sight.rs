@@ -1,10 +1,11 @@
-//! Peer visibility: two machines of a CVLAN see each other if the rules leave something open between them.
+//! Peer visibility: two machines of a CVLAN see each other if the rules allow any traffic between
+//! them.
 //!
 //! ```text
 //!  rules, routes, tags, groups ─► Sight: the machines of a CVLAN, by class ─► sees, difference
 //!                                   └─ Sights caches the last ones: streams of one CVLAN share them
 //! ```
-//! A router also stands for the addresses that it carries, in both directions.
+//! A router also represents the addresses behind it, in both directions.
 
 use crate::id::{CvlanId, Epoch, NodeId, Seq};
 use crate::policy::access::{Access, Class, Sides};
@@ -15,20 +16,21 @@ use crate::state::{CvlanState, TenantState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Cached sights: a change of rules needs two for each CVLAN.
+/// Maximum number of cached entries. A policy change needs two for each CVLAN.
 const KEPT_MAX: usize = 16;
 
-/// Whose peers a [`Sight`] chooses.
+/// The kind of agent for which a [`Sight`] selects peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Viewer {
     /// An agent with a packet filter.
     #[default]
     Filtering,
-    /// An agent without one. It reaches everything behind a peer, so something must be open with each of these endpoints.
+    /// An agent without one. It can reach everything behind a peer, so some traffic must be allowed
+    /// with each of those endpoints.
     Unfiltered,
 }
 
-/// The machines of one class, or one router with the addresses that it carries.
+/// The machines of one class, or one router with the addresses behind it.
 #[derive(Debug)]
 struct Member {
     own: Sides,
@@ -52,7 +54,7 @@ impl Member {
         [&self.own].into_iter().chain(self.carried.iter())
     }
 
-    /// The machine, and these of its addresses.
+    /// The machine and the given addresses behind it.
     fn subset(&self, carried: &[usize]) -> impl Iterator<Item = &Sides> {
         [&self.own].into_iter().chain(carried.iter().filter_map(|at| self.carried.get(*at)))
     }
@@ -75,7 +77,7 @@ impl Member {
     }
 }
 
-/// One CVLAN at one moment.
+/// The peer visibility of one CVLAN at one point in time.
 #[derive(Debug)]
 pub struct Sight {
     pub(crate) compiled: Arc<Compiled>,
@@ -86,7 +88,7 @@ pub struct Sight {
 }
 
 impl Sight {
-    /// The present machines of the CVLAN, by these rules.
+    /// Computes the visibility of the CVLAN's current machines under these rules.
     pub(crate) fn of(
         (home, cvlan): (&TenantState, &CvlanState),
         compiled: Arc<Compiled>,
@@ -117,13 +119,14 @@ impl Sight {
         self.members.get(self.nodes.get(at)?.1)
     }
 
-    /// Returns true if something is open between the two.
+    /// Returns true if any traffic is allowed between the two.
     pub(crate) fn sees(&self, one: NodeId, other: NodeId) -> bool {
         let both = self.member(one).zip(self.member(other));
         both.is_some_and(|(one, other)| one.sees(other, self))
     }
 
-    /// The machines that `node` sees here or there, but not in both; true: here. Skips machines that only one sight has.
+    /// The machines that are visible to `node` in only one of the two; true if that is `self`.
+    /// Skips machines that exist in only one.
     pub(crate) fn difference(&self, there: &Self, node: NodeId) -> Vec<(NodeId, bool)> {
         let seen = |sight: &Self| -> Vec<bool> {
             let own = sight.member(node);
@@ -148,12 +151,13 @@ type RulesKey = (Epoch, CvlanId, Seq, Seq);
 /// The inputs of a [`Sight`]: its rules, the last edit of groups and tags, the set of machines, and the viewer.
 type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 
-/// The last ones, for all streams of a controller.
+/// A cache of recent results, shared by all streams of a controller.
 #[derive(Debug, Default)]
 pub(crate) struct Sights(Mutex<Vec<(Key, Arc<Sight>)>>);
 
 impl Sights {
-    /// The present machines and routes, by the rules of `policy`, which may be earlier ones.
+    /// The visibility of the current machines and routes under `policy`, which may be an earlier
+    /// one.
     pub(crate) fn get(
         &self,
         epoch: Epoch,
@@ -164,7 +168,7 @@ impl Sights {
         let edited = home.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
         let rules_key = (epoch, cvlan.record.id, policy.revision, cvlan.routes_revision);
         let key = (rules_key, edited, cvlan.scope.members(), viewer);
-        // Others who need the same one wait for it.
+        // The lock is held while computing, so that concurrent callers share the result.
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, sight)) = kept.iter().find(|(known, _)| *known == key) {
             return sight.clone();

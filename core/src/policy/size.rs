@@ -6,12 +6,15 @@ use crate::policy::subnet::{Subnets, subnets_proto};
 use cvlan_proto::Message;
 use std::sync::Arc;
 
-/// The encoded policy. A command has at most 4 MiB of events, in earlier versions too. A rollback needs this much for the
-/// restored policy, and up to 0.75 MiB for the names of the rules that it ends.
+/// Maximum size of the encoded policy. A command has at most 4 MiB of events, in earlier versions
+/// too. A rollback needs this much for the restored policy, and up to 0.75 MiB for the names of the
+/// rules that it removes.
 pub const POLICY_BYTES_MAX: usize = 3 << 20;
-/// The JSON body of a request with a whole policy, which has names where the log has ids.
+/// Maximum size of the JSON body of a request with a whole policy, which has names where the log
+/// has ids.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Ports and port ranges of all rules, with services expanded as agents receive them. A map has at most 64 MiB as JSON.
+/// Maximum number of ports and port ranges in all rules, with services expanded as agents receive
+/// them. A map has at most 64 MiB as JSON.
 pub const PORTS_TOTAL_MAX: usize = 500_000;
 /// Upper bound for the tags, lengths and rule number around one item of an event.
 const FRAMING_BYTES: usize = 16;
@@ -43,7 +46,8 @@ impl Size {
         size
     }
 
-    /// Refuses a policy above a limit. An earlier version may have stored a larger one, which may still shrink.
+    /// Rejects a policy above a limit. An earlier version may have stored a larger one, which may
+    /// still shrink.
     pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
         let Policy { rules, services, subnets, tests, .. } = current;
         let before = || Size::measure(rules.values(), services, subnets, tests);
@@ -57,8 +61,8 @@ impl Size {
         }
         if ports > PORTS_TOTAL_MAX && ports > before().ports {
             return Err(format!(
-                "the rules would have {ports} ports in total, and the limit is {PORTS_TOTAL_MAX}; \
-                 merge rules that name the same services"
+                "the rules would have {ports} ports in total, and the limit is \
+                 {PORTS_TOTAL_MAX}; merge rules that use the same services"
             ));
         }
         Ok(())
@@ -77,7 +81,7 @@ mod tests {
     use crate::testing::tenant;
     use cvlan_proto::v1;
 
-    /// Rules with the longest names, each from `tags` tags of the longest name.
+    /// Rules with names of maximum length, each with `tags` source tags of maximum length.
     fn long_rules(letter: char, count: usize, tags: usize) -> v1::PolicySetRequest {
         let from = vec![format!("tag:{}", "t".repeat(63)); tags].join(",");
         let rule = |n| rule(&format!("{letter}{n:062} allow tcp/22 from {from} to any"));

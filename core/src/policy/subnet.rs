@@ -5,9 +5,9 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Named subnets of a tenant.
+/// Maximum number of named subnets per tenant.
 pub const SUBNETS_MAX: usize = 10_000;
-/// Prefixes of one named subnet.
+/// Maximum number of prefixes per named subnet.
 pub const PREFIXES_MAX: usize = 1_000;
 
 /// Prefixes by the name of their subnet.
@@ -35,7 +35,7 @@ impl Routers {
     /// Parses that name.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mode = [Self::IncludeSubnets, Self::Separate].into_iter().find(|m| m.as_str() == text);
-        mode.ok_or_else(|| format!("routers is {text:?}; write include-subnets or separate"))
+        mode.ok_or_else(|| format!("routers is {text:?}; use include-subnets or separate"))
     }
 
     /// The name, or `None` for the default, which responses and snapshots omit.
@@ -53,7 +53,7 @@ pub fn parse_prefix(text: &str) -> Option<Result<IpNet, String>> {
     let network = prefix.trunc();
     Some(match prefix == network {
         true => Ok(prefix),
-        false => Err(format!("{text} is an address in a network; write {network}")),
+        false => Err(format!("{text} has host bits set; use {network}")),
     })
 }
 
@@ -61,13 +61,13 @@ pub fn parse_prefix(text: &str) -> Option<Result<IpNet, String>> {
 pub(crate) fn parse_subnet(subnet: &v1::PolicySubnet) -> Result<Vec<IpNet>, String> {
     let parse = |text: &String| {
         let unknown =
-            || Err(format!("{text:?} is not a prefix or an address; write 192.168.1.0/24"));
+            || Err(format!("{text:?} is not a valid prefix or address; use a form such as 192.168.1.0/24"));
         parse_prefix(text).unwrap_or_else(unknown)
     };
     match subnet.prefixes.len() {
-        0 => Err("it has no prefix; write 192.168.1.0/24".to_owned()),
+        0 => Err("it has no prefixes; add one, such as 192.168.1.0/24".to_owned()),
         1..=PREFIXES_MAX => subnet.prefixes.iter().map(parse).collect(),
-        count => Err(format!("it has {count} prefixes; at most {PREFIXES_MAX}")),
+        count => Err(format!("it has {count} prefixes; the maximum is {PREFIXES_MAX}")),
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn subnets_from_proto(subnets: &v1::PolicySubnets) -> Subnets {
     subnets.items.iter().map(read).collect()
 }
 
-/// The subnets as the API and the log have them, sorted by name.
+/// Converts subnets to the form used by the API and the log, sorted by name.
 pub fn subnets_proto(subnets: &Subnets) -> v1::PolicySubnets {
     let subnet = |(name, prefixes): (&String, &Vec<IpNet>)| v1::PolicySubnet {
         name: name.clone(),

@@ -1,4 +1,4 @@
-//! A small tenant, and rules in few words, for the tests of this folder.
+//! Test fixtures for this module: a small tenant, and a compact rule syntax.
 
 use crate::group::GroupCommand;
 use crate::id::GroupId;
@@ -81,7 +81,7 @@ pub(crate) fn request(rules: &[&str]) -> v1::PolicySetRequest {
     }
 }
 
-/// What a request makes of a policy.
+/// Applies a request to a policy.
 pub(crate) fn changed(
     w: &World,
     before: &Policy,
@@ -91,7 +91,7 @@ pub(crate) fn changed(
     Ok(draft.change(before).map_or_else(|| before.clone(), |change| before.with(&change)))
 }
 
-/// The policy that a request makes of none.
+/// Applies a request to an empty policy.
 pub(crate) fn policy_of(w: &World, request: &v1::PolicySetRequest) -> Result<Policy, Rejection> {
     changed(w, &Policy::empty(), request)
 }

@@ -1,5 +1,5 @@
-//! Properties of random policies: one machine at a time, all by their classes, and on the machines, the rules say the
-//! same.
+//! Property tests of random policies: pairwise evaluation, class-based analysis and the agents'
+//! filters must agree.
 
 use crate::Command;
 use crate::group::{Group, GroupCommand};
@@ -41,7 +41,7 @@ fn empty_world() -> World {
     w
 }
 
-/// Other tags, owners and groups.
+/// Randomizes tags, owners and groups.
 fn shuffle(state: &mut State, rng: &mut Rng) {
     let home = state.tenant_mut(tenant(1)).unwrap();
     let ids: Vec<_> = home.nodes.keys().copied().collect();
@@ -130,10 +130,10 @@ fn request(rng: &mut Rng) -> v1::PolicySetRequest {
     }
 }
 
-/// What is open from the first machine to the second; nothing is absent.
+/// The open ports from the first machine to the second. Pairs with none are omitted.
 type Table = BTreeMap<(String, String), Ports>;
 
-/// By a look at two machines at a time.
+/// Computed pair by pair.
 fn table(home: &TenantState, policy: &Policy, now_ms: u64) -> Table {
     let subjects: Vec<_> = home.nodes.values().map(|node| Subject::new(home, node)).collect();
     let pairs = subjects.iter().flat_map(|a| subjects.iter().map(move |b| (a, b)));
@@ -145,7 +145,7 @@ fn table(home: &TenantState, policy: &Policy, now_ms: u64) -> Table {
     open.filter(|(_, open)| !open.is_empty()).collect()
 }
 
-/// By the classes of machines.
+/// Computed from the machines' classes.
 fn table_of_classes(
     home: &TenantState,
     policy: &Policy,
@@ -191,7 +191,7 @@ fn random_policies_say_the_same_however_they_are_asked_at_scale() {
         }
         open += direct.len();
 
-        // A test is about the pairs that a rule with its selectors would open.
+        // A test matches the pairs that a rule with its selectors would open.
         let report = check(home, &policy, now_ms);
         for (at, test) in policy.tests.iter().enumerate() {
             let (ports, pairs) = (vec!["all".into()], test.pairs.clone());
@@ -229,7 +229,7 @@ fn random_policies_say_the_same_however_they_are_asked_at_scale() {
     );
 }
 
-/// Ports at the edges of those that rules name, and between them.
+/// Ports at the edges of those that rules use, and between them.
 const ASKED: [Port; 12] = [
     Port::Tcp(1),
     Port::Tcp(19),
@@ -294,7 +294,7 @@ fn machines_judge_a_thousand_random_policies_as_they_are_explained() {
     assert!(opened > 2_000 && closed > 2_000, "{opened} {closed}: hardly tried");
 }
 
-/// What an agent knows.
+/// An agent's state.
 #[derive(Debug, Default, PartialEq)]
 struct Agent {
     own: Option<v1::Self_>,
@@ -302,7 +302,8 @@ struct Agent {
 }
 
 impl Agent {
-    /// Takes what a stream has to say; returns how many deltas that were, and how many peers got other labels alone.
+    /// Applies a stream's pending messages. Returns the number of deltas, and of peers whose labels
+    /// alone changed.
     fn take(&mut self, session: &mut Session, now_ms: u64, w: &World) -> (usize, usize) {
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let by_id = |peer: v1::Peer| (peer.node_id.clone(), peer);
@@ -336,7 +337,7 @@ impl Agent {
 
 fn stream(id: NodeId, now_ms: u64) -> Session {
     let mut session = Session::new(id, now_ms);
-    // Half of the agents judge packets.
+    // Half of the agents filter packets.
     let count = if id.0.as_bytes()[15].is_multiple_of(2) { 1 } else { 3 };
     let features = [GATEWAYS, POLICY, LABELS].into_iter().take(count);
     let features = features.map(str::to_owned).collect();
@@ -388,7 +389,7 @@ fn a_stream_gives_what_a_whole_map_gives_whatever_rules_groups_and_tags_become()
         w.ok(command);
         let now_ms = step * 2 * COALESCE_MS;
         for (id, session, agent) in &mut agents {
-            // Some agents are told of several changes at once.
+            // Some agents receive several changes at once.
             if rng.one_in(3) {
                 continue;
             }

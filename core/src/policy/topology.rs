@@ -10,16 +10,15 @@ use std::net::IpAddr;
 /// The routers of one prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrefixRouters {
-    /// The one that carries the packets; `None` if all are disabled.
+    /// The router that forwards the packets; `None` if all are disabled.
     pub active: Option<NodeId>,
-    /// All with an approved route, oldest route first, also those that are offline or disabled.
+    /// All routers with an approved route, oldest route first, including offline and disabled ones.
     pub all: Vec<NodeId>,
 }
 
 /// The routing table of one CVLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// Whose it is.
     pub cvlan: CvlanId,
     /// The prefixes of approved routes, without default routes.
     pub prefixes: BTreeMap<IpNet, PrefixRouters>,
@@ -60,7 +59,8 @@ impl Topology {
         self.longest_match(address).is_none() && is_on_internet(address)
     }
 
-    /// The nodes that can carry packets to an external address: its active router, or each exit node of its family.
+    /// The nodes that can forward packets to an external address: its active router, or each exit
+    /// node of its family.
     pub fn carriers(&self, address: IpAddr) -> Vec<NodeId> {
         if let Some((_, routers)) = self.longest_match(address) {
             return routers.active.into_iter().collect();

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The rule or test that has a selector.
+/// The rule or test that contains a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// By name.
@@ -20,13 +20,11 @@ pub enum Owner {
 /// A selector that matches nothing, or a named subnet with a prefix that matches nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unmatched {
-    /// Its rule or test.
     pub owner: Owner,
     /// Its list, as policy files spell it.
     pub field: &'static str,
-    /// The selector itself.
     pub selector: Selector,
-    /// The first prefix without a route, if routes carry other prefixes of the subnet.
+    /// The first prefix without a route, if routes cover other prefixes of the subnet.
     pub prefix: Option<IpNet>,
 }
 
@@ -41,7 +39,7 @@ impl Unmatched {
         Self { owner, field, selector: position.selector.clone(), prefix }
     }
 
-    /// A warning, with each term as `term` writes it.
+    /// Formats a warning, using `term` for each term.
     pub fn text(&self, term: impl Fn(&Term) -> String) -> String {
         let owner = match &self.owner {
             Owner::Rule(name) => format!("rule {name}"),
@@ -50,19 +48,19 @@ impl Unmatched {
         let selector = self.selector.text(term);
         let is_source = matches!(self.field, "from" | "except");
         let cause = match self.prefix {
-            Some(prefix) => format!("no route carries {prefix} of {selector}"),
+            Some(prefix) => format!("no route covers {prefix} of {selector}"),
             None if !self.selector.is_external() => format!("{selector} matches no machine"),
-            None if is_source => format!("no inbound route carries {selector}"),
+            None if is_source => format!("no inbound route covers {selector}"),
             None if self.selector.0.contains(&Term::Internet) => {
-                format!("no exit node carries {selector}")
+                format!("no exit node covers {selector}")
             }
-            None => format!("no route carries {selector}"),
+            None => format!("no route covers {selector}"),
         };
         format!("{owner}: {}: {cause}", self.field)
     }
 }
 
-/// Returns true for a selector that stands for everything, and so cannot be mistyped.
+/// Returns true for a selector that matches everything, and so cannot be mistyped.
 fn is_wildcard(selector: &Selector) -> bool {
     let is_default = |term: &Term| matches!(term, Term::Prefix(net) if net.prefix_len() == 0);
     let is_general = |term: &Term| matches!(term, Term::Any | Term::SameCvlan);

@@ -1,19 +1,20 @@
-//! The server half of an agent's sync, sans-IO: a door moves bytes, this decides what is sent and
-//! when.
+//! The server half of the agent sync protocol, sans-IO. A listener moves the bytes; this module
+//! decides what to send and when.
 //!
 //! ```text
 //!  frames in ─► handle ─► endpoints_due ─► a command       wake ─┐
 //!  state ─────► poll(now, view) ─► Send(frame) │ Close(bye) ◄────┴─ deadline
 //! ```
-//! A session never sends older data than the agent has: while this member is behind the agent's
-//! checkpoint, it sends heartbeats. A full map, or a large delta, goes out in parts of at most
-//! [`PART_BYTES`], all from one O(1) copy of the state, one part a poll, so that back-pressure is
-//! the door's write and memory is bounded by the part. Wake-ups are coalesced for [`COALESCE_MS`]
-//! after the first, and longer where many are woken again and again. Streams of one controller share the
-//! peers of full maps: [`Session::poll_shared`].
+//! A session never sends data older than the agent's: while this cluster member is behind the
+//! agent's checkpoint, it sends only heartbeats. A full map or large delta is sent in parts of at
+//! most [`PART_BYTES`], one per poll, all from one O(1) copy of the state. The listener's write
+//! thus provides back-pressure, and memory is bounded by the part size. Wake-ups are coalesced for
+//! [`COALESCE_MS`], and longer if many streams are woken repeatedly. A controller's streams share
+//! the encoded peers of full maps: [`Session::poll_shared`].
 //!
-//! Where a tenant has access rules of its own, a session remembers those by which it chose peers. So it can tell what
-//! other rules change. To an agent that connects after such a change it sends a whole map.
+//! If a tenant has custom access rules, a session keeps the rules by which it selected peers, so it
+//! can compute a delta when they change. An agent that connects after such a change gets a full
+//! map.
 
 mod own_parts;
 mod routes;
@@ -46,37 +47,37 @@ use shared_peers::Blocks;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The longest frame either side may send.
+/// Maximum frame size in either direction.
 pub const FRAME_MAX: usize = 1 << 20;
-/// Where a part of a map or delta is closed.
+/// Size at which a part of a map or delta is closed.
 pub const PART_BYTES: usize = 64 << 10;
-/// How long changes are gathered after the first.
+/// How long changes are coalesced after the first.
 pub const COALESCE_MS: u64 = 20;
-/// For so many streams of one scope two frames to one agent are a millisecond further apart, up to
-/// some seconds.
+/// Number of streams in a scope that adds one millisecond between frames to an agent, and the
+/// maximum added delay.
 const STREAMS_MS: u64 = 50;
 const COALESCE_MOST_MS: u64 = 2_000;
-/// A heartbeat is sent after so much silence.
+/// Idle time after which a heartbeat is sent.
 pub const HEARTBEAT_MS: u64 = 30_000;
-/// Silence after which the other side is dead.
+/// Silence after which the other side is considered dead.
 pub const DEAD_MS: u64 = 75_000;
-/// An agent must say hello within this.
+/// Time within which an agent must send its hello.
 pub const HELLO_MS: u64 = 10_000;
-/// The header in which an agent that polls names its features.
+/// The header in which a polling agent advertises its features.
 pub const FEATURES: &str = "cvlan-features";
-/// The header in which an agent that polls reports its health: base64 of the message.
+/// The header in which a polling agent reports its health, as the base64 of the message.
 pub const HEALTH_HEADER: &str = "cvlan-health";
-/// The feature of agents that install another version when an administrator asks for it.
+/// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";
-/// Features that agents of this version know beyond the first one.
+/// The optional features that agents of this version support.
 pub const KNOWN: [&str; 10] =
     [FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES];
-/// An agent names this beside its features as long as it has peers that an earlier version of it was
-/// told of: it may lack what that version did not know.
+/// An agent advertises this while it holds peers received by an older version of itself, which may
+/// lack newer fields.
 pub const LEARNS: &str = "learns";
-/// Nodes that an agent may ask about at once: which of them are online?
+/// Maximum number of nodes in one online-status query from an agent.
 pub const ONLINE_MAX: usize = 64;
-/// An agent's endpoints become an event at most so often.
+/// Minimum interval between events for an agent's endpoints.
 pub const ENDPOINTS_MS: u64 = 10_000;
 /// Number of the field `map` in `SyncFrame`.
 const MAP_FIELD: u32 = 1;
@@ -92,26 +93,25 @@ pub struct View<'a> {
     pub state: &'a State,
 }
 
-/// What the door is to do.
+/// An action for the listener.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Write it.
+    /// Write the frame.
     Send(SyncFrame),
-    /// Write it, then close.
+    /// Write the frame, then close the stream.
     Close(SyncFrame),
 }
 
-/// The same, where streams share what they send.
+/// An action for the listener, when streams share encoded peers.
 #[expect(clippy::large_enum_variant, reason = "returned once a frame, never stored")]
 #[derive(Debug, PartialEq)]
 pub enum SharedOutput {
-    /// Write these bytes: a part of a map, as a frame behind its length.
+    /// Write these bytes: a length-prefixed frame with a part of a map.
     Map(Vec<u8>),
-    /// Anything else.
     Other(Output),
 }
 
-/// What is to be sent.
+/// The next output of a session.
 #[expect(clippy::large_enum_variant, reason = "returned once a frame, never stored")]
 enum Due {
     /// The next part of a map or delta.
@@ -119,34 +119,34 @@ enum Due {
     Output(Output),
 }
 
-/// What an agent said that the door must act on.
+/// The result of an agent's frame, for the listener to act on.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Upward {
-    /// Nothing to do, but to look for [`Session::endpoints_due`].
+    /// No action, other than checking [`Session::endpoints_due`].
     Nothing,
-    /// It runs this checkpoint.
+    /// The agent has applied this checkpoint.
     Acked(Checkpoint),
 }
 
-/// An agent's frame that makes no sense; the stream ends.
+/// A protocol violation by the agent, which closes the stream.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SyncError {
     /// Not `32 hex . decimal`.
     #[error("hello or ack with a malformed checkpoint")]
     Checkpoint,
-    /// A frame that only a server sends, or none.
-    #[error("a frame that an agent does not send")]
+    /// An empty frame, or one that only a server sends.
+    #[error("unexpected frame type from an agent")]
     Direction,
     /// Anything before hello.
     #[error("the first frame must be hello")]
     HelloFirst,
     /// A second hello.
-    #[error("hello was said before")]
+    #[error("duplicate hello")]
     HelloTwice,
 }
 
 impl SyncError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Checkpoint => "sync_checkpoint",
@@ -157,26 +157,26 @@ impl SyncError {
     }
 }
 
-/// A map or delta that is going out in parts.
+/// A map or delta that is being sent in parts.
 struct Sending {
     node: NodeView,
     to: Checkpoint,
     full: bool,
     own: OwnParts,
     upserts: VecDeque<Arc<Node>>,
-    /// Where those of a whole map go on.
+    /// The row at which the peers of a full map continue.
     rest: Option<Row>,
     removed: VecDeque<NodeId>,
-    /// Peers that only have other labels.
+    /// Peers whose only change is their labels.
     relabelled: VecDeque<Arc<Node>>,
-    /// The peers of whole maps, where they are shared.
+    /// The encoded peers of full maps, if they are shared.
     blocks: Option<Arc<Blocks>>,
     /// The peer that discards the packets of hidden prefixes, for older agents.
     sink: Option<v1::Peer>,
 }
 
 impl Sending {
-    /// True where somebody is left to tell of.
+    /// Returns true if more peers remain to be sent.
     fn has_upserts(&mut self) -> bool {
         if self.upserts.is_empty()
             && let Some(row) = self.rest
@@ -191,54 +191,56 @@ impl Sending {
 pub struct Session {
     node: NodeId,
     opened_ms: u64,
-    /// What the agent has been sent; `None` before hello.
+    /// The checkpoint sent to the agent; `None` before hello.
     sent: Option<Checkpoint>,
-    /// The agent has nothing, or something that no delta starts from.
+    /// The agent has no map, or none that a delta can start from.
     needs_map: bool,
-    /// The agent has what an earlier version of it was told: see [`LEARNS`].
+    /// The agent holds data received by an older version of itself; see [`LEARNS`].
     learns: bool,
-    /// The stream is new. A controller of an earlier version may have sent the agent's rules, and ignored standby routers.
+    /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
+    /// ignored standby subnet routers.
     is_resumed: bool,
     sending: Option<Sending>,
-    /// Look at the state at this time.
+    /// When to check the state next.
     due_ms: Option<u64>,
-    /// When it was last due.
+    /// When the state was last checked.
     was_due_ms: u64,
     last_beat_ms: u64,
     last_heard_ms: u64,
     endpoints: Option<Vec<String>>,
     endpoints_after_ms: u64,
-    /// The relays that the agent was told of, as a checksum; `None` where it does not know the
-    /// feature.
+    /// Checksum of the relays sent to the agent; `None` if it does not support relays.
     relays: Option<u32>,
-    /// How often the first relay is named again. An agent connects anew whenever the list is another one.
+    /// How many times the first relay is repeated in the list. An agent reconnects whenever the
+    /// list changes.
     relay_repeats: usize,
-    /// The agent knows the feature [`GATEWAYS`].
+    /// The agent supports [`GATEWAYS`].
     gateways: bool,
-    /// The agent knows the feature [`INBOUND`].
+    /// The agent supports [`INBOUND`].
     inbound: bool,
-    /// The agent knows the feature [`EXITS`].
+    /// The agent supports [`EXITS`].
     exits: bool,
-    /// The agent knows the feature [`POLICY`].
+    /// The agent supports [`POLICY`].
     policy: bool,
-    /// The agent knows the feature [`SUBNETS`].
+    /// The agent supports [`SUBNETS`].
     subnets: bool,
-    /// The agent knows the feature [`UPGRADE`].
+    /// The agent supports [`UPGRADE`].
     upgrade: bool,
-    /// The agent knows the feature [`ca::FEATURE`].
+    /// The agent supports [`ca::FEATURE`].
     ca: bool,
-    /// The agent knows the feature [`LABELS`].
+    /// The agent supports [`LABELS`].
     labels: bool,
-    /// Who was told of whom when the agent was told of its peers. `None` as for `rules`.
+    /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
+    /// `rules`.
     sight: Option<Arc<Sight>>,
-    /// The access rules by which the agent was told of its peers. `None` until this session has sent a map or delta,
-    /// and while the tenant has none of its own.
+    /// The access rules by which the agent's peers were selected. `None` until this session has
+    /// sent a map or delta, and while the tenant has the default rules.
     rules: Option<Arc<Policy>>,
     routes: RouteSync,
 }
 
 impl Session {
-    /// A stream of this node, whose certificate the door has checked.
+    /// Starts a session for a node whose certificate the listener has verified.
     pub fn new(node: NodeId, now_ms: u64) -> Self {
         Self {
             node,
@@ -270,26 +272,25 @@ impl Session {
         }
     }
 
-    /// True once the agent has said that it uses relays.
+    /// Returns true once the agent has advertised relay support.
     pub fn uses_relays(&self) -> bool {
         self.relays.is_some()
     }
 
-    /// The agent's connection to a relay broke, and the agent may not know: has it connect anew. `repeats`
-    /// has to be another number than the last time, also on another stream.
+    /// Forces the agent to reconnect to its relay, after a break that it may not have noticed.
+    /// `repeats` must differ from the previous value, even across streams.
     pub fn relay_again(&mut self, repeats: usize) {
         if self.uses_relays() {
             (self.relays, self.relay_repeats) = (Some(0), repeats);
         }
     }
 
-    /// Its endpoints became an event not long ago, by another stream: they may again after so many
-    /// ms.
+    /// Delays the next endpoint event by `wait_ms`, because another stream wrote one recently.
     pub fn endpoints_wait(&mut self, wait_ms: u64) {
         self.endpoints_after_ms = self.endpoints_after_ms.saturating_add(wait_ms);
     }
 
-    /// Takes one frame from the agent.
+    /// Handles one frame from the agent.
     pub fn handle(&mut self, now_ms: u64, frame: SyncFrame) -> Result<Upward, SyncError> {
         self.last_heard_ms = now_ms;
         match frame.frame {
@@ -313,7 +314,8 @@ impl Session {
                 self.ca = knows(ca::FEATURE);
                 self.labels = knows(LABELS);
                 self.learns = knows(LEARNS);
-                // A poll names no version. It would end at once, every time.
+                // A poll sends no version. If it counted as resumed, every poll would return
+                // immediately.
                 self.is_resumed = !hello.agent_version.is_empty();
                 self.routes = RouteSync::new(&hello);
                 self.endpoints_said(hello.endpoints);
@@ -343,9 +345,9 @@ impl Session {
         }
     }
 
-    /// Where the agent's WireGuard socket is reachable, to be told now: the last endpoints said. They
-    /// become an event at most every [`ENDPOINTS_MS`]. Those that the node has already make none, so
-    /// no pause follows them: an agent says all of them when it connects.
+    /// Returns the agent's latest WireGuard endpoints if they are due to be logged, at most every
+    /// [`ENDPOINTS_MS`]. Unchanged endpoints cause no event and no delay, because an agent sends
+    /// all of them when it connects.
     pub fn endpoints_due(&mut self, now_ms: u64, state: &State) -> Option<Vec<String>> {
         if now_ms < self.endpoints_after_ms {
             return None;
@@ -357,10 +359,10 @@ impl Session {
         Some(endpoints)
     }
 
-    /// Something changed in a scope of this agent, of which so many streams are told. The first
-    /// change after a pause is sent at once. Where there are thousands of streams, those that
-    /// follow are gathered for longer: a member then sends some 50,000 deltas a second, however
-    /// many machines there are and however often something changes.
+    /// Signals a change in one of this agent's scopes, which `streams` streams follow. The first
+    /// change after a pause is sent promptly. With thousands of streams, later changes are
+    /// coalesced for longer. This caps a cluster member at about 50,000 deltas per second,
+    /// regardless of machine count and change rate.
     pub fn wake(&mut self, now_ms: u64, streams: usize) {
         let apart_ms = COALESCE_MS + (streams as u64 / STREAMS_MS).min(COALESCE_MOST_MS);
         let due_ms = (now_ms + COALESCE_MS).max(self.was_due_ms + apart_ms);
@@ -382,8 +384,8 @@ impl Session {
         self.due_ms.map_or(at, |due| at.min(due))
     }
 
-    /// What to do now. Call again until it gives `None`; then wait for a frame, a wake-up or the
-    /// deadline.
+    /// Returns the next action. Call it until it returns `None`, then wait for a frame, a wake-up
+    /// or the deadline.
     pub fn poll(&mut self, now_ms: u64, view: View<'_>) -> Option<Output> {
         match self.due(now_ms, view, &Sights::default())? {
             Due::Part => self.next_part().map(Output::Send),
@@ -391,7 +393,7 @@ impl Session {
         }
     }
 
-    /// The same for one of many streams: they encode the peers of full maps once for all of them.
+    /// Like `poll`, but the peers of full maps are encoded once for all streams.
     pub fn poll_shared(
         &mut self,
         now_ms: u64,
@@ -410,17 +412,17 @@ impl Session {
     fn due(&mut self, now_ms: u64, view: View<'_>, sights: &Sights) -> Option<Due> {
         let Some(sent) = self.sent else {
             let silent = now_ms >= self.opened_ms + HELLO_MS;
-            return silent.then(|| Due::Output(bye("sync_silent", "no hello came")));
+            return silent.then(|| Due::Output(bye("sync_silent", "timed out waiting for hello")));
         };
         if self.sending.is_some() {
-            // It takes what is sent: the door would have ended the stream. What it says meanwhile
-            // is read behind the last part.
+            // The agent is reading, or the listener would have closed the stream. Its own frames
+            // are read after the last part.
             self.last_heard_ms = now_ms;
         }
         if now_ms >= self.last_heard_ms + DEAD_MS {
-            return Some(Due::Output(bye("sync_silent", "nothing was heard from the agent")));
+            return Some(Due::Output(bye("sync_silent", "timed out waiting for the agent")));
         }
-        // A refusal ends the stream at once, also in the middle of a map.
+        // A rejection closes the stream immediately, even in the middle of a map.
         let here = match node_view(view.state, self.node) {
             Ok(here) => here,
             Err(refusal) => return Some(Due::Output(bye(refusal.code(), refusal.detail()))),
@@ -446,12 +448,12 @@ impl Session {
         None
     }
 
-    /// What the agent has, where this member has less: it waits for more.
+    /// Returns the agent's checkpoint if this cluster member is behind it and must catch up.
     pub fn ahead(&self, head: Checkpoint) -> Option<Checkpoint> {
         self.sent.filter(|sent| sent.epoch == head.epoch && sent.seq > head.seq)
     }
 
-    /// True where a map or delta goes out at the next poll, or may.
+    /// Returns true if the next poll may send a map or delta.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.sending.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
     }
@@ -461,7 +463,7 @@ impl Session {
         self.sent.is_some() && self.sending.is_none() && self.due_ms.is_none()
     }
 
-    /// A heartbeat before its time: the last word of a poll that nothing came of.
+    /// An early heartbeat, which ends a long poll that produced no changes.
     pub fn keepalive(&mut self, view: View<'_>) -> SyncFrame {
         self.heartbeat(self.sent.unwrap_or_default(), view)
     }
@@ -475,10 +477,10 @@ impl Session {
     ) -> Option<Sending> {
         let to = Checkpoint { epoch: view.epoch, seq: view.seq };
         if sent.epoch == view.epoch && sent.seq > view.seq {
-            return None; // This member is behind the agent: wait, never go back.
+            return None; // This cluster member is behind the agent: wait, never go back.
         }
         let rules = here.rules().cloned();
-        // Everything else is told to every version.
+        // All other data is sent to every agent version.
         self.needs_map |=
             std::mem::take(&mut self.learns) && (here.has_routers() || rules.is_some());
         let revision = rules.as_ref().map(|rules| rules.revision);
@@ -488,11 +490,11 @@ impl Session {
         let peers_follow_routes = is_rerouted
             && rules.as_ref().is_some_and(|rules| !self.policy || rules.matches_addresses());
         let before = std::mem::replace(&mut self.rules, rules);
-        // By which rules the agent's peers were chosen is not known.
+        // The rules by which the agent's peers were selected are unknown.
         self.needs_map |= before.is_none() && revision.is_some_and(|changed| changed > sent.seq);
         let before = before.filter(|before| Some(before.revision) != revision);
         let has_other_peers = peers_follow_routes || before.is_some();
-        // Earlier routes are not known either.
+        // The earlier routes are unknown too.
         self.needs_map |= is_rerouted && has_other_peers && self.sight.is_none();
         if self.needs_map || !here.can_delta(view.epoch, sent) {
             self.needs_map = false;
@@ -525,7 +527,7 @@ impl Session {
         Some(sending)
     }
 
-    /// A delta with these changes.
+    /// Builds a delta from these changes.
     fn sending_to(&self, node: NodeView, to: Checkpoint, changes: Changes) -> Sending {
         let Changes { own, upserts, removed } = changes;
         let own = OwnParts::new(own.map(|own| self.own(&node, own)));
@@ -543,7 +545,7 @@ impl Session {
         }
     }
 
-    /// What the machine is told about itself, with what only some agents know.
+    /// Adds the feature-dependent fields to the machine's own description.
     fn own(&self, here: &NodeView, own: v1::Self_) -> v1::Self_ {
         let networks_inbound = self.inbound.then(|| here.networks_inbound()).flatten();
         let access = self.policy.then(|| here.access(self.subnets)).flatten();
@@ -602,7 +604,7 @@ impl Session {
         Some(SyncFrame { frame: Some(frame) })
     }
 
-    /// The next part of a full map, of shared peers.
+    /// Encodes the next part of a full map from the shared peers.
     fn next_map_part(&mut self, peers: &SharedPeers) -> Option<Vec<u8>> {
         let knows = self.knows();
         let sending = self.sending.as_mut()?;
@@ -631,7 +633,7 @@ impl Session {
         Some(map_frame(&map, bytes, peers))
     }
 
-    /// The relays, where the agent knows of such and these are not the ones that it was told.
+    /// Returns a relay frame if the agent supports relays and the list has changed.
     fn relays_changed(&mut self, cvlan: CvlanId, state: &State) -> Option<SyncFrame> {
         let told = self.relays.as_mut()?;
         let urls = state.node_urls();
@@ -645,14 +647,15 @@ impl Session {
         })
     }
 
-    /// The version that an administrator wants the machine to have.
+    /// The desired version that an administrator set for the machine.
     fn upgrade_wanted(&self, state: &State) -> Option<v1::Upgrade> {
         let (_, node) = state.node_find(self.node).filter(|_| self.upgrade)?;
         let wanted = node.details.upgrade()?;
         Some(v1::Upgrade { version: wanted.version.to_string(), request: wanted.request.0 })
     }
 
-    /// Nothing changed: moves the agent's checkpoint forward, never back.
+    /// Builds a heartbeat. If nothing changed, it advances the agent's checkpoint; it never moves
+    /// it back.
     fn heartbeat(&mut self, sent: Checkpoint, view: View<'_>) -> SyncFrame {
         let caught_up = self.due_ms.is_none() && sent.epoch == view.epoch && sent.seq <= view.seq;
         let still =
@@ -670,8 +673,8 @@ impl Session {
     }
 }
 
-/// A frame behind its length, with a map and more peers, which are encoded already and take so many
-/// `bytes`.
+/// Encodes a length-prefixed frame from a map plus already encoded peers, which total `bytes`
+/// bytes.
 fn map_frame<'a>(map: &v1::Map, bytes: usize, peers: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut field = Vec::new();
     encode_key(MAP_FIELD, WireType::LengthDelimited, &mut field);
@@ -717,7 +720,7 @@ mod tests {
         View { epoch: EPOCH, seq: Seq(w.seq), state: &w.state }
     }
 
-    /// A world with `n` plain devices and machine 200 beside them.
+    /// A world with `n` plain devices plus machine 200.
     pub(super) fn crowd(n: u64) -> World {
         let mut w = given();
         w.ok(crate::testing::cvlan_create(1, 9, "big", "10.64.0.0/10", ""));
@@ -742,7 +745,7 @@ mod tests {
         let mut s = Session::new(node(200), 0);
         s.handle(0, hello("")).unwrap();
         let (mut peers, mut parts, mut checkpoints) = (0, 0, Vec::new());
-        // Over a slow line the whole takes longer than an agent may be silent.
+        // On a slow link, the whole map takes longer than the agent's silence timeout.
         let mut now = 0;
         while let Some(Output::Send(f)) = s.poll(now, view(&w)) {
             now += DEAD_MS / 2 + 1_000;
@@ -762,7 +765,7 @@ mod tests {
         assert!(parts > 2 && peers == 5000, "{parts} parts, {peers} peers");
         checkpoints.dedup();
         assert_eq!(checkpoints.len(), 1);
-        // What changed meanwhile follows as a delta.
+        // Changes made meanwhile follow as a delta.
         let Some(Output::Send(f)) = s.poll(now + COALESCE_MS, view(&w)) else { panic!("no delta") };
         let Some(Frame::Delta(delta)) = f.frame else { panic!("not a delta") };
         assert_eq!(delta.removed.len(), parts);
@@ -810,7 +813,7 @@ mod tests {
         for id in [node(200), NodeId(uuid::Uuid::from_u128(0x9_0000_0100))] {
             let map = whole(true, id);
             assert_eq!(map, whole(false, id));
-            // All but itself and the disabled one.
+            // All nodes except itself and the disabled one.
             assert_eq!(map.peers.len(), 2_999);
         }
     }
@@ -830,7 +833,8 @@ mod tests {
         let Some(Frame::Delta(delta)) = f.frame else { panic!("not a delta") };
         assert_eq!((delta.upserts.len(), delta.self_), (1, None));
         assert_eq!(s.poll(100 + COALESCE_MS, view(&w)), None);
-        // And for longer where each change goes to many, unless the last one was a while ago.
+        // Coalescing lasts longer when a change goes to many streams, unless the last change was a
+        // while ago.
         for (streams, now, due) in [
             (20_000, 1_000, 1_420),
             (1_000_000, 1_000, 3_020),

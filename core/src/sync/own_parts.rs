@@ -6,7 +6,7 @@ use cvlan_proto::{Message, v1};
 use std::collections::VecDeque;
 use std::mem::take;
 
-/// What is left to send of a machine's own description.
+/// The unsent remainder of a machine's own description.
 #[derive(Default)]
 pub(super) struct OwnParts {
     /// Everything but the lists below.
@@ -33,7 +33,7 @@ impl OwnParts {
         !self.rules.is_empty() || !self.exact_rules.is_empty() || !self.prefixes.is_empty()
     }
 
-    /// The next part, and the bytes of its lists.
+    /// Returns the next part and the size of its lists in bytes.
     pub(super) fn next_part(&mut self) -> (Option<v1::Self_>, usize) {
         let (mut own, mut bytes) = (self.head.take(), 0);
         if self.has_more() {

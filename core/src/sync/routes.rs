@@ -1,11 +1,12 @@
 //! Keeps an agent's routing table independent of access rules.
 //!
-//! An agent with the feature [`PREFIXES`] gets all prefixes of its CVLAN, and rejects those without a visible router.
-//! A checkpoint does not identify that list: older controllers never send it, and the change index misses the routes of
-//! disabled nodes. So the agent's hello has a checksum of its list, and the session compares it.
+//! An agent with the feature [`PREFIXES`] gets all prefixes of its CVLAN, and rejects those without
+//! a visible subnet router. A checkpoint does not identify that list: older controllers never send
+//! it, and the change index misses the routes of disabled nodes. So the agent's hello has a
+//! checksum of its list, and the session compares it.
 //!
-//! An older agent would send the packets of a hidden prefix by a wider route. It gets the *sink*: a peer that is the
-//! router of such prefixes, and that has no endpoint and no private key.
+//! An older agent would send the packets of a hidden prefix by a less specific route. It gets the
+//! *sink*: a peer that is the router of such prefixes, and that has no endpoint and no private key.
 
 use super::{Sending, Session, View};
 use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
@@ -35,7 +36,8 @@ pub(super) struct RouteSync {
     needs_sink: bool,
     /// The prefixes of the agent's sink; `None` until this session has sent them.
     sink: Option<Vec<IpNet>>,
-    /// Each poll is a new session. A delta for an unknown sink alone would end every poll at once.
+    /// Each poll is a new session. A delta for an unknown sink alone would make every poll return
+    /// immediately.
     is_poll: bool,
     /// The inputs of the last comparison. Most changes touch none of them.
     compared: Option<Inputs>,
@@ -85,7 +87,8 @@ fn with_prefixes(here: &NodeView, own: v1::Self_) -> v1::Self_ {
     v1::Self_ { prefixes, networks_standby: to_list(&standby), ..own }
 }
 
-/// The prefixes without a visible router whose packets a visible wider route or exit node would take.
+/// The prefixes without a visible router whose packets a visible less specific route or exit node
+/// would take.
 fn sink_prefixes(here: &NodeView) -> Vec<IpNet> {
     let topology = Topology::of(&here.tenant, here.node.cvlan);
     let is_visible = |router: NodeId| here.peer_node(router).is_some();
@@ -123,7 +126,7 @@ impl RouteSync {
         Self {
             checksum: knows(PREFIXES).then(|| reported.unwrap_or_default()),
             needs_sink: knows(GATEWAYS) && !knows(PREFIXES),
-            // Only streams name the agent's version.
+            // Only streams send the agent's version.
             is_poll: hello.agent_version.is_empty(),
             ..Self::default()
         }

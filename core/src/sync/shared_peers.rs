@@ -1,15 +1,15 @@
-//! Peers, encoded once for all machines that get a whole map at the same time.
+//! Encodes peers once for all machines that receive a full map at the same time.
 //!
-//! After a restart each of n machines of a CVLAN gets a map of n peers. Their bytes are the same for
-//! all machines, but for the machine itself, and for those that access rules keep it from.
+//! After a restart, each of a CVLAN's n machines gets a map of n peers. The bytes are identical for
+//! all machines, except for the machine itself and peers hidden by access rules.
 //!
 //! ```text
 //!  rows of a CVLAN, oldest change first     ─────┬──────┬────┬─────     each block is encoded when a map needs it
 //!  the same after a node has changed        ─────┬─────┬────┬──────     two are encoded anew: where it was, and the last
 //! ```
-//! A row is a node and the last change that its peers are told of, so equal rows have equal peers. Where a block ends follows
-//! from the ids in it, so that a change leaves the others as they are. The bytes go with the last
-//! map that uses them.
+//! A row is a node and its last change visible to peers, so equal rows encode to equal peers. Block
+//! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed
+//! with the last map that uses them.
 
 use crate::change_index::{Row, Thing};
 use crate::network_map::{Knows, NodeView};
@@ -20,23 +20,23 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// A block ends behind one node in so many.
+/// On average, one node in this many ends a block.
 const BLOCK_NODES: u8 = 64;
-/// Or where it is so long.
+/// A block also ends at this size.
 const BLOCK_BYTES: usize = 32 << 10;
-/// All blocks; where there are more, they are begun anew.
+/// Maximum total size of all blocks. Beyond it the cache is cleared.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Shared by all streams of a controller.
 #[derive(Debug, Default)]
 pub struct SharedPeers {
     blocks: Mutex<Weak<Blocks>>,
-    /// Who is told of whom.
+    /// Cached peer visibility.
     pub(super) sights: Sights,
 }
 
 impl SharedPeers {
-    /// They are kept for as long as a map holds them.
+    /// Returns the shared blocks, which live as long as a map holds them.
     pub(super) fn blocks(&self) -> Arc<Blocks> {
         let mut shared = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
         shared.upgrade().unwrap_or_else(|| {
@@ -53,22 +53,22 @@ pub(super) struct Blocks(Mutex<Kept>);
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Agents that know more features are told more of a peer.
+    /// Keyed by features too, because agents with more features get more peer fields.
     blocks: BTreeMap<(Knows, Row), Arc<Block>>,
     bytes: usize,
 }
 
-/// Some rows of a CVLAN.
+/// A range of a CVLAN's rows, encoded.
 #[derive(Debug, Default)]
 pub(super) struct Block {
-    /// Where each one's peer is in `bytes`; nowhere if it is none.
+    /// Each row's byte range in `bytes`; empty if the row is not a peer.
     rows: Vec<(Row, Range<usize>)>,
-    /// As in a map.
+    /// The peers, encoded as in a map.
     bytes: Vec<u8>,
 }
 
 impl Blocks {
-    /// The block of a CVLAN that begins with `from`, and the row behind it.
+    /// Returns the block that starts at `from`, and the row after it.
     pub(super) fn get(
         &self,
         view: &NodeView,
@@ -122,7 +122,7 @@ impl Block {
         block
     }
 
-    /// Where the peers are that this machine is told of.
+    /// The byte ranges of the peers visible to this machine.
     pub(super) fn told_to(&self, view: &NodeView) -> Vec<Range<usize>> {
         if view.rules().is_some() {
             let is_told = |thing: &Thing| match thing {
@@ -132,13 +132,13 @@ impl Block {
             let rows = self.rows.iter().filter(|((_, thing), _)| is_told(thing));
             return rows.map(|(_, place)| place.clone()).collect();
         }
-        // All others of the CVLAN: those before the machine, and those behind it.
+        // All other nodes of the CVLAN: those before the machine and those after it.
         let own = self.rows.iter().find(|((_, thing), _)| *thing == Thing::Node(view.node.id));
         let own = own.map_or(0..0, |(_, own)| own.clone());
         vec![0..own.start, own.end..self.bytes.len()]
     }
 
-    /// The peers at this place.
+    /// The encoded peers in this range.
     pub(super) fn peers(&self, place: &Range<usize>) -> &[u8] {
         self.bytes.get(place.clone()).unwrap_or_default()
     }

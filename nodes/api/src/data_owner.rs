@@ -26,7 +26,8 @@ impl DataOwner {
         is_foreign.then_some(Self { uid: found.uid(), gid })
     }
 
-    /// Drops root's privileges for good. Linux keeps credentials per thread, so call this before any thread starts.
+    /// Drops root's privileges permanently. Linux keeps credentials per thread, so call this before
+    /// any thread starts.
     pub fn drop_privileges(&self, data: &Path) -> anyhow::Result<()> {
         let (uid, shown) = (self.uid, data.display());
         set_thread_groups(&[])
@@ -38,15 +39,17 @@ impl DataOwner {
             })?;
         tracing::info!("running as user {uid}, who owns {shown}");
         fs::read_dir(data).map(drop).with_context(|| {
-            format!("user {uid} owns {shown}, but cannot reach it (hint: move it, or `chown -R root` it)")
+            format!("user {uid} owns {shown} but cannot access it (hint: move it, or run `chown -R \
+                 root` on it)")
         })
     }
 
-    /// Gives everything in the directory to its owner. A subdirectory changes hands after its contents.
+    /// Recursively changes the owner of the directory's contents. A subdirectory is changed after
+    /// its contents.
     pub fn chown_contents(&self, data: &Path) -> anyhow::Result<()> {
         for (path, _) in contents(data)?.iter().rev() {
             lchown(path, Some(self.uid), Some(self.gid))
-                .with_context(|| format!("giving {} to user {}", path.display(), self.uid))?;
+                .with_context(|| format!("changing the owner of {} to user {}", path.display(), self.uid))?;
         }
         Ok(())
     }
@@ -56,7 +59,7 @@ impl DataOwner {
 pub fn refuse_symlinks(data: &Path) -> anyhow::Result<()> {
     if let Some((link, _)) = contents(data)?.iter().find(|(_, found)| found.is_symlink()) {
         bail!(
-            "{} is a symbolic link in another user's directory (hint: remove it, or name another --data-dir)",
+            "{} is a symbolic link in another user's directory (hint: remove it, or use another --data-dir)",
             link.display()
         );
     }

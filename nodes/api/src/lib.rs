@@ -1,4 +1,4 @@
-//! The controller: a member of the log, and the servers around it.
+//! The controller: a cluster member with its replicated log, and the servers around it.
 //!
 //! ```text
 //!  process    settings, start, stop                                        each floor imports only what stands below it
@@ -8,12 +8,12 @@
 //!  security   people's sessions, certificates, keys
 //!  base       problems, clock, random numbers, limits, counters
 //! ```
-//! Invariants: `service` knows no HTTP, `http` knows no rule. A write is answered from the state after
-//! it, never from a view; a refusal leaves nothing in the log. Everything that comes from outside has
-//! a named bound, and no input causes a panic.
+//! Invariants: `service` is independent of HTTP, and `http` contains no business rules. A write's
+//! response comes from the state after it, never from a view. A rejection leaves nothing in the
+//! log. All external input has a named bound, and none causes a panic.
 //!
-//! Start reading at [`process::start`] (what a process is made of), then [`http::admin::routes`] (what
-//! there is), then one noun in [`service`]. Deliberately absent: rules (core), SQL (projections),
+//! Start reading at [`process::start`] (the parts of the process), then [`http::admin::routes`]
+//! (the API), then one noun in [`service`]. Deliberately absent: rules (core), SQL (projections),
 //! storage (raft).
 #![cfg_attr(
     test,

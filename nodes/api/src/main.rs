@@ -1,4 +1,4 @@
-//! `cvlan-api`: starts the controller, or works on its folder while it does not run.
+//! `cvlan-api`: runs the controller, or offline commands on its data directory.
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -31,10 +31,10 @@ mod setup;
 mod setup_gateway;
 mod setup_settings;
 
-/// The exit code of clap, too.
+/// The same exit code as clap's.
 const USED_WRONGLY: u8 = 2;
 
-/// What the other programs read from the environment.
+/// Environment variables of the other CVLAN programs.
 const OTHERS: [&str; 16] = [
     "CVLAN_API_KEY",
     "CVLAN_CONTEXT",
@@ -54,21 +54,22 @@ const OTHERS: [&str; 16] = [
     "CVLAN_ENDPOINT",
 ];
 
-/// What still runs when all is closed may end within this.
+/// Time allowed for remaining tasks after shutdown.
 const LAST_JOBS: Duration = Duration::from_secs(1);
 
-// It takes the place of malloc: a request allocates some fifty times, and the system's allocator
-// costs a sixth of it.
+// Replaces malloc: a request makes about fifty allocations, and the system allocator would account
+// for a sixth of its cost.
 use mimalloc as _;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// The CVLAN controller. Without arguments: a one-member cluster in ./cvlan-data with everything
-/// on.
+/// The CVLAN controller. Without arguments, it runs a single-member cluster in ./cvlan-data with
+/// all features enabled.
 #[derive(Parser)]
 #[command(name = "cvlan-api", version = VERSION, args_conflicts_with_subcommands = false)]
 struct Cli {
-    /// YAML file with the same settings (data-dir: …); flags and environment are stronger
+    /// YAML file with the same settings (data-dir: …); flags and environment variables take
+    /// precedence
     #[arg(long, env = "CVLAN_CONFIG", value_name = "FILE", global = true)]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -79,72 +80,75 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Sub {
-    /// Set up a controller as a service. The first one of a cluster gets a tenant and a network, and prints
-    /// the line that brings machines in
+    /// Set up a controller as a service. For the first one in a cluster, also create a tenant and a
+    /// CVLAN, and print the install command for machines
     #[command(after_help = "\
 Examples:
   sudo cvlan-api setup ctl.example.net
   sudo cvlan-api setup ctl.example.net --node-listen 0.0.0.0:443 --backup-dir /var/backups/cvlan
-  CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net      as root: a further controller
+  CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net      as root: an additional controller
 
-It writes the settings into /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines need to reach port 8444 (TCP and UDP),
-people port 8443. If it stops half-way, run it again. After a restore it starts the controller, and prints the login command.")]
+It writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines \
+need to reach port 8444 (TCP and UDP),
+users port 8443. If it is interrupted, run it again. After a restore it starts the controller, \
+and prints the login command.")]
     Setup(setup::Setup),
     /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
     ServiceUser {
-        /// Do not check that this user can access the files that /etc/cvlan/api.env names
+        /// Do not check that this user can access the files referenced in /etc/cvlan/api.env
         #[arg(long)]
         force: bool,
     },
-    /// Look at the settings
+    /// Inspect the settings
     Config {
         #[command(subcommand)]
         what: ConfigSub,
     },
-    /// Look at the log while the controller does not run
+    /// Inspect the log while the controller is stopped
     Log {
         #[command(subcommand)]
         what: LogSub,
     },
-    /// A member whose log is damaged or lost, or whose state differs, is taken anew from the
-    /// others. Without --yes it says what that means
+    /// Rebuild a cluster member from the others, if its log is corrupt or lost or its state has
+    /// diverged. Without --yes, only explain the consequences
     Rebuild {
-        /// Do it
+        /// Perform the rebuild
         #[arg(long)]
         yes: bool,
-        /// Members to ask [default: where they were last]
+        /// Cluster members to contact [default: their last known addresses]
         #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
         from: Vec<String>,
     },
-    /// The SQL views while the controller does not run
+    /// Manage the SQL views while the controller is stopped
     Views {
         #[command(subcommand)]
         what: ViewsSub,
     },
-    /// Make a controller of a backup, in an empty --data-dir: a new epoch, in which it is the only
-    /// member
+    /// Restore a backup into an empty --data-dir, as a single-member cluster with a new epoch
     #[command(after_help = "\
-The backup has no keys. --keys names a copy of keys/ of a member that voted when it was made; without one nobody can open
-the secrets in the log, nor sign for machines.
+A backup contains no keys. --keys must be a copy of keys/ from a member that was a voter when the \
+backup was made.
+Without it, the secrets in the log cannot be decrypted and no certificates can be issued.
   cvlan-api restore --from cvlan.cvbackup --keys safe/keys --data-dir /var/lib/cvlan-api
-  cvlan-api --data-dir /var/lib/cvlan-api …        as that member was started
-Machines and people find it at the addresses that they know. docs/backup.md has the drill.")]
+  cvlan-api --data-dir /var/lib/cvlan-api …        with that member's settings
+Machines and users reach it at the same addresses as before. See docs/backup.md for the full \
+procedure.")]
     Restore {
-        /// The backup
+        /// The backup file
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
-        /// A copy of keys/ of a member that voted
+        /// A copy of a voter's keys/ directory
         #[arg(long, value_name = "DIR")]
         keys: PathBuf,
-        /// The voters' keys (`cvlanctl log keys -o name`): more than half of them must have signed
-        /// the backup
+        /// The voters' keys (`cvlanctl log keys -o name`); a majority of them must have signed the
+        /// backup
         #[arg(long, value_name = "FILE")]
         voters: Option<PathBuf>,
     },
-    /// Say whether the controller that runs with these settings is ready: exit status 0, or 1 with the
-    /// reason. For health checks of containers
+    /// Check whether the controller with these settings is ready: exit status 0, or 1 with the
+    /// reason. For container health checks
     Ready,
-    /// Get back in while the controller does not run
+    /// Recover administrator access while the controller is stopped
     Admin {
         #[command(subcommand)]
         what: AdminSub,
@@ -153,27 +157,29 @@ Machines and people find it at the addresses that they know. docs/backup.md has 
 
 #[derive(Subcommand)]
 enum ConfigSub {
-    /// Validate flags, environment and file, and print what comes out
+    /// Validate the flags, environment and file, and print the effective settings
     Check,
 }
 
 #[derive(Subcommand)]
 enum LogSub {
-    /// Replay the log from where its history begins and compare it with every checkpoint in it
+    /// Replay the log from the start of its history, and verify every checkpoint in it
     #[command(after_help = "\
-Without a controller, on the folder that it left:
+Run it on the data directory of a stopped controller:
   cvlan-api log verify --data-dir /var/lib/cvlan-api --keys voters.keys --held held.note
---keys: the newest note in DATA/notes that more than half of the voters signed must be of this log. --held: so must each note
-that you kept (`cvlanctl log note`). A cut end and a rewritten history are told apart.")]
+--keys: the newest note in DATA/notes signed by a majority of the voters must match this log. \
+--held: so must each note
+that you saved (`cvlanctl log note`). Truncation and a rewritten history are reported as \
+different errors.")]
     Verify {
         /// The voters' keys (`cvlanctl log keys -o name`)
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
-        /// A note that you kept from before; may be given several times
+        /// A signed tree head that you saved earlier; may be repeated
         #[arg(long, value_name = "FILE")]
         held: Vec<PathBuf>,
     },
-    /// The log in numbers: events, entries, bytes, snapshots, sinks
+    /// Show the log's statistics: events, entries, bytes, snapshots, sinks
     Stats,
     /// Print the events of the log as JSON lines, without secrets
     Events {
@@ -185,15 +191,15 @@ that you kept (`cvlanctl log note`). A cut end and a rewritten history are told 
 
 #[derive(Subcommand)]
 enum ViewsSub {
-    /// Throw views.db away and build it from the log
+    /// Delete views.db and rebuild it from the log
     Rebuild,
 }
 
 #[derive(Subcommand)]
 enum AdminSub {
-    /// Give a global user a new password, and print it
+    /// Generate a new password for a global user, and print it
     ResetPassword {
-        /// Its login name
+        /// Login name of the user
         #[arg(long, default_value = cvlan_api::cluster::bootstrap::ADMIN)]
         name: String,
     },
@@ -203,7 +209,8 @@ fn main() -> ExitCode {
     version::set(VERSION);
     let matches = Cli::command().mut_args(unless_blank).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // The log holds hashes and sealed secrets: what this process makes is its user's alone.
+    // The log holds hashes and sealed secrets, so files that this process creates are private to
+    // its user.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     descriptors_raise();
     let asked = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
@@ -234,8 +241,8 @@ fn main() -> ExitCode {
     let options = match configured(&cli) {
         Ok(configured) => configured,
         Err(error) => {
-            // What is set wrongly does not get right by itself: no service manager needs to try
-            // again. A file may be there later.
+            // Invalid settings do not fix themselves, so the service manager should not retry. A
+            // missing file may appear later.
             let passes = matches!(error.downcast_ref(), Some(ConfigError::File { .. }));
             said(error);
             return if passes { ExitCode::FAILURE } else { ExitCode::from(USED_WRONGLY) };
@@ -247,7 +254,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// A variable that is set to nothing is not set: unit files and compose files leave them so.
+/// Treats an empty variable as unset, because unit files and compose files often leave them empty.
 fn unless_blank(arg: Arg) -> Arg {
     let value = arg.get_env().and_then(std::env::var_os);
     match value.is_some_and(|value| value.to_str().is_some_and(|text| text.trim().is_empty())) {
@@ -263,19 +270,20 @@ fn configured(cli: &Cli) -> anyhow::Result<Options> {
     };
     for name in strangers() {
         tracing::warn!(
-            "{name} is set, and no setting has that name; is it misspelt? (cvlan-api --help)"
+            "{name} is set but is not a known setting; is it misspelt? (see cvlan-api --help)"
         );
     }
     let options = cli.settings.clone().or(file).options()?;
     if cli.command.is_some() && options.force.is_some() {
         anyhow::bail!(
-            "--force-new-cluster starts the controller: it goes with no command (hint: leave one of them out)"
+            "--force-new-cluster starts the controller and cannot be combined with a subcommand \
+             (hint: omit one of them)"
         );
     }
     Ok(options)
 }
 
-/// Names in the environment that begin as ours do, and are none of any of our programs.
+/// Returns the `CVLAN_` variables in the environment that no CVLAN program reads.
 fn strangers() -> Vec<String> {
     let command = Cli::command();
     let ours: Vec<_> = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str()).collect();
@@ -308,7 +316,7 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
         .context("starting threads")?;
     let code = runtime.block_on(async {
         match cli.command {
-            // `main` has done it: it needs none of the settings.
+            // Already handled in `main`, because they need none of the settings.
             Some(Sub::Setup(_) | Sub::ServiceUser { .. }) => Ok(ExitCode::SUCCESS),
             None => controller(options).await.map_err(with_hint),
             Some(Sub::Config { what: ConfigSub::Check }) => config_check(&options),
@@ -330,17 +338,16 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
             }
         }
     });
-    // The log is closed; a sink's file on a disk that does not answer is not waited for.
+    // The log is closed. Do not wait for a sink's file on an unresponsive disk.
     runtime.shutdown_timeout(LAST_JOBS);
     code
 }
 
-/// Every connection takes a descriptor, and every file of the log: as many as the system lets this
-/// process have.
+/// Raises the file descriptor limit to the hard limit, since every connection and log file needs
+/// one.
 fn descriptors_raise() {
     let limit = getrlimit(Resource::Nofile);
-    // Where it is refused the limit is as it was; a door without a descriptor waits, and so does
-    // the log.
+    // If this fails, the limit is unchanged. Listeners and the log wait when descriptors run out.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
@@ -348,7 +355,7 @@ fn with_hint(error: StartError) -> anyhow::Error {
     anyhow::anyhow!("{error} (hint: {})", error.hint())
 }
 
-/// The settings on stdout; what is odd about the files that they name on stderr.
+/// Prints the settings on stdout, and warnings about the files that they reference on stderr.
 fn config_check(options: &Options) -> anyhow::Result<ExitCode> {
     print!("{}", options.shown.yaml());
     let warnings = options.files_check()?;
@@ -362,20 +369,21 @@ async fn controller(options: Options) -> Result<ExitCode, StartError> {
     let has_proxy = options.trusted_proxies != TrustedProxies::default();
     let started = tokio::select! {
         started = start_with(options, |running| announce(running, has_proxy)) => started,
-        // As after a crash: what is acknowledged is on the disk. A start may wait for other members without end.
+        // Exiting here is as safe as a crash, since acknowledged writes are durable. Startup may
+        // wait for other members indefinitely.
         _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
         _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
     };
     let running = match started {
         Err(error @ StartError::Runtime(RuntimeError::Removed)) => {
             tracing::warn!("{error}: {}", error.hint());
-            // A service that ends before it is ready has failed, and would be started again.
+            // A service that exits before it is ready counts as failed, and would be restarted.
             cvlan_notify::ready();
             return Ok(ExitCode::SUCCESS);
         }
         started => started?,
     };
-    // The first password is printed by now.
+    // The initial password has been printed by now.
     cvlan_notify::ready();
     let ended = tokio::select! {
         _ = terminate.recv() => None,
@@ -383,18 +391,18 @@ async fn controller(options: Options) -> Result<ExitCode, StartError> {
         why = running.ended() => Some(why),
     };
     match &ended {
-        Some(Ended::Failed(why)) => tracing::error!("the member stopped: {why}"),
+        Some(Ended::Failed(why)) => tracing::error!("the cluster member stopped: {why}"),
         Some(Ended::Removed) => {
             tracing::warn!("{}: {}", RuntimeError::Removed, RuntimeError::Removed.hint())
         }
         None => {}
     }
     running.stop().await;
-    // A removed member has nothing to restart for.
+    // A removed member must not be restarted.
     Ok(if matches!(ended, Some(Ended::Failed(_))) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// On stdout, so that it is there whatever the log's level is.
+/// Prints the startup banner on stdout, so that it appears at any log level.
 fn announce(running: &Running, has_proxy: bool) {
     let data = &running.app().site.data;
     let data = std::path::absolute(data).unwrap_or_else(|_| data.clone());
@@ -403,7 +411,7 @@ fn announce(running: &Running, has_proxy: bool) {
     println!("CVLAN {VERSION} at event {}", head.seq);
     println!("  data folder    {}", data.display());
     if running.password().is_some() {
-        println!("                 a NEW cluster was started in it: the folder had none");
+        println!("                 started a NEW cluster: the directory contained none");
     }
     println!("  UI and API     {ui}");
     if let Some(password) = running.password() {
@@ -415,15 +423,16 @@ fn announce(running: &Running, has_proxy: bool) {
     let missing = settings_missing(&ports(running), has_proxy);
     if !missing.is_empty() {
         println!(
-            "  NOTE           other computers cannot reach all of this controller; to let them in, add"
+            "  NOTE           parts of this controller are unreachable from other hosts; to \
+             allow access, add"
         );
         println!("                 {}", missing.join(" "));
-        println!("                 where HOST is the name or address of this computer");
+        println!("                 where HOST is the name or address of this machine");
     }
     println!("  {BANNER_METRICS}        http://{}/metrics", running.metrics_address());
 }
 
-/// Those that people and machines connect to.
+/// Returns the ports that users and machines connect to.
 fn ports(running: &Running) -> [Reach<'_>; 2] {
     let site = &running.app().site;
     [

@@ -1,5 +1,5 @@
-//! Work on a controller's folder while it does not run. The folder is locked as the controller
-//! locks it.
+//! Offline commands on a stopped controller's data directory. They take the same lock as the
+//! controller.
 
 use crate::data_owner::{DataOwner, refuse_symlinks};
 use anyhow::{Context, bail};
@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 fn lock(options: &Options) -> anyhow::Result<Arc<dyn Disk>> {
     if !options.data_dir.join("log").is_dir() {
         bail!(
-            "{} holds no log (hint: name the controller's --data-dir)",
+            "{} contains no log (hint: pass the controller's --data-dir)",
             options.data_dir.display()
         );
     }
@@ -49,13 +49,13 @@ fn lock(options: &Options) -> anyhow::Result<Arc<dyn Disk>> {
 }
 
 async fn open(options: &Options) -> anyhow::Result<MemberRuntime> {
-    // No other member connects to a tool.
+    // Other members do not connect to an offline command.
     let opened = start::open(options, lock(options)?, String::new(), None).await;
     opened.map_err(super::with_hint)
 }
 
-/// Replays the log; `begins` is told the tree that it begins with, `each` of every event that
-/// follows.
+/// Replays the log. `begins` is called with the initial tree, and `each` with every subsequent
+/// event.
 async fn replay(
     options: &Options,
     begins: impl FnOnce(&CompactRange) + Send + 'static,
@@ -65,12 +65,12 @@ async fn replay(
         VerifyError::Open(e) => super::with_hint(e.into()),
         VerifyError::History(_) => anyhow::anyhow!("{e} (hint: restore a backup)"),
         VerifyError::Entry { .. } => anyhow::anyhow!(
-            "{e} (hint: `cvlan-api rebuild` takes this member anew from the others; where there are none, restore a backup)"
+            "{e} (hint: `cvlan-api rebuild` resyncs this member from the others; if there are none, restore a backup)"
         ),
     })
 }
 
-/// A tree that grows, and its root at the sizes that are asked for.
+/// A growing tree that records its root at the requested sizes.
 #[derive(Default)]
 struct Roots {
     tree: CompactRange,
@@ -127,8 +127,9 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
     for (path, head) in &compared {
         if head.size + 1 < report.from.0 {
             bail!(
-                "{}: of event {}, and the history of this folder begins with event {} (history_gone) (hint: a running member proves \
-                 what is gone too: `cvlanctl log verify --held`)",
+                "{}: the note is for event {}, but the history in this directory starts at event \
+                 {} (history_gone) (hint: a running member can also prove compacted history: \
+                 `cvlanctl log verify --held`)",
                 path.display(),
                 head.size,
                 report.from
@@ -138,7 +139,8 @@ pub async fn log_verify(options: &Options, trusted: TrustedInputs) -> anyhow::Re
         reaches(head, report.events).and_then(|()| same(head, root)).map_err(|e| {
             let e = e.explained(head, &origin(report.epoch));
             let hint =
-                "keep this folder as it is; another member, or a backup, has what is missing";
+                "do not modify this directory; another cluster member or a backup has the \
+                 missing data";
             anyhow::anyhow!("{}: {e} ({}) (hint: {hint})", path.display(), e.code())
         })?;
     }
@@ -165,7 +167,7 @@ fn report_print(report: &VerifyReport) {
     );
     if report.from > Seq(1) {
         println!(
-            "replayed    from event {} on: history is not kept from before, but as the state after it",
+            "replayed    from event {}; earlier history is kept only as a snapshot",
             report.from
         );
     }
@@ -178,7 +180,7 @@ fn report_print(report: &VerifyReport) {
     }
 }
 
-/// The newest note of the folder that more than half of these have signed.
+/// Returns the newest note in the directory that a majority of these keys has signed.
 fn newest_signed(
     data: &Path,
     known: &[Verifier],
@@ -190,9 +192,9 @@ fn newest_signed(
             paths.push(entry?.path());
         }
     }
-    // Named by their sizes.
+    // The files are named by tree size.
     paths.sort();
-    let mut why = "there is none".to_owned();
+    let mut why = "no notes found".to_owned();
     for path in paths.into_iter().rev().filter(|path| path.extension().is_some_and(|e| e == "note"))
     {
         let bytes = std::fs::read(&path).with_context(|| path.display().to_string())?;
@@ -213,13 +215,14 @@ fn newest_signed(
         }
     }
     bail!(
-        "no note in {} is signed by more than half of the voters whose keys you gave: {why} (hint: `cvlanctl log keys -o name` \
-         prints the keys of the epoch that runs; `cvlanctl log checkpoint` has a note made)",
+        "no note in {} is signed by a majority of the voters whose keys you passed: {why} (hint: \
+         `cvlanctl log keys -o name` prints the keys of the current epoch; `cvlanctl log \
+         checkpoint` creates a note)",
         folder.display()
     )
 }
 
-/// The voters' keys; none without a file.
+/// Reads the voters' keys. Returns none if there is no file.
 fn verifiers(path: Option<&Path>) -> anyhow::Result<Vec<Verifier>> {
     let Some(path) = path else { return Ok(Vec::new()) };
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
@@ -248,7 +251,7 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
     let (log_bytes, segments) =
         stats::segments(data).with_context(|| data.display().to_string())?;
     let sinks = sinks::places(data).with_context(|| data.display().to_string())?;
-    // One of another epoch begins anew.
+    // A sink of another epoch starts from the beginning.
     let sinks = sinks.into_iter().map(|(sink, at)| LogSink {
         sink,
         seq: if at.epoch == report.epoch { at.seq.0 } else { 0 },
@@ -283,7 +286,7 @@ pub async fn log_events(options: &Options, from: u64) -> anyhow::Result<ExitCode
         {
             cvlan_core::redact::show(&mut event);
             if let Ok(line) = serde_json::to_string(&event) {
-                // A closed pipe, as after `head`, is no error.
+                // A closed pipe, as after `head`, is not an error.
                 let _ = writeln!(std::io::stdout(), "{line}");
             }
         }
@@ -315,7 +318,7 @@ pub async fn restore(
 ) -> anyhow::Result<ExitCode> {
     let known = verifiers(voters)?;
     let data = &options.data_dir;
-    // The backup and the keys may be readable by root alone, so this command keeps its privileges.
+    // The backup and the keys may be readable only by root, so this command keeps its privileges.
     let owner = DataOwner::of(data);
     if owner.is_some() {
         refuse_symlinks(data)?;
@@ -332,7 +335,7 @@ pub async fn restore(
     let (backup, member) = (&restored.backup, restored.member);
     let signed = match &backup.signers {
         Some(names) => names.join(", "),
-        None => "not looked at: --voters FILE".to_owned(),
+        None => "not checked: pass --voters FILE".to_owned(),
     };
     let events = backup.events + 1 - backup.from.0;
     println!(
@@ -340,12 +343,13 @@ pub async fn restore(
         backup.entries, backup.epoch
     );
     if backup.from > Seq(1) {
-        println!("history     begins with event {}; what was before is in the state", backup.from);
+        println!("history     starts at event {}; earlier events are in the snapshot", backup.from);
     }
     println!("signed by   {signed}");
-    println!("restored    member {member}, alone, in epoch {}", restored.epoch);
+    println!("restored    member {member} as the only member, in epoch {}", restored.epoch);
     println!(
-        "now         start cvlan-api --data-dir {} as that member was started; then `cvlanctl cluster add`",
+        "now         start cvlan-api --data-dir {} with that member's settings, then run \
+         `cvlanctl cluster add`",
         data.display()
     );
     Ok(ExitCode::SUCCESS)
@@ -377,14 +381,14 @@ pub async fn reset_password(options: &Options, name: &str) -> anyhow::Result<Exi
     core.close().await;
     let password = done?;
     println!("{name}  {password}");
-    println!("every session of {name} has ended; log in and change it");
+    println!("all sessions of {name} have been ended; log in and change the password");
     Ok(ExitCode::SUCCESS)
 }
 
 async fn change(core: &MemberRuntime, name: &str) -> anyhow::Result<String> {
     let head = core.log.head();
     let Some(user) = head.machine.user_find(TenantId::default(), name) else {
-        bail!("there is no global user {name:?} (hint: --name)");
+        bail!("global user {name:?} not found (hint: --name)");
     };
     let password = password::generate();
     let password_hash =

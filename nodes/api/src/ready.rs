@@ -1,20 +1,19 @@
-//! `cvlan-api ready`: asks the controller that runs beside this process whether it is ready.
+//! `cvlan-api ready`: asks the local controller whether it is ready.
 
 use anyhow::Context;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// An answer must be there within this.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
-/// Prints the answer of `/readyz`; failure unless that is "ready".
+/// Prints the response of `/readyz`, and fails unless the controller is ready.
 pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
     // `[::]` accepts IPv4 too, and many containers have no `::1`.
     if metrics.ip().is_unspecified() {
         metrics.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    // The client wants one, although it speaks plain HTTP here.
+    // The client requires a crypto provider, even for plain HTTP.
     let _ = cvlan_api::base::tls::crypto_provider().install_default();
     // By default the client loads the system's CA certificates, and fails on a system without them.
     let client = reqwest::Client::builder().tls_certs_only([]);
@@ -25,7 +24,7 @@ pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
         Ok::<_, reqwest::Error>((is_ready, answer.text().await?))
     };
     let (is_ready, text) =
-        asked.await.with_context(|| format!("no controller answers at {metrics}"))?;
+        asked.await.with_context(|| format!("no controller is responding at {metrics}"))?;
     print!("{text}");
     Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -28,7 +28,7 @@ enum Access {
     Write(PathBuf),
     /// A writable directory, which is created if it is missing.
     Directory(PathBuf),
-    /// The setting may depend on root in a way that no check finds.
+    /// The setting may depend on root in a way that no check can detect.
     Unknown,
 }
 
@@ -44,7 +44,7 @@ pub fn run(force: bool) -> anyhow::Result<ExitCode> {
     if Path::new("/run/systemd/system").exists() {
         execute(Command::new("systemctl").arg("daemon-reload"))?;
     }
-    eprintln!("cvlan-api: the service runs as the user {USER} from its next start");
+    eprintln!("cvlan-api: the service will run as the user {USER} from its next start");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -187,7 +187,7 @@ fn check_unit() -> Option<String> {
     }
     // On NFS with root_squash, for example, the owner cannot be changed.
     let is_foreign = fs::metadata(DATA).is_ok_and(|data| data.uid() != 0);
-    is_foreign.then(|| format!("{DATA} does not belong to root, so its owner may have to stay"))
+    is_foreign.then(|| format!("{DATA} does not belong to root, so its owner may not be changeable"))
 }
 
 fn write_drop_in(user: &str) -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! `cvlan-api setup NAME`: from an installed package to the line that brings machines in.
+//! `cvlan-api setup NAME`: takes a freshly installed package to a running controller, and prints
+//! the install command for machines.
 
 use crate::service_user::{self, DATA, SETTINGS};
 use crate::setup_gateway::GatewayOffer;
@@ -23,13 +24,13 @@ const UNFINISHED: &str = "/run/cvlan-api-setup-unfinished";
 /// `cvlan-api setup`
 #[derive(Args)]
 pub struct Setup {
-    /// The name or address by which machines and people reach this computer: ctl.example.net
+    /// The hostname or address at which machines and users reach this host, such as ctl.example.net
     #[arg(value_parser = host_read)]
     host: String,
-    /// The first tenant, which owns networks
+    /// Name of the first tenant, which owns networks
     #[arg(long, value_name = "NAME", default_value = "main")]
     tenant: String,
-    /// The first network
+    /// Name of the first network
     #[arg(long, value_name = "NAME", default_value = "office")]
     cvlan: String,
     #[command(flatten)]
@@ -37,7 +38,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Does it, with the settings that are `given` beside it. A second run goes on where the first one stopped.
+    /// Runs the setup with the additional settings in `given`. A second run resumes where the first
+    /// one stopped.
     pub fn run(&self, given: Vec<(String, String)>) -> anyhow::Result<ExitCode> {
         let settings = ServiceSettings::new(&self.host, given);
         if !rustix::process::geteuid().is_root() {
@@ -48,13 +50,14 @@ impl Setup {
         }
         if !Path::new("/run/systemd/system").exists() {
             bail!(
-                "systemd does not run here (hint: start cvlan-api itself; `cvlan-api --help` has the settings)"
+                "systemd is not running on this host (hint: start cvlan-api directly; `cvlan-api \
+                 --help` lists the settings)"
             );
         }
         // In a URL an IPv6 address has brackets.
         if let Err(error) = (self.host.trim_matches(['[', ']']), 0).to_socket_addrs() {
             bail!(
-                "{} leads to no address: {error} (hint: check the spelling, and that DNS or /etc/hosts has the name)",
+                "cannot resolve {}: {error} (hint: check the spelling, and that the name is in DNS or /etc/hosts)",
                 self.host
             );
         }
@@ -63,7 +66,7 @@ impl Setup {
         let has_cluster = keys.identity()?.is_some() && !Path::new(UNFINISHED).exists();
         let was_running = systemctl(&["is-active", "--quiet", UNIT]).is_ok();
         let is_new = settings.write(Path::new(SETTINGS))?;
-        eprintln!("{SETTINGS} {}", if is_new { "is written" } else { "is there already" });
+        eprintln!("{SETTINGS} {}", if is_new { "was written" } else { "already exists" });
         let url = settings.api_url();
         if let Err(error) = service_start(is_new, was_running) {
             if is_new {
@@ -71,10 +74,11 @@ impl Setup {
             }
             return Err(error);
         }
-        eprintln!("the controller runs at {url}");
+        eprintln!("the controller is running at {url}");
         if settings.joins() {
             let _ = fs::remove_file(UNFINISHED);
-            eprintln!("it has joined its cluster; `cvlanctl cluster status` shows when it votes");
+            eprintln!("it has joined the cluster; `cvlanctl cluster status` shows when it becomes a \
+                 voter");
             return Ok(ExitCode::SUCCESS);
         }
         let pem = keys.ca_pem()?.context("the controller has no CA yet")?;
@@ -111,8 +115,8 @@ impl Setup {
         self.network_make()?;
         let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
         eprintln!(
-            "\nThe web page is at {url}. Log in as admin, with the password that this shows:\n  \
-             sudo grep '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
+            "\nThe web UI is at {url}. Log in as admin, with the password shown by:\n  sudo grep \
+             '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
         );
         self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS)
     }
@@ -125,13 +129,13 @@ impl Setup {
     fn log_in(&self, url: &str, pin: &str, first: &BootstrapFile) -> anyhow::Result<()> {
         let login = ["login", url, "--ca-pin", pin, "--name", &first.user];
         run(cvlanctl().args(login).env("CVLAN_PASSWORD", &first.password)).with_context(|| {
-            format!("cvlanctl cannot log in (hint: does {} lead to this computer?)", self.host)
+            format!("cvlanctl cannot log in (hint: does {} resolve to this host?)", self.host)
         })?;
         run_for_root(&login, Some(&first.password));
         Ok(())
     }
 
-    /// Makes the tenant and the CVLAN that are missing.
+    /// Creates the tenant and the CVLAN if they do not exist.
     fn network_make(&self) -> anyhow::Result<()> {
         let (tenant, cvlan) = (self.tenant.as_str(), self.cvlan.as_str());
         if !succeeds(&["tenant", "get", tenant]) {
@@ -149,19 +153,19 @@ impl Setup {
 
 /// Starts the controller, and waits until it is ready.
 fn service_start(has_new_settings: bool, is_running: bool) -> anyhow::Result<()> {
-    // Settings that were copied from a lost computer may name directories that are missing here.
+    // Settings that were copied from a lost host may name directories that are missing here.
     if has_new_settings || !is_running {
         service_user::choose()?;
     }
     run(Command::new("systemctl").arg("daemon-reload"))?;
-    // A controller that runs has not read settings that are new.
+    // A running controller must restart to read new settings.
     let start = if has_new_settings { "restart" } else { "start" };
     run(Command::new("systemctl").args(["enable", "--quiet", UNIT]))
         .and_then(|()| run(Command::new("systemctl").args([start, UNIT])))
         .with_context(|| format!("the controller did not start (hint: journalctl -u {UNIT})"))
 }
 
-/// Removes the settings that this run has written, so that the next run can have other ones.
+/// Removes the settings that this run has written, so that the next run can use different ones.
 fn roll_back(has_cluster: bool, was_running: bool) -> anyhow::Result<()> {
     fs::remove_file(SETTINGS).context(SETTINGS)?;
     if !has_cluster {
@@ -169,10 +173,10 @@ fn roll_back(has_cluster: bool, was_running: bool) -> anyhow::Result<()> {
     }
     if was_running {
         systemctl(&["restart", UNIT])?;
-        eprintln!("{SETTINGS} is removed, and the controller runs with its previous settings");
+        eprintln!("removed {SETTINGS}; the controller is running with its previous settings");
     } else {
         systemctl(&["disable", "--quiet", "--now", UNIT])?;
-        eprintln!("the controller is stopped again, and {SETTINGS} is removed");
+        eprintln!("stopped the controller and removed {SETTINGS}");
     }
     Ok(())
 }
@@ -245,11 +249,11 @@ fn run_for_root(args: &[&str], password: Option<&str>) {
     command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
     command.envs(password.map(|password| ("CVLAN_PASSWORD", password)));
     if run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_err() {
-        eprintln!("root's context cannot be written, so run cvlanctl without sudo");
+        eprintln!("cannot write root's context; run cvlanctl without sudo");
     }
 }
 
-/// The name and the home of the user who called sudo.
+/// The name and the home directory of the user who called sudo.
 fn person_behind_sudo() -> Option<(String, String)> {
     let user = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty() && user != "root")?;
     let home = home_of(&user)?;
@@ -270,13 +274,13 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A host name or an address, as it stands in a URL.
+/// Parses a hostname or an address into its URL form.
 fn host_read(text: &str) -> Result<String, String> {
     let host = text.trim().trim_end_matches('.').to_lowercase();
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
         return match address {
             _ if address.is_unspecified() || address.is_loopback() => Err(format!(
-                "other computers cannot reach {text}; give a name or address that they can"
+                "other hosts cannot reach {text}; specify a name or address that they can reach"
             )),
             IpAddr::V4(_) => Ok(host),
             IpAddr::V6(address) => Ok(format!("[{address}]")),
@@ -290,7 +294,7 @@ fn host_read(text: &str) -> Result<String, String> {
     match host.len() <= 253 && host != "localhost" && host.split('.').all(is_label) {
         true => Ok(host),
         false => {
-            Err(format!("{text:?} is no name or address of a computer, as ctl.example.net is"))
+            Err(format!("{text:?} is not a valid hostname or address, such as ctl.example.net"))
         }
     }
 }

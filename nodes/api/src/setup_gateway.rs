@@ -41,7 +41,8 @@ impl GatewayOffer {
         self.gateway || self.gateway_port.is_some()
     }
 
-    /// Refuses an impossible request before `setup` changes anything. `joins`: the controller joins an existing cluster.
+    /// Rejects an impossible request before `setup` changes anything. `joins`: the controller joins
+    /// an existing cluster.
     pub fn check(&self, joins: bool) -> anyhow::Result<()> {
         if !self.is_requested() {
             return Ok(());
@@ -100,7 +101,7 @@ impl GatewayOffer {
             return Ok(());
         }
         start(host, port, tenant, cvlan, cvlanctl)
-            .context("the controller runs, but its gateway does not")
+            .context("the controller is running, but its gateway is not")
     }
 }
 
@@ -141,7 +142,7 @@ fn start(
             let token = output(cvlanctl().args(["vrouter", "add", VROUTER, "-o", "name"]))?;
             write_settings(Path::new(SETTINGS), host, port, &token).context(SETTINGS)?;
         }
-        (true, true) => eprintln!("{SETTINGS} exists, and keeps its endpoint"),
+        (true, true) => eprintln!("{SETTINGS} already exists; keeping its endpoint"),
         (true, false) => bail!(
             "{SETTINGS} belongs to another vrouter (hint: select it with `cvlanctl gateway set --cvlan {cvlan} VROUTER`)"
         ),
@@ -179,7 +180,7 @@ fn start(
     }
     let endpoint = endpoint.with_context(hint)?;
     eprintln!(
-        "the gateway of CVLAN {cvlan} runs at {endpoint}; open that UDP port in the firewall"
+        "the gateway of CVLAN {cvlan} is running at {endpoint}; open that UDP port in the firewall"
     );
     Ok(())
 }
@@ -214,7 +215,7 @@ fn parse_port(text: &str) -> Result<u16, String> {
         Ok(CVLAND_PORT) => {
             Err(format!("cvland uses port {CVLAND_PORT}; choose another, such as {DEFAULT_PORT}"))
         }
-        Ok(0) | Err(_) => Err("a port is a number from 1 to 65535".to_owned()),
+        Ok(0) | Err(_) => Err("the port must be a number from 1 to 65535".to_owned()),
         Ok(port) => Ok(port),
     }
 }

@@ -1,4 +1,4 @@
-//! The file of settings that `cvlan-api setup` writes for the service.
+//! The settings file that `cvlan-api setup` writes for the service.
 
 use anyhow::{Context, bail, ensure};
 use clap::ArgMatches;
@@ -9,16 +9,18 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 const API_URL: &str = "CVLAN_ADVERTISE_API";
-/// Each port: where the controller listens, its usual number, where others reach it, and how that begins.
+/// For each listener: its listen variable, default port, advertise variable and URL scheme.
 const PORTS: [(&str, &str, &str, &str); 3] = [
     ("CVLAN_LISTEN", "8443", API_URL, "https://"),
     ("CVLAN_NODE_LISTEN", "8444", "CVLAN_ADVERTISE_NODE", "https://"),
     ("CVLAN_CLUSTER_LISTEN", "8445", "CVLAN_ADVERTISE_CLUSTER", ""),
 ];
-/// Settings that `setup` cannot follow: it reads the keys in the unit's data folder.
+/// Settings that `setup` does not support, because it reads the keys from the unit's data
+/// directory.
 const REFUSED: [&str; 2] = ["config", "data-dir"];
 
-/// The settings among flags and variables of this process, by the names of their variables.
+/// Collects the settings passed to this process as flags or environment variables, keyed by
+/// variable name.
 pub fn given(
     command: &clap::Command,
     matches: &ArgMatches,
@@ -33,7 +35,8 @@ pub fn given(
         let variable = setting.get_env().filter(|_| !REFUSED.contains(&flag));
         let variable = variable.with_context(|| {
             format!(
-                "setup does not take --{flag} (hint: docs/first-network.md has each step by hand)"
+                "setup does not accept --{flag} (hint: docs/first-network.md describes the \
+                 manual steps)"
             )
         })?;
         let value = values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(",");
@@ -41,13 +44,14 @@ pub fn given(
         let is_path = kinds.iter().any(|kind| matches!(kind.as_str(), "FILE" | "DIR"));
         ensure!(
             !is_path || value.starts_with('/'),
-            "--{flag} {value}: the service runs in another folder, so the path has to begin with /"
+            "--{flag} {value}: the path must be absolute, because the service runs in another \
+             directory"
         );
         ensure!(
             !value.contains(|c: char| c == '\'' || c.is_control()),
-            "--{flag} has a ' or a control character, which the file of settings cannot hold"
+            "--{flag} contains a ' or a control character, which the settings file cannot store"
         );
-        // Without its token the controller would found a cluster of its own.
+        // Without its token the controller would bootstrap a new cluster.
         ensure!(
             flag != "join-token-file" || fs::metadata(&value).is_ok_and(|file| file.len() > 0),
             "--{flag} {value}: the file is missing or empty"
@@ -61,7 +65,8 @@ pub fn given(
 pub struct ServiceSettings(Vec<(String, String)>);
 
 impl ServiceSettings {
-    /// Unless `given` says otherwise, others reach the controller at `host`, on the ports that it listens on.
+    /// Unless `given` overrides it, the controller advertises `host` with the ports that it listens
+    /// on.
     pub fn new(host: &str, mut given: Vec<(String, String)>) -> Self {
         let mut all = Vec::new();
         let mut add = |name: &str, usual: String| {
@@ -83,12 +88,12 @@ impl ServiceSettings {
         self.0.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str())
     }
 
-    /// The first URL at which people reach the controller.
+    /// The first advertised URL of the admin listener.
     pub fn api_url(&self) -> &str {
         self.get(API_URL).and_then(|urls| urls.split(',').next()).unwrap_or_default().trim()
     }
 
-    /// True if the controller joins a cluster that exists.
+    /// Returns true if the controller joins an existing cluster.
     pub fn joins(&self) -> bool {
         self.get("CVLAN_JOIN_TOKEN").or(self.get("CVLAN_JOIN_TOKEN_FILE")).is_some()
     }
@@ -101,14 +106,14 @@ impl ServiceSettings {
         format!("# All settings: cvlan-api --help\n{}", self.0.iter().map(line).collect::<String>())
     }
 
-    /// Writes the file. False if it is there already, as it would be written.
+    /// Writes the file. Returns false if it already exists with the same content.
     pub fn write(&self, file: &Path) -> anyhow::Result<bool> {
         let text = self.text();
         match fs::read_to_string(file) {
             Ok(there) if there == text => return Ok(false),
             Ok(_) => bail!(
-                "{} has other settings, so this controller was set up before (hint: edit the file, and restart \
-                 cvlan-api; or move it away)",
+                "{} contains different settings, so this controller is already set up (hint: \
+                 edit the file and restart cvlan-api, or move the file away)",
                 file.display()
             ),
             Err(_) => {}

@@ -1,22 +1,22 @@
-//! A machine: `cvland`, the data daemon, and `cvlan-ctrl`, the control daemon.
+//! The machine agent: `cvland`, the data daemon, and `cvlan-ctrl`, the control daemon.
 //!
 //! ```text
 //!  controller ◄── sync ──► cvlan-ctrl ── Configure, Patch ──► cvland ◄── WireGuard ──► other machines
 //!                           state.db         unix socket       wg.key, last configuration
 //! ```
 //!
-//! Two processes, so that traffic depends on nothing but the one that carries it: `cvland` needs
-//! the right to make a TUN device and nothing from the network but WireGuard; `cvlan-ctrl` talks to
-//! the world and needs no privilege.
+//! They are separate processes so that traffic depends only on the data daemon. `cvland` needs the
+//! privilege to create a TUN device, and speaks only WireGuard. `cvlan-ctrl` talks to the
+//! controllers and is unprivileged.
 //!
 //! Invariants:
-//! - `cvland` comes up from its last configuration alone; `cvlan-ctrl` goes on from its last
+//! - `cvland` starts from its saved configuration alone; `cvlan-ctrl` resumes from its saved
 //!   checkpoint alone.
 //! - Neither loses anything when the other, or the controller, is restarted.
 //! - The WireGuard private key never leaves `cvland`.
 //!
-//! `cvlancli` (`tool/`) asks both for people. On a machine without rights, `cvland` has a proxy in the place of a TUN
-//! device (`userspace/`).
+//! `cvlancli` (`tool/`) is the user's interface to both. In userspace mode, `cvland` provides a
+//! proxy instead of a TUN device (`userspace/`).
 //!
 //! Start reading at `cvland/mod.rs`, then `ctrl/mod.rs`.
 #![cfg_attr(

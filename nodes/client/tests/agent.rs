@@ -1,5 +1,5 @@
-//! `cvlan-ctrl` as a process, between a scripted controller (real TLS, real mTLS, real frames) and
-//! a scripted data daemon: enrolment that is cut off, resumption after kill -9, changes, deletion.
+//! Tests the `cvlan-ctrl` process between a scripted controller (real TLS, mTLS and frames) and a
+//! scripted data daemon: interrupted enrolment, resumption after kill -9, changes and deletion.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod authority;
@@ -46,7 +46,7 @@ fn at(seq: u64) -> String {
     format!("{EPOCH}.{seq}")
 }
 
-/// What a registration brought, as far as it says which machine it is.
+/// The fields of a registration that identify the machine.
 #[derive(Clone, Debug, PartialEq)]
 struct Machine {
     wg_key: String,
@@ -54,13 +54,13 @@ struct Machine {
     nonce: String,
 }
 
-/// What a registration is answered with.
+/// The scripted response to a registration.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Answer {
     Accept,
-    /// Accept, with a certificate that is over since yesterday.
+    /// Accept, with a certificate that expired yesterday.
     Old,
-    /// Accept, and break before the machine hears of it.
+    /// Accept, and drop the connection before the machine gets the response.
     CutOff,
     /// 503.
     Busy,
@@ -78,13 +78,13 @@ struct Controller {
     answers: Mutex<Vec<Answer>>,
     seen: Mutex<Vec<Machine>>,
     streams: mpsc::Sender<Stream>,
-    /// Where something in between takes upgrades away: polls come here.
+    /// Set if a proxy strips the HTTP upgrade. Polls are then delivered here.
     polls: Mutex<Option<mpsc::Sender<Poll>>>,
-    /// The next certificate that is renewed is signed by a clock that is far ahead.
+    /// The next renewed certificate is signed by a clock that is far ahead.
     ahead: AtomicBool,
 }
 
-/// A poll, and where its answer goes.
+/// A poll, and the channel for its response.
 type Poll = (v1::PollRequest, oneshot::Sender<Response>);
 
 type Response = hyper::Response<Full<Bytes>>;
@@ -129,7 +129,7 @@ impl Controller {
     }
 
     fn token(&self, port: u16) -> String {
-        // The first door is closed: the second is tried.
+        // The first URL refuses connections, so the second is tried.
         self.token_of(2, vec!["https://127.0.0.1:1".into(), format!("https://127.0.0.1:{port}")])
     }
 
@@ -149,7 +149,7 @@ impl Controller {
         token_sign(&claims, &[5; 32])
     }
 
-    /// Opens the door; it closes, with all its streams, when the task is aborted.
+    /// Starts the listener. Aborting the task closes it with all its streams.
     async fn open(self: &Arc<Self>, port: u16) -> (u16, tokio::task::JoinHandle<()>) {
         let key = KeyPair::generate().unwrap();
         let leaf = CertificateParams::new(vec!["127.0.0.1".into()])
@@ -296,7 +296,7 @@ impl Controller {
             Answer::Busy => return Ok(problem(503, "no_leader")),
             Answer::Replayed => return Ok(problem(409, "nonce_replayed")),
             Answer::Refuse => return Ok(problem(401, "token_expired")),
-            // An error of the service breaks the connection.
+            // A service error drops the connection.
             Answer::CutOff => return Err("cut off".into()),
             Answer::Accept | Answer::Old => {}
         }
@@ -396,7 +396,7 @@ impl Stream {
     }
 }
 
-/// A data daemon that keeps what it was asked.
+/// A data daemon that records its requests.
 fn plane(socket: PathBuf) -> mpsc::Receiver<Request> {
     let (asked, requests) = mpsc::channel(64);
     let listener = local::listen(&socket).unwrap();
@@ -449,14 +449,14 @@ async fn asked(requests: &mut mpsc::Receiver<Request>) -> Request {
     timeout(PATIENCE, requests.recv()).await.expect("a request to the data daemon").unwrap()
 }
 
-/// The whole configuration that comes next.
+/// The next full configuration.
 async fn configured(requests: &mut mpsc::Receiver<Request>) -> Config {
     let Request::Configure(config) = asked(requests).await else { panic!() };
     assert_eq!(config.base, None);
     *config
 }
 
-/// The change that comes next, and what it changes.
+/// The base and the contents of the next patch.
 async fn patched(requests: &mut mpsc::Receiver<Request>) -> (String, Config) {
     let Request::Configure(config) = asked(requests).await else { panic!() };
     (config.base.clone().unwrap(), *config)
@@ -539,14 +539,14 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         let mut requests = plane(folder.path().join("cvland.sock"));
         let agent = Agent::start(folder.path(), Some(&controller.token(port)));
 
-        // Enrolment: busy, then cut off after it was accepted, then repeated: the same machine each
-        // time.
+        // Enrolment: busy, then interrupted after it was accepted, then retried. It is the same
+        // machine each time.
         let mut stream = opened(&mut streams).await;
         let seen = controller.seen.lock().unwrap().clone();
         assert_eq!(seen.len(), 3);
         assert!(seen.iter().all(|machine| *machine == seen[0]), "{seen:?}");
 
-        // The registration's own map is running before the first word of sync.
+        // The network map from the registration is applied before the first sync frame.
         let hello = stream.hello().await;
         assert_eq!(hello.checkpoint, at(10));
         let config = configured(&mut requests).await;
@@ -554,7 +554,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         assert_eq!(config.own.unwrap().addresses, ["10.0.0.2/24"]);
         stream.acked(&at(10)).await;
 
-        // A delta in two parts takes effect at once, at the last.
+        // A delta in two parts is applied atomically, with the last part.
         let checkpoint = at(12);
         let part = |upserts, more| v1::Delta {
             checkpoint: checkpoint.clone(),
@@ -567,7 +567,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         let (base, patch) = patched(&mut requests).await;
         assert_eq!((base, patch.checkpoint, patch.peers.len()), (at(10), at(12), 2));
         stream.acked(&at(12)).await;
-        // Nothing changed: the checkpoint moves, the data daemon is left alone.
+        // Nothing changed: the checkpoint advances, and the data daemon is not reconfigured.
         stream
             .send(Frame::Heartbeat(v1::Heartbeat { checkpoint: at(15), ..Default::default() }))
             .await;
@@ -583,7 +583,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
             (1, 1, true, true)
         );
 
-        // kill -9: it goes on from its checkpoint, without a token, by delta.
+        // After kill -9 it resumes from its checkpoint with a delta, without a token.
         drop(agent);
         drop(stream);
         let shown = status(folder.path()).await;
@@ -604,8 +604,8 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         assert_eq!((base, patch.removed), (at(15), vec![peer(1).node_id]));
         stream.acked(&at(16)).await;
 
-        // The controller goes in the middle of a map, and comes back elsewhere in time: nothing was
-        // half taken.
+        // The controller fails in the middle of a map, and returns at another checkpoint. No
+        // partial map was applied.
         stream
             .send(Frame::Map(v1::Map {
                 checkpoint: at(17),
@@ -620,7 +620,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         let (_, door) = controller.open(port).await;
         let mut stream = opened(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(16));
-        // One that goes back is not followed.
+        // A checkpoint that goes backwards is rejected.
         stream.send(Frame::Delta(v1::Delta { checkpoint: at(3), ..v1::Delta::default() })).await;
         let mut stream = opened(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(16));
@@ -630,7 +630,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
             (0, 1, 1, 2)
         );
 
-        // Another incarnation of the log: a full map, wherever it stands.
+        // A new epoch of the log: the full map is accepted at any sequence number.
         let epoch = format!("ff{}.1", &EPOCH[2..]);
         let map = v1::Map {
             checkpoint: epoch.clone(),
@@ -643,7 +643,7 @@ fn a_machine_joins_follows_and_goes_on_after_every_restart() {
         assert_eq!((&config.checkpoint, config.peers.len()), (&epoch, 1));
         stream.acked(&epoch).await;
 
-        // Deleted: the tunnel goes down, and so does the agent, with its own exit code.
+        // Deleted: the tunnel goes down, and the agent exits with a specific exit code.
         stream
             .send(Frame::Bye(v1::Bye { code: "node_deleted".into(), detail: "deleted".into() }))
             .await;
@@ -665,17 +665,16 @@ fn a_certificate_that_is_over_is_renewed_and_shown() {
         let (controller, mut streams) = Controller::new(&[Answer::Old]);
         let (port, door) = controller.open(0).await;
         let _requests = plane(folder.path().join("cvland.sock"));
-        // Two controllers; the clock of the first is ahead, so that its certificate is of no use
-        // yet.
+        // Two controllers. The clock of the first is ahead, so its certificate is not yet valid.
         controller.ahead.store(true, Ordering::Relaxed);
         let urls = vec![format!("https://127.0.0.1:{port}"), format!("https://127.0.0.1:{port}/")];
         let agent = Agent::start(folder.path(), Some(&controller.token_of(2, urls)));
-        // TLS takes no certificate that is over.
+        // TLS rejects an expired certificate.
         let mut stream = opened(&mut streams).await;
         stream.hello().await;
         let shown = status(folder.path()).await;
         assert!(shown.certificate_until.as_str() > "2100", "{}", shown.certificate_until);
-        // It is kept.
+        // The new certificate is persisted.
         drop((agent, stream));
         let _agent = Agent::start(folder.path(), None);
         opened(&mut streams).await.hello().await;
@@ -702,7 +701,7 @@ fn a_new_token_tells_a_registered_machine_where_the_controllers_went() {
 
         let (port, door) = controller.open(0).await;
         let token = controller.token_of(7, vec![format!("https://127.0.0.1:{port}")]);
-        // One that names another certificate authority takes nothing away.
+        // A token for another certificate authority changes nothing.
         let other_ca = Controller::new(&[]).0.token_of(8, vec!["https://127.0.0.1:1".into()]);
         for token in [other_ca, "cvj_nonsense".into()] {
             let _agent = Agent::start(folder.path(), Some(&token));
@@ -714,7 +713,7 @@ fn a_new_token_tells_a_registered_machine_where_the_controllers_went() {
         let mut stream = opened(&mut streams).await;
         stream.hello().await;
         drop((agent, stream));
-        // It is kept.
+        // The new addresses are persisted.
         let _agent = Agent::start(folder.path(), None);
         opened(&mut streams).await.hello().await;
         assert_eq!(controller.seen.lock().unwrap().len(), 1, "it registered once");
@@ -733,7 +732,7 @@ fn a_deleted_machine_joins_again_with_a_new_token_alone() {
         let (first, second) = (controller.token_of(2, urls.clone()), controller.token_of(7, urls));
         let deleted =
             || Frame::Bye(v1::Bye { code: "node_deleted".into(), detail: "deleted".into() });
-        // Each start: the token, how often the machine has registered then, and how it ends.
+        // Each start: the token, the number of registrations by then, and the exit code.
         for (token, registered, ends) in
             [(Some(&first), 1, Some(4)), (Some(&second), 2, None), (Some(&second), 2, Some(4))]
         {
@@ -761,7 +760,7 @@ fn a_deleted_machine_joins_again_with_a_new_token_alone() {
     });
 }
 
-/// Waits until the hosts file has these names, and none of those.
+/// Waits until the hosts file has all of `names` and none of `others`.
 async fn named(folder: &Path, names: &[&str], others: &[&str]) -> String {
     until(&format!("the hosts file has {names:?} and not {others:?}"), async || {
         let text = std::fs::read_to_string(folder.join("hosts")).unwrap_or_default();
@@ -792,8 +791,8 @@ fn machines_have_names_until_the_machine_leaves() {
         stream.send(Frame::Delta(delta)).await;
         let text = named(folder.path(), &[own, "10.0.0.102 n2.prod.internal\n"], &["n1."]).await;
         assert!(text.starts_with(system), "{text}");
-        // Another program, such as Kubernetes' kubelet, writes the file anew.
-        // The agent's periodic check, every 30 s, could not restore it four times within the limit.
+        // Another program, such as Kubernetes' kubelet, rewrites the file. The agent's periodic
+        // check, every 30 s, could not restore it four times within the limit.
         let restores = async {
             for _ in 0..4 {
                 std::fs::write(folder.path().join("hosts.new"), system).unwrap();
@@ -804,7 +803,7 @@ fn machines_have_names_until_the_machine_leaves() {
         };
         timeout(PATIENCE, restores).await.expect("the agent watches the file");
 
-        // It leaves for good, and comes back with another token alone.
+        // It leaves permanently, and can only rejoin with a new token.
         let leave = async || {
             let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_cvlancli"));
             command.arg("--state-dir").arg(folder.path().join("state")).args(["leave", "--yes"]);
@@ -874,7 +873,7 @@ fn who_asks_during_the_registration_hears_why_it_waits() {
         let (port, door) = controller.open(0).await;
         let _requests = plane(folder.path().join("cvland.sock"));
         let url = format!("https://127.0.0.1:{port}");
-        // As a terminal of 80 columns shows the token, and as Notepad saves it.
+        // The token as an 80-column terminal wraps it, and as Notepad saves it.
         let token = controller.token_of(2, vec![url.clone()]);
         let broken = format!("\u{feff}{}\r\n{}\r\n", &token[..80], &token[80..]);
         let _agent = Agent::start(folder.path(), Some(&broken));
@@ -913,11 +912,11 @@ fn a_disabled_node_keeps_asking_with_nothing_running() {
     });
 }
 
-/// Makes an answer.
+/// Builds a response.
 type Make = Box<dyn Fn() -> Response + Send>;
 
-/// Answers polls by what the agent has, the same again where it asks again; what it has no answer
-/// for is held.
+/// Responds to polls by the agent's checkpoint, with the same response for a repeated poll. Polls
+/// without a scripted response are held.
 fn polls_answered<const N: usize>(
     answers: [(String, Make); N],
 ) -> (mpsc::Sender<Poll>, mpsc::Receiver<Poll>) {
@@ -928,7 +927,8 @@ fn polls_answered<const N: usize>(
             assert!((1..=55).contains(&request.wait), "{request:?}");
             let known = answers.iter().find(|(checkpoint, _)| *checkpoint == request.checkpoint);
             match known.map(|(_, make)| make()) {
-                // Asked in vain: it asks again, as its own endpoints have changed.
+                // The agent has abandoned this poll and sent another, because its endpoints have
+                // changed.
                 Some(body) => drop(answer.send(body)),
                 None => {
                     if hold.send((request, answer)).await.is_err() {
@@ -977,7 +977,7 @@ fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
         configured(&mut requests).await;
         let (base, patch) = patched(&mut requests).await;
         assert_eq!((base, patch.checkpoint, patch.peers.len()), (at(10), at(12), 1));
-        // Nothing new: the checkpoint moves, the data daemon is left alone.
+        // Nothing changed: the checkpoint advances, and the data daemon is not reconfigured.
         let (request, answer) = timeout(PATIENCE, held.recv()).await.expect("a poll").unwrap();
         assert_eq!(request.checkpoint, at(15));
         let shown = status(folder.path()).await;
@@ -986,13 +986,13 @@ fn where_an_upgrade_is_taken_away_it_polls_and_comes_back_to_the_stream() {
             (at(15).as_str(), 2, true)
         );
 
-        // It breaks, and there is nothing in between any more: a stream.
+        // The poll fails and the proxy is gone, so the agent opens a stream.
         *controller.polls.lock().unwrap() = None;
         drop((answer, held));
         let mut stream = opened(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, at(15));
 
-        // And back; what a poll says of a deleted node is what the stream says.
+        // Back to polling. A poll reports a deleted node like the stream does.
         let deleted = || problem(401, "node_deleted");
         let (polls, _held) = polls_answered([(at(15), Box::new(deleted))]);
         *controller.polls.lock().unwrap() = Some(polls);
@@ -1018,7 +1018,7 @@ fn what_is_refused_ends_with_its_own_code() {
         assert!(!shown.error.is_empty() && shown.to_string().contains(&shown.error), "{shown}");
         assert_eq!(Agent::start(folder.path(), Some("cvj_nonsense")).ends().await, Some(3));
         assert_eq!(Agent::start(folder.path(), None).ends().await, Some(1));
-        // A controller with another CA is not spoken to at all.
+        // The agent sends nothing to a controller with another CA.
         let (other, _streams) = Controller::new(&[]);
         let (other_port, other_door) = other.open(0).await;
         let mut agent = Agent::start(folder.path(), Some(&controller.token(other_port)));

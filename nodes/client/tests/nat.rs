@@ -1,4 +1,4 @@
-//! Machines behind address translators, firewalls and proxies, with a real controller between them.
+//! Machines behind NATs, firewalls and proxies, with a real controller between them.
 //!
 //! ```text
 //!   a 10.0.1.2 ── router 192.0.2.10 ─┐                       ┌─ router 192.0.2.20 ── b 10.0.2.2
@@ -6,7 +6,7 @@
 //!                                    │   cvlan-api           └─ c 192.0.2.30: cvland without a relay
 //! ```
 //! Needs root, iproute2, nftables and ping, and `cvlan-api` and `cvlanctl` beside the tested
-//! programs; says so and passes where it cannot run.
+//! programs. If any is missing, the tests report that and pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod clones;
@@ -46,7 +46,7 @@ fn program(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_cvland")).with_file_name(name)
 }
 
-/// A router that masquerades, as at home; `ports` = options of the rule.
+/// A masquerading home router. `ports` are the options of the NAT rule.
 fn router(net: &Netns, n: u8, ports: &str) -> Option<(Netns, Netns)> {
     let (router, host) = (Netns::new(&format!("r{n}"))?, Netns::new(&format!("h{n}"))?);
     wire(net, &router, &format!("192.0.2.{n}0/24"));
@@ -96,7 +96,7 @@ fn net() -> Option<Netns> {
     Some(net)
 }
 
-/// A cable from `netns` to the bridge of the net.
+/// Connects `netns` to the network's bridge.
 fn wire(net: &Netns, netns: &Netns, address: &str) {
     let end = format!("to{}", address.split(['.', '/']).nth(3).unwrap());
     ip(&format!("-n {} link add wan type veth peer name {end} netns {}", netns.0, net.0));
@@ -108,13 +108,13 @@ fn wire(net: &Netns, netns: &Netns, address: &str) {
 struct Controller<'a> {
     net: &'a Netns,
     folder: &'a Path,
-    /// For machines.
+    /// The port of the agent listener.
     port: u16,
     process: Option<Running>,
 }
 
 impl<'a> Controller<'a> {
-    /// With a network, and a token for it.
+    /// Starts a controller with a CVLAN, and returns a registration token for it.
     fn new(net: &'a Netns, folder: &'a Path, port: u16) -> (Self, String) {
         let mut controller = Self { net, folder, port, process: None };
         controller.start();
@@ -279,7 +279,7 @@ impl<'a> Machine<'a> {
         status.public_key
     }
 
-    /// What it says of a peer, and whether it is content.
+    /// The status of a peer, and whether the machine is healthy.
     fn status(&self, peer: &str) -> Option<(PeerStatus, bool)> {
         let mut command = self.netns.command(env!("CARGO_BIN_EXE_cvlan-ctrl"));
         command.args(["status", "-o", "json", "--check", "--state-dir"]);
@@ -307,7 +307,7 @@ fn check(ports: &str, path: &str) {
     let folder = tempfile::tempdir().unwrap();
     let (mut controller, token) = Controller::new(&net, folder.path(), 8444);
 
-    // One that is not at the relay: a phone, or a machine of an older version.
+    // A peer that is not connected to the relay: a phone, or a machine of an older version.
     let c = Machine::data_plane(&host_c);
     let key = {
         use base64::Engine as _;
@@ -321,7 +321,7 @@ fn check(ports: &str, path: &str) {
     let b = Machine::start(&host_b, "b", &token);
     controller.wait_for_nodes(3);
     let (address_a, address_b) = (controller.address("a"), controller.address("b"));
-    // The handshake needs no direct path; the first data looks for one.
+    // The handshake needs no direct path. The first data packet starts path discovery.
     a.path_is("b", "relayed");
     host_a.reaches(&address_b);
     host_b.reaches(&address_a);
@@ -342,7 +342,7 @@ fn check(ports: &str, path: &str) {
     host_a.reaches(&address_c);
     a.path_is("c", "direct");
 
-    // The relay is killed, and back: so are the packets.
+    // Traffic recovers after the relay is killed and restarted.
     controller.process = None;
     match path {
         "direct" => assert!(host_a.first_ping_succeeds(&address_b)),

@@ -5,7 +5,7 @@
 //!   namespace a: cvland, cvlan0 10.77.0.1/24 fd77::1/64      namespace b: cvland, cvlan0 10.77.0.2/24 fd77::2/64
 //!        veth 192.0.2.1/24 ───────────────────────────────────────── 192.0.2.2/24
 //! ```
-//! Needs root, iproute2 and ping (iputils-ping); says so and passes where it cannot run.
+//! Needs root, iproute2 and ping (iputils-ping). If any is missing, the tests report that and pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod namespaces;
@@ -177,8 +177,8 @@ impl Machine {
         }
     }
 
-    /// The machine as a controller describes it, with the networks that it forwards into, some
-    /// `inbound`.
+    /// The machine's own configuration from a controller, with the subnets that it routes, some of
+    /// them `inbound`.
     fn own(&self, networks: &[&str]) -> Option<v1::Self_> {
         let addresses = vec![format!("10.77.0.{}/24", self.n), format!("fd77::{}/64", self.n)];
         let inbound = networks.iter().filter_map(|text| text.strip_suffix(" inbound"));
@@ -207,7 +207,7 @@ fn list(networks: &[&str]) -> Option<cvlan_proto::StringList> {
     (!networks.is_empty()).then(|| networks.into())
 }
 
-/// A change that leads from one checkpoint to another.
+/// A patch from one checkpoint to another.
 fn change(base: &str, checkpoint: &str, peers: Vec<v1::Peer>) -> Config {
     let (base, checkpoint) = (Some(base.into()), checkpoint.into());
     Config { base, checkpoint, peers, ..Config::default() }
@@ -239,7 +239,7 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     let (daemon_a, daemon_b) = (a.start(), b.start());
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
 
-    // The first candidate leads nowhere and the second into the tunnel itself.
+    // The first candidate is unreachable, and the second is inside the tunnel itself.
     let candidates = ["198.51.100.9:51820", "10.77.0.2:51820", "192.0.2.2:51820"];
     daemon_a.done(a.config("x.1", vec![b.peer(key_b.clone(), &candidates)]));
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &["198.51.100.9:51820", "192.0.2.1:51820"])]));
@@ -257,9 +257,9 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
         "{stats:?}"
     );
 
-    // A peer that goes is cut off, one that comes is there, and a change of others costs no packet;
-    // nor does the search, which is over with the first handshake, whatever other candidates there
-    // are.
+    // A removed peer is cut off, a new one is reachable, and changes to others lose no packet. Nor
+    // does the endpoint search, which ends with the first handshake even if other candidates
+    // remain.
     daemon_a.done(Config { removed: vec![id(2)], ..change("x.1", "x.2", vec![]) });
     assert!(!a.netns.pings("10.77.0.2"));
     assert!(!b.netns.pings("fd77::1"));
@@ -281,8 +281,8 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     pings.assert_no_loss(150);
     drop(pings);
 
-    // kill -9: nothing was said; the device is gone with the process, and all of it comes back from
-    // the file alone.
+    // After kill -9 the device disappears with the process, and everything is restored from the
+    // state file alone.
     daemon_b.kill();
     assert!(
         !b.netns.command("ip").args(["link", "show", "cvlan0"]).output().unwrap().status.success()
@@ -292,7 +292,7 @@ fn two_machines_talk_and_come_back_from_their_last_configuration() {
     a.netns.reaches("10.77.0.2");
     a.netns.reaches("fd77::2");
 
-    // SIGTERM ends it cleanly and takes the device away; Down forgets.
+    // SIGTERM exits cleanly and removes the device. Down also discards the saved state.
     assert_eq!(daemon_b.terminate(), Some(0));
     assert!(
         !b.netns.command("ip").args(["link", "show", "cvlan0"]).output().unwrap().status.success()
@@ -326,7 +326,7 @@ fn a_daemon_that_starts_connects_to_the_on_link_endpoint_without_a_timer() {
 #[test]
 fn a_path_that_is_not_on_link_is_found_by_rotation_and_a_lost_device_is_made_again() {
     let Some((a, b)) = machines() else { return };
-    // Another address behind the same wire, on no network that a is on: only rotation finds it.
+    // Another address on the same link, outside a's networks: only rotation finds it.
     ip(&format!("-n {} addr add 203.0.113.2/32 dev veth", b.netns.0));
     ip(&format!("-n {} route add 203.0.113.2/32 via 192.0.2.2", a.netns.0));
     ip(&format!("-n {} route add blackhole 198.51.100.0/24", a.netns.0));
@@ -334,13 +334,13 @@ fn a_path_that_is_not_on_link_is_found_by_rotation_and_a_lost_device_is_made_aga
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
     let candidates = ["198.51.100.8:51820", "198.51.100.9:51820", "203.0.113.2:51820"];
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &candidates)]));
-    // b knows of no way to a: it answers where a's handshake came from.
+    // b has no endpoint of a, so it replies to the source of a's handshake.
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
     a.netns.reaches("10.77.0.2");
     b.netns.reaches("fd77::1");
     assert_eq!(daemon_b.status().peers[0].endpoint.as_deref(), Some("192.0.2.1:51820"));
 
-    // Again and again: the port of the one before may be held for a moment longer.
+    // Repeat it, because the previous device may hold the port a moment longer.
     for _ in 0..4 {
         ip(&format!("-n {} link del cvlan0", a.netns.0));
         a.netns.reaches("10.77.0.2");
@@ -388,7 +388,7 @@ fn what_others_take_off_the_device_is_put_back() {
                 + &show(&[family, "route", "show", "dev", "cvlan0"])
                 + &show(&[family, "-br", "addr", "show", "dev", "cvlan0", "scope", "global"])
         };
-        // The kernel gives the device its link-local address once, and nobody needs it.
+        // The kernel assigns the link-local address only once, and nothing needs it.
         let lines = both("-4") + &both("-6");
         lines.lines().filter(|line| !line.contains("fe80::")).collect::<Vec<_>>().join("\n")
     };
@@ -414,8 +414,8 @@ fn what_others_take_off_the_device_is_put_back() {
     }
 }
 
-/// Another network that a machine is on, by its device `lan`. Other machines there have the addresses
-/// of the namespace.
+/// A local network that a machine is attached to by its device `lan`. The addresses of the
+/// namespace represent the other hosts on it.
 struct Lan<'a> {
     machine: &'a Netns,
     there: Netns,
@@ -430,7 +430,7 @@ impl<'a> Lan<'a> {
         Self { machine, there }
     }
 
-    /// The machine gets an address there.
+    /// Gives the machine an address on this network.
     fn join(&self, address: &str) {
         ip(&format!("-n {} link set lan up", self.machine.0));
         ip(&format!("-n {} addr add {address} dev lan{}", self.machine.0, nodad(address)));
@@ -447,7 +447,7 @@ impl<'a> Lan<'a> {
         }
     }
 
-    /// Pings that came here.
+    /// The number of pings that arrived on this network.
     fn pinged(&self) -> u64 {
         let counters = ["-az", "IcmpInEchos", "Icmp6InEchos"];
         let output = self.there.command("nstat").args(counters).output().unwrap();
@@ -461,7 +461,7 @@ fn nodad(address: &str) -> &'static str {
     if address.contains(':') { " nodad" } else { "" }
 }
 
-/// The device that packets for an address leave by.
+/// The egress device for an address.
 fn device(netns: &Netns, address: &str) -> String {
     let output = netns.command("ip").args(["route", "get", address]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -474,7 +474,7 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
     let Some((a, b, daemon_a, _daemon_b)) = connected() else { return };
     let lan = Lan::new(&a.netns);
     lan.others(&["10.77.0.9/16", "10.77.0.2/32", "fd77::9/64", "fd77::2/128"]);
-    // While it comes and goes: what is for the other machine never goes there.
+    // While the network comes and goes, packets for the peer never leak onto it.
     let pings = ["10.77.0.2", "fd77::2"].map(|address| Pings::start(&a.netns, address));
     for (network, other, peer) in [
         ("10.77.0.8/24", "10.77.0.9", "10.77.0.2"),
@@ -495,7 +495,7 @@ fn a_network_with_the_addresses_of_the_cvlan_costs_neither_of_them_a_machine() {
     drop(pings);
     assert_eq!(lan.pinged(), 0, "the other network was pinged");
 
-    // A cloud: the address alone says nothing of the network around it.
+    // As in a cloud: the address alone does not reveal the size of its network.
     lan.join("10.77.0.8/32");
     ip(&format!("-n {} route add 10.77.0.9 dev lan", a.netns.0));
     ip(&format!("-n {} route add default via 10.77.0.9 dev lan", a.netns.0));
@@ -512,8 +512,8 @@ fn set(netns: &Netns, switch: &str) {
     assert!(netns.command("sysctl").args(["-qw", switch]).status().unwrap().success());
 }
 
-/// A whole configuration of `machine` with these networks behind its only peer, those that it forwards
-/// into itself, and that peer as its exit or not.
+/// A full configuration of `machine`: the subnets behind its only peer, the subnets that it routes
+/// itself, and whether that peer is its exit node.
 fn routed(
     machine: &Machine,
     peer: &v1::Peer,
@@ -563,20 +563,20 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     a.netns.reaches("192.168.7.9");
     assert!(!a.netns.pings("192.168.8.9"));
     assert!(has_rules() && forwards("conf/lan/forwarding") && !forwards("ip_forward"));
-    // Nor does the router forward what comes from there.
+    // Nor does the router forward packets from that subnet.
     ip(&format!("-n {} route add 10.77.0.0/24 via 192.168.7.1", lan.there.0));
     ip(&format!("-n {} route add 192.0.2.0/24 via 192.168.7.1", lan.there.0));
     assert!(!lan.there.pings("10.77.0.1") && !lan.there.pings("192.0.2.1"));
     ip(&format!("-n {} route flush via 192.168.7.1", lan.there.0));
 
-    // The device of a takes longer packets than the tunnel, and b does not say so.
+    // a's device has a larger MTU than the tunnel, and b sends no ICMP error.
     ip(&format!("-n {} link set cvlan0 mtu 1500", a.netns.0));
     let quiet = "add table ip quiet; add chain ip quiet out { type filter hook output priority 0; }; \
                  add rule ip quiet out icmp type destination-unreachable drop";
     assert!(b.netns.command("nft").arg(quiet).status().unwrap().success());
     assert!(web_page::comes(&a.netns, "192.168.7.9"));
 
-    // A machine's own network goes before one with the same addresses.
+    // A machine's local network takes precedence over a subnet with the same addresses.
     let home = Lan::new(&a.netns);
     home.join("192.168.7.5/24");
     wait_for("the own network", || device(&a.netns, "192.168.7.9") == "lan");
@@ -585,12 +585,13 @@ fn a_network_behind_a_machine_is_reached_through_it_alone() {
     home.leave();
     a.netns.reaches("192.168.7.9");
 
-    // A firewall that starts anew removes all rules.
+    // A firewall restart removes all rules.
     assert!(b.netns.command("nft").args(["flush", "ruleset"]).status().unwrap().success());
     wait_for("the rules are back", has_rules);
     a.netns.reaches("192.168.7.9");
 
-    // Killed, it leaves its rules; it finds them, and takes them away with the route.
+    // A killed daemon leaves its rules behind. The next one finds them, and removes them with the
+    // route.
     daemon_b.kill();
     assert!(has_rules());
     let daemon_b = b.start();
@@ -616,7 +617,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     }
     let Some((a, b)) = machines() else { return };
     let (old, internet) = (Lan::new(&a.netns), Lan::new(&b.netns));
-    // The tunnel itself goes by the old way, and the kernel checks where packets come from.
+    // The tunnel's own packets use the original route, with reverse-path filtering enabled.
     ip(&format!("-n {} link del veth", a.netns.0));
     set(&a.netns, "net.ipv4.conf.all.rp_filter=1");
     set(&old.there, "net.ipv4.ip_forward=1");
@@ -666,7 +667,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     a.netns.reaches("203.0.113.9");
     assert!(web_page::comes(&a.netns, "203.0.113.9"));
     assert_eq!(old.pinged(), pinged, "a packet left by the old way");
-    // The exit has no IPv6.
+    // The exit node has no IPv6.
     assert_eq!(device(&a.netns, "2001:db8::9"), "");
     for near in ["192.168.7.1", "10.5.0.9", "203.0.113.77"] {
         assert_eq!(device(&a.netns, near), "lan");
@@ -674,14 +675,14 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     }
     let pinged = old.pinged();
 
-    // The exit is off; so is cvland, killed. Then both come back from what they have saved.
+    // The exit node is down, and cvland is killed. Both then recover from their saved state.
     daemon_b.kill();
     assert!(!a.netns.pings("203.0.113.9"));
     daemon_a.kill();
     assert!(!a.netns.pings("203.0.113.9"));
     let (daemon_a, _daemon_b) = (a.start(), b.start());
     a.netns.reaches("203.0.113.9");
-    // An administrator takes the exit back.
+    // An administrator withdraws the exit node.
     daemon_a.done(exit(&[], true));
     wait_for("it is used no more", || device(&a.netns, "203.0.113.9").is_empty());
     assert!(!a.netns.pings("203.0.113.9"));
@@ -712,7 +713,7 @@ fn internet_traffic_goes_through_the_exit_or_nowhere() {
     assert_eq!(daemon_a.terminate(), Some(0));
     assert!(all_is_undone());
 
-    // A killed one that starts with nothing tidies up, too.
+    // A daemon that restarts with an empty state after a kill also cleans up.
     let daemon_a = a.start();
     wait_for("the exit is used once more", || device(&a.netns, "203.0.113.9") == "cvlan0");
     daemon_a.kill();
@@ -748,7 +749,7 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
         ip(&format!("-n {} route add default via {router}", netns.0));
     }
     set(&b.netns, "net.ipv6.conf.all.forwarding=1");
-    // The kernel checks where packets come from.
+    // Enable reverse-path filtering.
     set(&b.netns, "net.ipv4.conf.all.rp_filter=1");
 
     let peer_a = a.peer(daemon_a.public_key(), &["192.0.2.1:51820"]);
@@ -774,7 +775,7 @@ fn an_exit_leads_to_the_internet_and_into_networks_that_have_a_route() {
         a.netns.reaches(address);
     }
 
-    // The exit uses an exit itself, which is off: that is its own affair.
+    // The exit node itself uses an exit node that is down, which does not affect its clients.
     daemon_b.done(Config { exit: Some(id(3)), ..forwards });
     wait_for("its own packets go nowhere", || device(&b.netns, "203.0.113.9").is_empty());
     for address in ["203.0.113.9", "2001:db8::9"] {
@@ -811,7 +812,7 @@ fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() 
     }
     ip(&format!("-n {} route add default via 172.17.0.1", container.0));
     web_page::serve(&container);
-    // As Docker does it, which also switches forwarding on.
+    // Like Docker, which also enables forwarding.
     let published = "table ip docker {
         chain in { type nat hook prerouting priority -100; ip daddr 10.77.0.2 tcp dport 80 dnat to 172.17.0.2; }
         chain out { type nat hook postrouting priority 100; ip saddr 172.17.0.0/24 oifname != box masquerade; }
@@ -841,7 +842,7 @@ fn hosts_of_a_network_answer_and_open_connections_only_if_its_route_lets_them() 
     for machine in ["10.77.0.1", "fd77::1"] {
         lan.there.reaches(machine);
     }
-    // The operator switches forwarding off: cvland needs it for its route alone.
+    // The operator disables forwarding. cvland needs it only for its route.
     set(&b.netns, "net.ipv4.ip_forward=0");
     lan.there.reaches("10.77.0.1");
     daemon_b.done(forwards(&networks));
@@ -937,7 +938,8 @@ fn a_machine_keeps_the_router_and_the_name_server_that_have_addresses_of_the_cvl
     {
         a.netns.reaches(peer);
         b.netns.reaches(own);
-        // The kernel makes an IPv6 address usable late, and its route with that; `cvland` takes it away.
+        // The kernel makes an IPv6 address usable late, and its route with that; `cvland` removes
+        // it.
         wait_for(&format!("{needed} is not this machine"), || {
             let before = lan.pinged();
             a.netns.pings(needed) && lan.pinged() > before
@@ -967,7 +969,7 @@ fn an_idle_machine_comes_back_by_itself_after_an_outage() {
     let daemon_a = a.start();
     let daemon_b = b.start();
     let (key_a, key_b) = (daemon_a.public_key(), daemon_b.public_key());
-    // b cannot call a, as if that were behind an address translator.
+    // b cannot initiate a handshake with a, as if a were behind a NAT.
     daemon_b.done(b.config("x.1", vec![a.peer(key_a, &[])]));
     daemon_b.kill();
     daemon_a.done(a.config("x.1", vec![b.peer(key_b, &["192.0.2.2:51820"])]));
@@ -985,7 +987,7 @@ fn an_idle_machine_comes_back_by_itself_after_an_outage() {
 fn a_machine_that_has_slept_asks_its_peers_at_once() {
     let Some((_a, _b, daemon_a, daemon_b, clocks)) = connected_with_clocks() else { return };
     let age_ms = |daemon: &Daemon| daemon.status().peers[0].handshake_age_ms;
-    // b, which does not sleep, drops handshakes that come 20 ms apart.
+    // b, which is not suspended, drops handshakes that come 20 ms apart.
     wait_for("the first handshake is some time ago", || age_ms(&daemon_b) >= Some(100));
 
     // Longer than a session lasts.
@@ -1013,6 +1015,6 @@ fn a_machine_that_started_with_a_clock_of_the_past_talks_once_it_is_put_right() 
     assert!(!a.netns.pings("10.77.0.2"), "b takes a handshake from before the last one");
     clocks_a.add(86_401, 1);
     daemon_a.status();
-    // From b: a packet from a would make a repeat its handshake anyway.
+    // From b: a packet from a would make `a` retransmit its handshake anyway.
     b.netns.reaches("10.77.0.1");
 }

@@ -11,24 +11,25 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Makes a [`Filter`] for the tunnel.
+/// Builds the tunnel's [`Filter`].
 #[derive(Default)]
 pub struct AccessTable {
     map: SharedMap,
     memory: Arc<FilterMemory>,
-    /// The tunnel has had a filter. It needs one also without rules, for connection tracking.
+    /// A filter has been installed. The tunnel needs one even without rules, for connection
+    /// tracking.
     has_filter: bool,
     is_gateway: bool,
     /// The addresses of this machine's network interfaces.
     host_addresses: BTreeSet<IpAddr>,
-    /// The tunnel has not been told yet.
+    /// There are changes that have not been applied to the tunnel.
     is_new: bool,
-    /// When the next rule ends, milliseconds since 1970.
+    /// Expiry of the next rule to expire, in Unix milliseconds.
     ends_ms: Option<u64>,
 }
 
 impl AccessTable {
-    /// For a gateway: its filter judges the packets that it passes on.
+    /// Creates the table of a gateway, whose filter evaluates forwarded packets.
     pub fn of_gateway(map: SharedMap) -> Self {
         Self { map, is_gateway: true, ..Self::default() }
     }
@@ -59,8 +60,8 @@ impl AccessTable {
         is_stale
     }
 
-    /// Gives the tunnel another filter, if that changes anything. Returns after how long to
-    /// call again: a rule ends then, though no controller says so.
+    /// Installs a new filter if anything has changed. Returns the time until the next rule expires,
+    /// which the controller does not announce.
     pub fn update_filter(&mut self, filter_set: impl FnOnce(Option<Arc<Filter>>)) -> Duration {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now_ms = since.unwrap_or_default().as_millis() as u64;
@@ -73,7 +74,7 @@ impl AccessTable {
         after_ms.map_or(Duration::MAX, Duration::from_millis)
     }
 
-    /// The connection table and counters, which all its filters share.
+    /// The connection tracking table and counters, shared by all filters built from this table.
     pub fn memory(&self) -> Arc<FilterMemory> {
         self.memory.clone()
     }
@@ -96,7 +97,7 @@ impl AccessTable {
         Arc::new(Filter::new(access, own.as_ref(), &peers, memory))
     }
 
-    /// For the next start; empty while there are no rules.
+    /// Serialises the table for the next start; empty if there are no rules.
     pub fn to_bytes(&self) -> Vec<u8> {
         let map = self.map.read();
         let Some(own) = map.own().filter(|own| own.access.is_some()) else { return Vec::new() };
@@ -205,7 +206,7 @@ mod tests {
             }),
             ..v1::Self_::default()
         };
-        // Whether the tunnel gets another filter, and whether that judges.
+        // Whether a new filter is installed, and whether it enforces rules.
         let told = |table: &mut AccessTable| {
             let mut told = None;
             let rest = table.update_filter(|filter| told = filter.map(|filter| filter.has_rules()));
@@ -216,7 +217,7 @@ mod tests {
         assert!(!table.whole(Some(&own(None)), &[named(2, None)]) && table.to_bytes().is_empty());
         assert!(!table.patch(None, &[named(3, None)], &[]));
         assert_eq!(told(&mut table), (None, Duration::MAX));
-        // The first rule stays, and the second one has ended.
+        // The first rule still applies; the second has expired.
         let rules = [0, 1, u64::MAX];
         assert!(table.patch(Some(&own(Some(&rules))), &[], &[]));
         let (is_judging, rest) = told(&mut table);

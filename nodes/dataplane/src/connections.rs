@@ -1,6 +1,7 @@
-//! `connections.bin`: the connection table between an orderly stop and the next start. Gateways use it, too.
+//! `connections.bin`: saves the connection tracking table from a clean shutdown to the next start.
+//! Also used by gateways.
 //!
-//! A start empties the file, so a crash never brings back an old table.
+//! The file is emptied at startup, so a crash never restores a stale table.
 
 use crate::files::replace;
 use cvlan_system::tcp_sockets::tcp_connections;
@@ -18,11 +19,12 @@ pub const CONNECTIONS: &str = "connections.bin";
 /// The first ephemeral port of most systems.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
-/// A connection table and its file. A failure of the file is only logged: the filter then picks connections up mid-stream.
+/// A connection table and its file. File errors are only logged: the filter then picks connections
+/// up mid-stream.
 pub struct ConnectionFile {
     path: PathBuf,
     memory: Arc<FilterMemory>,
-    /// The table of the last process was loaded.
+    /// The previous process's table was loaded.
     is_restored: bool,
 }
 
@@ -48,14 +50,15 @@ impl ConnectionFile {
         if let Some(problem) = problem {
             let path = path.display();
             tracing::warn!(
-                "{path} is ignored: {problem}; open connections are picked up mid-stream"
+                "ignoring {path}: {problem}; open connections are picked up mid-stream"
             );
         }
         Self { path, memory, is_restored }
     }
 
-    /// Takes the untracked connections of `addresses` from the kernel, as after a crash or an upgrade from an older version.
-    /// Mid-stream pickup alone would end an allowed connection whose reverse direction is denied.
+    /// Imports the untracked connections of `addresses` from the kernel, as after a crash or an
+    /// upgrade from an older version. Mid-stream pickup alone would break an allowed connection
+    /// whose reverse direction is denied.
     pub fn adopt_sockets(&self, addresses: &[IpAddr]) {
         if addresses.is_empty() {
             return;
@@ -83,7 +86,7 @@ impl ConnectionFile {
         if let Some(bytes) = self.memory.save_table(uptime_ms(), unix_ms())
             && let Err(error) = replace(&self.path, &bytes)
         {
-            tracing::warn!("the connection table is not saved: {error}");
+            tracing::warn!("cannot save the connection table: {error}");
         }
     }
 
@@ -93,7 +96,7 @@ impl ConnectionFile {
     }
 }
 
-/// A longer file is cut, and then fails its checksum.
+/// A file over the size limit is truncated, and then fails its checksum.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(SAVED_TABLE_BYTES_MAX as u64).read_to_end(&mut bytes)?;

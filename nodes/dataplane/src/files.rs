@@ -11,7 +11,7 @@ use x25519_dalek::StaticSecret;
 /// The file with the WireGuard private key.
 pub const KEY: &str = "wg.key";
 
-/// What can go wrong with the files.
+/// An error in reading or writing the state files.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file system.
@@ -19,16 +19,17 @@ pub enum FileError {
     Io {
         /// Which file.
         path: String,
-        /// What the kernel said.
+        /// The kernel's error.
         source: io::Error,
     },
     /// No key in it.
     #[error(
-        "{0} is not a WireGuard private key (44 characters of base64); restore it, or remove it and enrol anew"
+        "{0} is not a WireGuard private key (44 characters of base64); restore it, or remove it \
+         and enrol again"
     )]
     Key(String),
     /// No configuration in it.
-    #[error("{path} is damaged: {what}; cvlan-ctrl brings it again")]
+    #[error("{path} is corrupt: {what}; cvlan-ctrl will send the configuration again")]
     Config {
         /// Which file.
         path: String,
@@ -36,12 +37,12 @@ pub enum FileError {
         what: String,
     },
     /// No randomness for a key.
-    #[error("no randomness: {0}")]
+    #[error("cannot get random bytes: {0}")]
     Random(String),
 }
 
 impl FileError {
-    /// Stable name of the kind of error.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             FileError::Io { .. } => "file_io",
@@ -52,7 +53,7 @@ impl FileError {
     }
 }
 
-/// The WireGuard key of `folder`, made at the first call.
+/// Loads the WireGuard key from the directory, generating it on first use.
 pub fn key_load(folder: &Path) -> Result<StaticSecret, FileError> {
     let path = folder.join(KEY);
     if let Some(text) = read(&path)? {
@@ -77,8 +78,7 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
     }
 }
 
-/// After it, the old bytes or the new ones, whatever happens: new file, fsync, rename, fsync of the
-/// folder.
+/// Replaces the file atomically and durably: write a new file, fsync, rename, fsync the directory.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let new = path.with_extension("new");
     let write = || {

@@ -3,7 +3,7 @@
 use cvlan_link::local::{self, ConnectionCounts, DropCounter};
 use cvlan_tunnel::{DropReason, Dropped, FilterReport, RuleCount};
 
-/// A tunnel's drop counters, as the local socket carries them.
+/// Converts a tunnel's drop counters for the local socket.
 pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
     let counter = |&(reason, packets): &(DropReason, u64)| DropCounter {
         reason: reason.code().to_owned(),
@@ -13,12 +13,12 @@ pub fn drop_counters(drops: &[(DropReason, u64)]) -> Vec<DropCounter> {
     drops.iter().map(counter).collect()
 }
 
-/// The size of a connection table, as the local socket carries it.
+/// Converts the connection tracking counts for the local socket.
 pub fn connection_counts(report: &FilterReport) -> ConnectionCounts {
     ConnectionCounts { tracked: report.tracked, evicted: report.evicted }
 }
 
-/// As tools are told of it.
+/// The form that is sent to the command-line tools.
 pub fn dropped(dropped: &Dropped) -> local::Dropped {
     local::Dropped {
         from: dropped.from.to_string(),

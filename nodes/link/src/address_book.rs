@@ -1,8 +1,8 @@
-//! Addresses at which controllers were reached, kept in a file: `addresses.json` in the state folder.
+//! Caches the addresses at which controllers were reached, in `addresses.json` in the state
+//! directory.
 //!
-//! A machine may send its internet traffic through another one. After a start it asks its name servers
-//! only through that exit, and finds the exit only through a controller. So the first connection must
-//! not need a name server.
+//! A machine that uses an exit node can only reach its DNS servers through it, and only finds the
+//! exit node through a controller. So the first connection after a start must not depend on DNS.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,30 +12,30 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 const FILE: &str = "addresses.json";
-/// The longest file that is read.
+/// Maximum file size, in bytes.
 const FILE_MAX: u64 = 64 << 10;
-/// Hosts that are kept, and addresses of each.
+/// Maximum number of hosts, and of addresses per host.
 const HOSTS_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 4;
 
-/// The book of this process. All connections share it.
+/// The process-wide address book, shared by all connections.
 static OWN: OnceLock<Arc<AddressBook>> = OnceLock::new();
 
-/// Reads the book of this process, and keeps it in `folder` from now on; to be called before the first
-/// connection.
+/// Loads the process-wide address book from `dir`, and persists it there. Call this before the
+/// first connection.
 pub fn open(folder: &Path) {
     // A second call changes nothing.
     let _ = OWN.set(Arc::new(AddressBook::open(folder)));
 }
 
-/// The book of this process; without [`open`] it is only in memory.
+/// Returns the process-wide address book. Without [`open`] it is only in memory.
 pub fn own() -> Arc<AddressBook> {
     OWN.get_or_init(Arc::default).clone()
 }
 
 type Hosts = BTreeMap<String, Vec<IpAddr>>;
 
-/// Host names, each with the addresses at which it answered, the newest first.
+/// Maps host names to the addresses at which they were reached, newest first.
 #[derive(Debug, Default)]
 pub struct AddressBook {
     path: Option<PathBuf>,
@@ -43,7 +43,7 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Reads what there is in `folder`. A damaged file counts as none.
+    /// Loads the file in `dir`. A damaged file is treated as empty.
     pub fn open(folder: &Path) -> Self {
         let path = folder.join(FILE);
         let read = || {
@@ -53,7 +53,7 @@ impl AddressBook {
         };
         let hosts = read().unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!("{} is ignored: {error}", path.display());
+                tracing::warn!("ignoring {}: {error}", path.display());
             }
             Hosts::default()
         });
@@ -64,12 +64,12 @@ impl AddressBook {
         self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where this host answered before.
+    /// Returns the addresses at which this host was reached.
     pub fn addresses(&self, host: &str) -> Vec<IpAddr> {
         self.hosts().get(host).cloned().unwrap_or_default()
     }
 
-    /// This host has answered at `address`.
+    /// Records that this host was reached at `address`.
     pub fn reached(&self, host: &str, address: IpAddr) {
         let mut hosts = self.hosts();
         if hosts.get(host).is_some_and(|known| known.contains(&address))
@@ -84,14 +84,14 @@ impl AddressBook {
             && let Err(error) = save(path, &hosts)
         {
             tracing::warn!(
-                "{} was not written, so the next start needs a name server: {error}",
+                "cannot write {}, so the next start depends on DNS: {error}",
                 path.display()
             );
         }
     }
 }
 
-/// After a power cut, the old file or the new one is there.
+/// Writes atomically: a power cut leaves either the old or the new file.
 fn save(path: &Path, hosts: &Hosts) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;

@@ -1,4 +1,4 @@
-//! How long to wait before trying again.
+//! Retry backoff with jitter.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ const FIRST: Duration = Duration::from_millis(200);
 const LAST: Duration = Duration::from_secs(10);
 const SPREAD: Duration = Duration::from_millis(1_500);
 
-/// Waits between tries at several controllers: short ones while there is another controller to try, and after
-/// each round over all of them one that doubles from 200 ms to 10 s. Each is drawn from the upper
-/// half, so that a fleet does not come back at once.
+/// Backoff across several controllers. The delay is short while another controller remains to be
+/// tried, and doubles from 200 ms to 10 s after each full round. Each delay is jittered to 50 to
+/// 100%, so that a fleet does not reconnect at once.
 #[derive(Debug)]
 pub struct Backoff {
     controllers: usize,
@@ -17,17 +17,17 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// With so many controllers to try.
+    /// Creates a backoff for this number of controllers.
     pub fn new(controllers: usize) -> Self {
         Self { controllers: controllers.max(1), tries: 0, next: FIRST }
     }
 
-    /// It worked: start anew, with so many controllers to try.
+    /// Resets the backoff after a success.
     pub fn reset(&mut self, controllers: usize) {
         *self = Self::new(controllers);
     }
 
-    /// The next wait.
+    /// Returns the next delay.
     pub fn wait(&mut self) -> Duration {
         self.tries += 1;
         if !self.tries.is_multiple_of(self.controllers) {
@@ -38,24 +38,24 @@ impl Backoff {
         jittered(longest)
     }
 
-    /// A wait where one controller that served many is gone: they do not all come to another within a
-    /// moment.
+    /// Returns a delay after a controller has gone away, so that its clients do not all hit another
+    /// one at once.
     pub fn wait_spread() -> Duration {
         SPREAD.mul_f64(drawn())
     }
 
-    /// A wait where nothing will change soon.
+    /// Returns a delay for errors that will not clear soon.
     pub fn wait_long() -> Duration {
         jittered(LAST)
     }
 }
 
-/// Drawn from the upper half.
+/// Returns a random delay between 50 and 100% of the maximum.
 pub(crate) fn jittered(longest: Duration) -> Duration {
     longest / 2 + (longest / 2).mul_f64(drawn())
 }
 
-/// Between 0 and 1; without randomness every wait is the longest.
+/// Returns a random number between 0 and 1, or 1 if no randomness is available.
 fn drawn() -> f64 {
     f64::from(getrandom::u32().unwrap_or(u32::MAX)) / f64::from(u32::MAX)
 }

@@ -1,4 +1,5 @@
-//! A controller as agents ask it: one request a connection, and the upgrade to a sync stream.
+//! The agents' HTTP client for controllers: one request per connection, and the upgrade to a sync
+//! stream.
 
 use crate::https::{HttpsClient, HttpsOptions, RequestError, body_read};
 use crate::proxy::{self, Proxy};
@@ -16,34 +17,33 @@ use std::time::Duration;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-/// The longest answer: a registration with its first map.
+/// Maximum response size. The largest is a registration with its first map.
 const BODY_MAX: usize = 4 << 20;
-/// How long an answer may take after the connection stands.
+/// Response timeout, once the connection is established.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
-/// The longest code or detail of a problem that is kept.
+/// Maximum length kept of a problem's code or detail.
 const TEXT_MAX: usize = 512;
 
 /// The header in which a vrouter names the node that it acts for.
 const NODE: &str = "cvlan-node";
 
-/// Every connection ends with its request or its stream, so that the next one shows the newest
-/// certificate.
+/// Connections are not reused, so that each new one presents the latest certificate.
 const OPTIONS: HttpsOptions = HttpsOptions {
     user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
     connect_max: Duration::from_secs(5),
     idle_connections_max: 0,
 };
 
-/// Codes of a controller that end or suspend a node.
+/// Error codes with which a controller reports a deleted or disabled node.
 pub(crate) const DELETED: &str = "node_deleted";
 pub(crate) const DISABLED: &str = "node_disabled";
-/// By a controller in an epoch that the machine has not seen, after a restore say: its node is not
-/// there, and need not have been deleted.
+/// Sent by a controller in an epoch that the machine has not seen, such as after a restore. The
+/// node is missing, but was not necessarily deleted.
 pub(crate) const UNKNOWN: &str = "node_unknown";
 /// Another stream of this node is open: another machine has a copy of its state.
 pub(crate) const SUPERSEDED: &str = "superseded";
 
-/// Where agents reach a controller: `https://HOST[:PORT]`.
+/// The URL of a controller's agent listener: `https://HOST[:PORT]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerUrl {
     host: String,
@@ -76,7 +76,7 @@ impl fmt::Display for ControllerUrl {
 }
 
 impl ControllerUrl {
-    /// Name or address, and port.
+    /// Returns the host name or address, and the port.
     pub fn host(&self) -> (&str, u16) {
         (&self.host, self.port)
     }
@@ -90,16 +90,16 @@ impl ControllerUrl {
     }
 }
 
-/// Why a controller gave no usable answer.
+/// Why a request to a controller failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
-    /// No controller can have this URL.
-    #[error("{0:?} is not a controller's URL: https://HOST[:PORT]")]
+    /// The URL is invalid.
+    #[error("{0:?} is not a valid controller URL: expected https://HOST[:PORT]")]
     Url(String),
-    /// No connection.
+    /// The connection could not be established.
     #[error("{0}")]
     Unreachable(String),
-    /// It is not the controller that is wanted.
+    /// The server is not the expected controller.
     #[error("{what}")]
     Untrusted {
         /// Stable, snake_case.
@@ -110,13 +110,12 @@ pub enum ControllerError {
     /// The connection broke.
     #[error("{0}")]
     Broken(String),
-    /// Too slow.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Timeout,
-    /// An answer that makes no sense.
+    /// The response is malformed.
     #[error("{0}")]
     Answer(String),
-    /// The controller refused (RFC 9457).
+    /// The controller rejected the request (RFC 9457).
     #[error("{detail} ({code}, {status})")]
     Problem {
         /// HTTP status.
@@ -129,7 +128,7 @@ pub enum ControllerError {
 }
 
 impl ControllerError {
-    /// Stable name of the kind of error: the controller's own where it gave one.
+    /// Returns the stable error code; the controller's own if it sent one.
     pub fn code(&self) -> &str {
         match self {
             ControllerError::Url(_) => "url_invalid",
@@ -142,15 +141,16 @@ impl ControllerError {
         }
     }
 
-    /// Code and detail, where a controller's word is that the node is deleted, disabled, not known,
-    /// or syncs elsewhere.
+    /// Returns the code and detail if the controller reports that the node is deleted, disabled,
+    /// unknown, or syncing elsewhere.
     pub(crate) fn refusal(&self) -> Option<(String, String)> {
         let ControllerError::Problem { code, detail, .. } = self else { return None };
         matches!(code.as_str(), DELETED | DISABLED | UNKNOWN | SUPERSEDED)
             .then(|| (code.clone(), detail.clone()))
     }
 
-    /// True where asking again cannot help: the controller understood and refused.
+    /// Returns true if a retry cannot help, because the controller understood and rejected the
+    /// request.
     pub fn is_final(&self) -> bool {
         match self {
             ControllerError::Problem { status, .. } => {
@@ -171,17 +171,19 @@ impl ControllerError {
             RequestError::UnknownCa => untrusted(
                 "ca_pin_mismatch",
                 format!(
-                    "{url} does not show a certificate of the CA that is pinned here: something else answers there, or the \
-                     controller has another CA now; in that case this machine has to enrol again with a new token"
+                    "{url} does not present a certificate from the pinned CA: either another \
+                     server is responding there, or the controller has a new CA, in which case \
+                     this machine must enrol again with a new token"
                 ),
             ),
             RequestError::OtherName(_) => untrusted(
                 "name_mismatch",
                 format!(
-                    "the certificate of {url} is not for that name: the controller is told its own by --advertise-node"
+                    "the certificate of {url} is not valid for that name: set the controller's \
+                     name with --advertise-node"
                 ),
             ),
-            RequestError::Tls(why) => untrusted("tls", format!("no TLS with {url}: {why}")),
+            RequestError::Tls(why) => untrusted("tls", format!("TLS handshake with {url} failed: {why}")),
             RequestError::Unreachable(why) => Self::Unreachable(why),
             RequestError::Broken(why) => Self::Broken(why),
             RequestError::Timeout { .. } => Self::Timeout,
@@ -198,7 +200,7 @@ struct Problem {
     detail: String,
 }
 
-/// Asks controllers. All clones share one TLS configuration.
+/// A client for controllers. All clones share one TLS configuration.
 #[derive(Clone)]
 pub struct ControllerClient {
     https: Arc<Mutex<HttpsClient>>,
@@ -208,31 +210,31 @@ pub struct ControllerClient {
     node: Option<Uuid>,
 }
 
-/// A connection that has become a stream of bytes.
+/// A connection that was upgraded to a byte stream.
 pub type Stream = Upgraded;
 
-/// The addresses of a connection's ends, where they are known.
+/// The local and remote addresses of a connection, if known.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ends {
-    /// This machine's.
+    /// This machine's address.
     pub own: Option<IpAddr>,
-    /// The controller's; the one behind a proxy only if the URL has it.
+    /// The controller's address. Behind a proxy, it is only known if the URL contains it.
     pub controller: Option<SocketAddr>,
 }
 
 impl ControllerClient {
-    /// With the trust and identity of `tls`, through the proxy of this process.
+    /// Creates a client with the trust roots and identity of `tls`, using the process-wide proxy.
     pub fn new(tls: &ClientConfig) -> Result<Self, RequestError> {
         Self::with(tls, proxy::own().cloned(), false)
     }
 
-    /// The same for streams whose protocol notices that the other side is gone: an idle one costs
-    /// nothing but that protocol's own signs of life.
+    /// Like `new`, for streams whose protocol detects dead peers itself. An idle connection then
+    /// carries only that protocol's keepalives.
     pub fn quiet(tls: &ClientConfig) -> Result<Self, RequestError> {
         Self::with(tls, proxy::own().cloned(), true)
     }
 
-    /// The same client of a vrouter, acting for the node of one of its gateways.
+    /// Returns a clone of a vrouter's client that acts for one of its gateways.
     pub fn for_gateway(&self, node: Uuid) -> Self {
         Self { node: Some(node), ..self.clone() }
     }
@@ -246,7 +248,7 @@ impl ControllerClient {
         Ok(Self { https: Arc::new(Mutex::new(https)), proxy, quiet, node: None })
     }
 
-    /// Another trust and identity, from the next connection on. TLS sessions of the old identity
+    /// Replaces the trust roots and identity for new connections. TLS sessions of the old identity
     /// are not resumed.
     pub fn tls_set(&self, tls: &ClientConfig) -> Result<(), RequestError> {
         let https = HttpsClient::for_agent(tls, OPTIONS, self.proxy.clone(), self.quiet)?;
@@ -258,7 +260,7 @@ impl ControllerClient {
         self.https.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// GET, JSON back.
+    /// Sends a GET and parses the JSON response.
     pub async fn get<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
@@ -267,7 +269,7 @@ impl ControllerClient {
         self.get_slow(url, path, ANSWER_MAX).await
     }
 
-    /// The same where the controller takes up to `within` for its answer.
+    /// Like `get`, with a response timeout of `within`.
     pub async fn get_slow<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
@@ -278,7 +280,7 @@ impl ControllerClient {
         answer(url, response, BODY_MAX).await
     }
 
-    /// POST of JSON, JSON back.
+    /// Sends a JSON POST and parses the JSON response.
     pub async fn post<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
@@ -288,7 +290,8 @@ impl ControllerClient {
         self.post_slow(url, path, (body, Vec::new()), ANSWER_MAX, BODY_MAX).await
     }
 
-    /// The same where the answer takes `within` and has up to `bytes_max` bytes. `headers` replace the usual ones.
+    /// Like `post`, with a response timeout of `within` and a size limit of `bytes_max`. `headers`
+    /// override the defaults.
     pub(crate) async fn post_slow<A: DeserializeOwned>(
         &self,
         url: &ControllerUrl,
@@ -321,7 +324,7 @@ impl ControllerClient {
         self.upgrade_at(url, path, protocol).await.map(|(stream, _)| stream)
     }
 
-    /// The same, with the addresses of both ends.
+    /// Like `upgrade`, but also returns the addresses of both ends.
     pub async fn upgrade_at(
         &self,
         url: &ControllerUrl,
@@ -334,7 +337,7 @@ impl ControllerClient {
         let response = self.send(url, Method::GET, path, ANSWER_MAX, with_upgrade).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             answer::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
-            return Err(ControllerError::Answer("no upgrade".to_owned()));
+            return Err(ControllerError::Answer("the controller did not upgrade the connection".to_owned()));
         }
         let https = self.https();
         let (own, controller) = (https.own_address_of(&response), https.address_of(&response));
@@ -343,7 +346,7 @@ impl ControllerClient {
         Ok((stream, Ends { own, controller }))
     }
 
-    /// The addresses of a controller; none where a proxy looks its name up.
+    /// Resolves a controller's addresses. Returns none if a proxy resolves the name.
     pub async fn addresses(&self, url: &ControllerUrl) -> Vec<SocketAddr> {
         match url.to_string().parse() {
             Ok(url) => self.https().addresses_of(&url).await,
@@ -384,7 +387,7 @@ async fn answer<A: DeserializeOwned>(
         .map_err(|error| ControllerError::of_request(url, error))?;
     if status.is_success() {
         return serde_json::from_slice(&body)
-            .map_err(|error| ControllerError::Answer(format!("{status}, but {error}")));
+            .map_err(|error| ControllerError::Answer(format!("{status}, but the body is invalid: {error}")));
     }
     let problem: Problem = serde_json::from_slice(&body).unwrap_or_default();
     let or = |text: String, other: &str| {

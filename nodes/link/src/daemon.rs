@@ -1,4 +1,4 @@
-//! What every daemon does around its work: the log, signals, readiness, and the exit status.
+//! Scaffolding shared by all daemons: logging, signals, readiness and the exit status.
 //!
 //! ```text
 //!  main ─► log_start ─► run ─► work ─► ready ─► … ─► ended: SIGTERM ─► exit status
@@ -16,7 +16,7 @@ use tracing_subscriber::prelude::*;
 
 pub use cvlan_notify::{is_service, ready};
 
-/// Logs to stderr, as `CVLAN_LOG` says (`info`, `debug`, `cvlan_link=debug,info`, …).
+/// Starts logging to stderr, filtered by `CVLAN_LOG` (`info`, `debug`, `cvlan_link=debug,info`, …).
 pub fn log_start() {
     let asked = std::env::var("CVLAN_LOG").ok().filter(|text| !text.trim().is_empty());
     let asked = asked.and_then(|text| text.parse().ok());
@@ -27,7 +27,7 @@ pub fn log_start() {
     tracing_subscriber::registry().with(lines).with(asked.unwrap_or_else(usual)).init();
 }
 
-/// Runs a daemon's `work` to its end. The reason of a failure goes to the log.
+/// Runs a daemon's `work` to completion, and logs the cause of a failure.
 pub fn run<E: AsRef<dyn Error>>(
     runtime: &mut Builder,
     work: impl Future<Output = Result<ExitCode, E>>,
@@ -35,12 +35,13 @@ pub fn run<E: AsRef<dyn Error>>(
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!("this process cannot start its threads: {error}");
+            tracing::error!("cannot start the runtime's threads: {error}");
             return ExitCode::FAILURE;
         }
     };
     let done = runtime.block_on(work);
-    // Otherwise the end would wait for a name look-up, 20 s while name servers are dead.
+    // Otherwise exit would wait for a pending DNS lookup, which takes 20 s if the DNS servers are
+    // down.
     runtime.shutdown_background();
     done.unwrap_or_else(|error| {
         tracing::error!("{}", with_causes(error.as_ref()));
@@ -48,7 +49,7 @@ pub fn run<E: AsRef<dyn Error>>(
     })
 }
 
-/// Returns when the process is asked to end (SIGTERM, SIGINT).
+/// Returns when the process receives SIGTERM or SIGINT.
 pub async fn ended() {
     use tokio::signal::unix::{SignalKind, signal};
     match (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) {
@@ -58,12 +59,12 @@ pub async fn ended() {
                 _ = interrupt.recv() => {}
             }
         }
-        // Without handlers the signals end the process by themselves.
+        // Without handlers, the signals terminate the process anyway.
         (_, _) => std::future::pending().await,
     }
 }
 
-/// Returns when the process is asked to end because another one follows (SIGUSR1).
+/// Returns when the process receives SIGUSR1, which means that a successor is taking over.
 pub async fn restarted() {
     use tokio::signal::unix::{SignalKind, signal};
     match signal(SignalKind::user_defined1()) {

@@ -3,9 +3,9 @@
 //! ```text
 //!  token ─► device key, nonce ─► saved ─► discover ─► CSR, proof of the WireGuard key ─► register ─► saved
 //! ```
-//! What makes this machine *this* machine (device key, nonce) is durable before a controller hears
-//! of it. A crash at any later point is repaired by doing the same again: the same token, WireGuard
-//! key and device key are the same node.
+//! The machine's identity material (device key, nonce) is persisted before it is sent to a
+//! controller. Enrolment is idempotent after a crash: the same token, WireGuard key and device key
+//! yield the same node.
 
 use crate::backoff::{Backoff, jittered};
 use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
@@ -33,66 +33,66 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-/// New nonces that are tried where a controller has seen one with another key.
+/// Maximum number of new nonces to try if a controller has seen the nonce with another key.
 const NONCES_MAX: usize = 3;
 
-/// Refusals that end when somebody deletes nodes that are not needed. The machine then joins by
-/// itself.
+/// Rejections that clear when an administrator deletes unused nodes. The machine then enrols
+/// automatically.
 const CAN_PASS: [&str; 4] =
     ["addresses_exhausted", "limit_reached", "node_exists", "wg_key_in_use"];
-/// The first and the longest wait after such a refusal; each is twice as long as the one before.
+/// The initial and maximum delay after such a rejection. The delay doubles each time.
 const REFUSED_WAIT: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 const REFUSED_DOUBLED_MAX: u32 = 6;
 
-/// What a machine says about itself.
+/// The details that a machine reports at enrolment.
 #[derive(Clone, Debug, Default)]
 pub struct About {
-    /// Its name, from which the node's is made.
+    /// The node name is derived from this.
     pub hostname: String,
     /// Operating system and version.
     pub os: String,
-    /// Hardware address; only for the device binding.
+    /// Hardware address; only used for the device binding.
     pub mac: String,
-    /// Where its WireGuard socket can be reached.
+    /// The endpoints of its WireGuard socket.
     pub endpoints: Vec<String>,
 }
 
-/// Who holds the WireGuard key.
+/// The holder of the WireGuard private key.
 pub trait Prover {
-    /// Proves it: (public key, proof).
+    /// Proves possession of the key. Returns the public key and the proof.
     fn prove(
         &mut self,
         challenge: Challenge,
     ) -> impl Future<Output = Result<([u8; 32], [u8; 32]), LocalError>>;
 }
 
-/// Why a machine is not enrolled.
+/// Why enrolment failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolError {
-    /// The token is none.
+    /// The token is malformed.
     #[error("{0}")]
     Token(Rejection),
-    /// The token names no controller that can be asked.
-    #[error("the token names no controller; ask for a new one")]
+    /// The token contains no valid controller URL.
+    #[error("the token contains no controller URL; request a new token")]
     NoUrl,
-    /// The controller refused.
-    #[error("the controller refused: {detail} ({code})")]
+    /// The controller rejected the enrolment.
+    #[error("the controller rejected the enrolment: {detail} ({code})")]
     Refused {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
         detail: String,
     },
-    /// The local state.
+    /// The local state failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Keys, certificates.
+    /// A key or certificate operation failed.
     #[error("{0}")]
     Crypto(String),
 }
 
 impl EnrolError {
-    /// Stable name of the kind of error: the controller's own where it gave one.
+    /// Returns the stable error code; the controller's own if it sent one.
     pub fn code(&self) -> &str {
         match self {
             EnrolError::Token(rejection) => rejection.code,
@@ -105,13 +105,13 @@ impl EnrolError {
 }
 
 enum Attempt {
-    /// Worth another try, later.
+    /// A transient error; retry later.
     Later(String),
-    /// Refused for a reason that an administrator can remove.
+    /// Rejected for a reason that an administrator can fix.
     Refused(String),
-    /// Not with this nonce.
+    /// The nonce was already used.
     Nonce,
-    /// Another try would not help.
+    /// A permanent error.
     Never(EnrolError),
 }
 
@@ -131,8 +131,8 @@ impl From<ControllerError> for Attempt {
     }
 }
 
-/// What a controller tells any caller. Answers are read leniently: a later controller may say more
-/// than this version knows.
+/// A controller's public discovery response. It is parsed leniently, because a newer controller may
+/// send more fields.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Discovered {
@@ -164,31 +164,31 @@ struct Registered {
     answer: Answer,
 }
 
-/// Is it a token at all? Nobody is asked.
+/// Checks the token's syntax, without contacting a controller.
 pub fn token_check(token: &str) -> Result<(), EnrolError> {
     token_parse(token).map(drop).map_err(EnrolError::Token)
 }
 
-/// The id of a token that the registered node of this machine does not know yet.
+/// Returns the token's id, unless this machine has already used that token.
 pub fn new_token(store: &Store, token: &str) -> Result<Option<Uuid>, StoreError> {
     let known = store.enrolment()?.map(|enrolment| enrolment.token_id);
     Ok(token_parse(token).ok().map(|token| token.token().0).filter(|id| Some(*id) != known))
 }
 
-/// Has a registered machine try the controllers that a new token names before those that it knows:
-/// they may all have moved while it was off. The caller remembers the token as soon as a controller
-/// knows the node, because URLs that are learned later are newer.
+/// Makes an enrolled machine try a new token's controllers first, because the known ones may all
+/// have moved while it was off. The caller marks the token as used once a controller accepts the
+/// node, because URLs learned after that are newer.
 pub fn controllers_take(store: &mut Store, token: &str) -> Result<(), StoreError> {
     let Some(enrolment) = store.enrolment()? else { return Ok(()) };
     let token = match token_parse(token) {
         Ok(token) if token.token().0 == enrolment.token_id => return Ok(()),
         Ok(token) => token,
         Err(error) => {
-            tracing::warn!("this machine is registered, and its token is ignored: {error}");
+            tracing::warn!("this machine is already enrolled, and its token is ignored: {error}");
             return Ok(());
         }
     };
-    // A node without a network is disabled or deleted.
+    // A node without a CVLAN is disabled or deleted.
     if let Some(own) = store.position()?.own {
         let (cvlan, name) = (own.cvlan, own.name);
         tracing::warn!(
@@ -204,25 +204,24 @@ pub fn trust_token(store: &mut Store, pin: &[u8], token_urls: &[String]) -> Resu
     if let Ok(pin) = <[u8; 32]>::try_from(pin)
         && !store.authorities()?.contains(&pin)
     {
-        // The cluster may have another authority by now, which this machine has missed.
+        // The cluster may have rotated its CA while this machine was offline.
         tracing::warn!(
-            "the new token names another certificate authority, which this machine trusts from now on"
+            "the new token pins a different certificate authority, which this machine now trusts"
         );
         store.authority_add(&pin)?;
     }
     let mut urls = token_urls.to_vec();
     urls.retain(|url| url.parse::<ControllerUrl>().is_ok());
     if !urls.is_empty() {
-        tracing::info!("the new token's controllers are tried first: {}", urls.join(", "));
+        tracing::info!("trying the new token's controllers first: {}", urls.join(", "));
         urls.extend(store.urls()?.into_iter().filter(|known| !token_urls.contains(known)));
         store.urls_set(&urls)?;
     }
     Ok(())
 }
 
-/// Makes this machine a node, once; a store that has an identity is left as it is. Goes on until a
-/// controller accepts or refuses: one that is away is asked again, each URL in turn. `live` is told
-/// how it goes.
+/// Enrols this machine, unless the store already has an identity. Retries each URL in turn until a
+/// controller accepts or rejects it. Progress is published to `live`.
 pub async fn enrol(
     store: &mut Store,
     token: &str,
@@ -250,7 +249,7 @@ pub async fn enrol(
     let controller =
         ControllerClient::new(&tls).map_err(|error| EnrolError::Crypto(error.to_string()))?;
     let (mut backoff, mut nonces, mut refused) = (Backoff::new(urls.len()), 0, 0);
-    // Not all machines at the first of them; without randomness it is that one.
+    // Spread machines over the controllers. Without randomness, start at the first.
     let first = getrandom::u32().unwrap_or_default() as usize % urls.len();
     for url in urls.iter().cycle().skip(first) {
         live.send_modify(|live| live.url = url.to_string());
@@ -272,7 +271,7 @@ pub async fn enrol(
                     (error, jittered(wait.min(REFUSED_WAIT.1)))
                 }
             };
-        tracing::warn!(%url, "registration: {error}");
+        tracing::warn!(%url, "enrolment failed: {error}");
         live.send_modify(|live| live.error = Some(error));
         sleep(wait).await;
     }
@@ -286,7 +285,7 @@ fn enrolment_begin(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, 
         .ca_spki_sha256
         .as_slice()
         .try_into()
-        .map_err(|_| crypto("the token's CA hash"))?;
+        .map_err(|_| crypto("the token's CA hash is invalid"))?;
     let begun = store
         .enrolment()?
         .filter(|begun| begun.token_id == token.token().0 && begun.ca_pin == ca_pin);
@@ -304,14 +303,14 @@ fn enrolment_begin(store: &mut Store, token: &ParsedToken) -> Result<Enrolment, 
     Ok(enrolment)
 }
 
-/// A new key for a certificate: PKCS #8, DER.
+/// Generates a key for a certificate, in PKCS #8 DER.
 pub fn device_key_new() -> Result<Vec<u8>, EnrolError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .map(|key| key.serialize_der())
         .map_err(|error| EnrolError::Crypto(error.to_string()))
 }
 
-/// A request for a certificate of this key, PEM.
+/// Creates a certificate signing request for this key, in PEM.
 pub fn csr_pem(device_key: &[u8]) -> Result<String, EnrolError> {
     CertificateParams::default()
         .serialize_request(&key_of(device_key)?)
@@ -319,7 +318,7 @@ pub fn csr_pem(device_key: &[u8]) -> Result<String, EnrolError> {
         .map_err(|error| EnrolError::Crypto(error.to_string()))
 }
 
-/// Fails where a certificate, PEM, is not of that key.
+/// Fails if the PEM certificate does not match the key.
 pub fn certificate_check(certificate: &str, device_key: &[u8]) -> Result<(), EnrolError> {
     if is_of(certificate, &key_of(device_key)?) {
         Ok(())
@@ -334,7 +333,7 @@ fn nonce_new() -> Result<[u8; 16], EnrolError> {
     Ok(nonce)
 }
 
-/// Asks which controllers there are, and what proofs are made against.
+/// Fetches the list of controllers and the challenge key.
 pub async fn discover(
     controller: &ControllerClient,
     url: &ControllerUrl,
@@ -356,7 +355,7 @@ async fn attempt(
     let discovered = discover(controller, url, tenant).await?;
     let challenge_key = discovered
         .challenge_key()
-        .ok_or_else(|| Attempt::Later("discovery without a challenge key".to_owned()))?;
+        .ok_or_else(|| Attempt::Later("the discovery response has no challenge key".to_owned()))?;
 
     let key = key_of(&enrolment.device_key).map_err(Attempt::Never)?;
     let crypto = |error: rcgen::Error| Attempt::Never(EnrolError::Crypto(error.to_string()));
@@ -371,7 +370,7 @@ async fn attempt(
     let (wg_key, proof) =
         prover.prove(challenge).await.map_err(|error| Attempt::Later(error.to_string()))?;
     let request = v1::RegisterRequest {
-        // A controller of an older version takes the token only as it was made.
+        // An older controller only accepts the token exactly as it was issued.
         token: secret_pasted(token_text),
         csr: csr.pem().map_err(crypto)?,
         wg_public_key: BASE64.encode(wg_key),
@@ -391,17 +390,17 @@ async fn attempt(
     Ok(Registered { wg_key, controllers: discovered.controllers, answer })
 }
 
-/// Where a certificate came that is not for this machine's key.
-pub(crate) const OTHER_KEY: &str = "the certificate is not for this machine's key";
+/// The error for a certificate that does not match this machine's key.
+pub(crate) const OTHER_KEY: &str = "the certificate does not match this machine's key";
 
-/// Is this certificate, PEM, of that key?
+/// Returns true if the PEM certificate matches the key.
 pub(crate) fn is_of(certificate: &str, key: &KeyPair) -> bool {
     let leaf = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
     leaf.and_then(|leaf| tls::spki_sha256(&leaf))
         == Some(Sha256::digest(key.subject_public_key_info()).into())
 }
 
-/// A slug goes into a URL: letters, digits and hyphens are all it has.
+/// The slug goes into a URL, so it may only contain letters, digits and hyphens.
 fn slug_checked(slug: &str) -> Result<&str, EnrolError> {
     let fits = !slug.is_empty()
         && slug.len() <= 63
@@ -409,7 +408,7 @@ fn slug_checked(slug: &str) -> Result<&str, EnrolError> {
     if fits {
         Ok(slug)
     } else {
-        Err(EnrolError::Crypto("the token's tenant is no slug".to_owned()))
+        Err(EnrolError::Crypto("the token's tenant is not a valid slug".to_owned()))
     }
 }
 
@@ -441,7 +440,7 @@ fn complete(
     urls.retain(|url| seen.insert(url.clone()));
     store.urls_set(&urls)?;
     tracing::info!(node = %answer.node_id, "registered");
-    // A first map that is whole saves a round trip; anything else comes by sync.
+    // A complete first map saves a round trip. Otherwise it arrives through sync.
     let map = answer.map.and_then(|map| serde_json::from_value::<v1::Map>(map).ok());
     if let Some(map) = map.filter(|map| !map.more) {
         let frame = SyncFrame { frame: Some(Frame::Map(map)) };
@@ -452,7 +451,7 @@ fn complete(
     Ok(())
 }
 
-/// The TLS configuration of an enrolled machine: pinned CAs, own certificate.
+/// Returns the TLS configuration of an enrolled machine: pinned CAs and its own certificate.
 pub fn identity_tls(
     identity: &Identity,
     pins: Vec<[u8; 32]>,

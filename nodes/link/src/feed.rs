@@ -1,11 +1,11 @@
-//! Brings a data plane to what the local state has: machines and gateways do it the same way.
+//! Keeps a data plane in sync with the local state. Machines and gateways share this code.
 //!
 //! ```text
 //!  Effect ─► Store, then Queue ─► feed ─ configure, patch, down ─► DataPlane
 //!                                  └─► running ─► Ack
 //! ```
-//! Everything belongs to one thread: whatever is in the [`Queue`] is in the [`Store`] already. A data
-//! plane that failed, or is new, is told all of the state.
+//! Everything runs on one thread, so anything in the [`Queue`] is already in the [`Store`]. A new
+//! or failed data plane receives the full state.
 
 use crate::store::{Position, Store, StoreError};
 use crate::sync::Effect;
@@ -19,10 +19,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
-/// Changes that wait for the data plane; beyond it, the data plane is told all of the state.
+/// Maximum number of queued changes. Beyond it, the data plane receives the full state.
 const CHANGES_MAX: usize = 64;
 
-/// What the data plane has not been told yet.
+/// The updates that the data plane has not received yet.
 #[derive(Debug, Default)]
 pub struct Queue {
     pending: RefCell<Pending>,
@@ -31,7 +31,7 @@ pub struct Queue {
 
 #[derive(Debug, Default)]
 enum Pending {
-    /// All of the state.
+    /// The full state.
     #[default]
     Whole,
     /// These changes, in order.
@@ -41,70 +41,69 @@ enum Pending {
 /// A delta, as it was stored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// Where it leads to.
+    /// The checkpoint after this delta.
     pub checkpoint: Checkpoint,
-    /// About the agent itself, where that changed.
+    /// The agent's own node, if it changed.
     pub own: Option<v1::Self_>,
     /// New and changed peers.
     pub upserts: Vec<v1::Peer>,
-    /// Peers that are gone.
+    /// Removed peers.
     pub removed: Vec<Uuid>,
 }
 
-/// Why a data plane does not run what it should.
+/// Why a data plane is not running the desired state.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    /// It failed. It is told all of the state after `again`.
+    /// It failed, and receives the full state after `retry_after`.
     #[error("{detail}")]
     Failed {
         /// What happened and what to do.
         detail: String,
-        /// How long to wait.
         again: Duration,
     },
-    /// The change is not for the state that it runs. It is told all of the state at once.
-    #[error("the data plane runs another configuration")]
+    /// The change does not apply to its current state. It receives the full state immediately.
+    #[error("the data plane is running a different configuration")]
     OutOfStep,
     /// The local state cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// What runs an agent's tunnels.
+/// The data plane that runs an agent's tunnels.
 pub trait DataPlane {
-    /// Work that comes from elsewhere than the store.
+    /// Events from sources other than the store.
     type Event;
 
-    /// False where another one runs in its place: this one is then down.
+    /// Returns false if another data plane is active instead, in which case this one stays down.
     fn is_wanted(&self) -> bool {
         true
     }
 
-    /// Runs this state and nothing else, whatever ran before.
+    /// Replaces the entire running state.
     fn configure(
         &mut self,
         position: &Position,
         peers: Vec<v1::Peer>,
     ) -> impl Future<Output = Result<(), FeedError>>;
 
-    /// Changes what runs.
+    /// Applies a delta to the running state.
     fn patch(&mut self, change: Change) -> impl Future<Output = Result<(), FeedError>>;
 
-    /// Runs nothing.
+    /// Takes the data plane down.
     fn down(&mut self) -> impl Future<Output = Result<(), FeedError>>;
 
-    /// Waits for work. Cancel-safe.
+    /// Waits for the next event. Cancel-safe.
     fn event(&mut self) -> impl Future<Output = Self::Event>;
 
-    /// Does the work. After an error the data plane is told all of the state.
+    /// Handles an event. After an error the data plane receives the full state.
     fn handle(&mut self, event: Self::Event) -> impl Future<Output = Result<(), FeedError>>;
 
-    /// Is told what keeps it from running what it should; empty = nothing does.
+    /// Records why it is not running the desired state; empty if there is no error.
     fn trouble_set(&mut self, trouble: &str);
 }
 
 impl Queue {
-    /// The store has `effect`.
+    /// Queues an effect that is already in the store.
     pub fn add(&self, effect: Effect) {
         let mut pending = self.pending.borrow_mut();
         match (&mut *pending, effect) {
@@ -121,14 +120,15 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// The data plane is told all of the state again.
+    /// Schedules a full resync of the data plane.
     pub fn all_again(&self) {
         self.pending.replace(Pending::Whole);
         self.changed.notify_one();
     }
 }
 
-/// Feeds until the local state fails. `running` is told what is durable and runs.
+/// Feeds the data plane until the local state fails. `running` publishes the checkpoint that is
+/// both durable and applied.
 pub async fn feed(
     store: &RefCell<Store>,
     queue: &Queue,
@@ -178,7 +178,7 @@ async fn run(
     }
 }
 
-/// Tells the data plane what is pending.
+/// Applies the pending updates to the data plane.
 async fn apply(
     store: &RefCell<Store>,
     queue: &Queue,
@@ -217,7 +217,7 @@ mod tests {
         format!("000102030405060708090a0b0c0d0e0f.{seq}").parse().unwrap()
     }
 
-    /// Says what it is told, and fails at peers of this name.
+    /// Records its calls, and fails on peers with a certain name.
     struct Fake(mpsc::UnboundedSender<String>);
 
     impl Fake {
@@ -235,7 +235,7 @@ mod tests {
         type Event = Infallible;
 
         async fn configure(&mut self, _: &Position, peers: Vec<v1::Peer>) -> Result<(), FeedError> {
-            // Not for ever.
+            // The failure is only temporary.
             self.record_call("all", &peers).or(Ok(()))
         }
 
@@ -289,7 +289,7 @@ mod tests {
             for (effects, runs, expected) in [
                 (vec![all], 5, vec!["all a"]),
                 (vec![patch(6, &["bb"]), patch(7, &["ccc"])], 7, vec!["change bb", "change ccc"]),
-                // Nothing changes: the checkpoint moves, and the data plane is left alone.
+                // An empty delta advances the checkpoint without touching the data plane.
                 (vec![Effect::Advance(cp(9)), patch(10, &[])], 10, vec![]),
                 (vec![patch(11, &["bad"])], 11, vec!["change bad", "all a bb bad"]),
                 (

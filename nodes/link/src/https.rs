@@ -1,9 +1,9 @@
-//! HTTPS requests to controllers, as agents and `cvlanctl` both send them.
+//! The HTTPS client that agents and `cvlanctl` use to reach controllers.
 //!
-//! The TLS configuration brings the pinned CA (`tls.rs`). This module adds the proxy (`proxy.rs`) and
-//! the time limits. A name look-up has a limit of its own: while the first name server is dead, the
-//! system asks the second one after 5 s, which must not count as a controller that does not answer.
-//! Where no name server answers, a host is looked for where it was before (`address_book.rs`).
+//! The TLS configuration supplies the pinned CA (`tls.rs`); this module adds the proxy (`proxy.rs`)
+//! and timeouts. DNS lookups have their own timeout. If the first name server is down, the resolver
+//! tries the second after 5 s, which must not count as a controller timeout. If no name server
+//! responds, the host's last known addresses are used (`address_book.rs`).
 
 use crate::address_book::{self, AddressBook};
 use crate::proxy::Proxy;
@@ -22,37 +22,36 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// How long the system may look for a name's addresses: four name servers at 5 s each, its usual
-/// limit.
+/// DNS lookup timeout: four name servers at 5 s each, the system's usual limit.
 const LOOKUP_MAX: Duration = Duration::from_secs(20);
-/// The same for a host that can be looked for where it was before. A later answer still counts for the
-/// next connection.
+/// DNS lookup timeout for a host with known addresses. A late result is still used for the next
+/// connection.
 const LOOKUP_KNOWN_MAX: Duration = Duration::from_secs(3);
-/// Addresses of a name are looked up again after this time, or after a connection failed.
+/// Lifetime of cached addresses. A failed connection also invalidates them.
 const ADDRESSES_KEPT: Duration = Duration::from_secs(60);
-/// A connection is broken when the other side has not acknowledged sent data for this time.
+/// A connection is considered broken if sent data remains unacknowledged for this long.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
-/// Silence after which TCP asks whether a connection still stands.
+/// Idle time before TCP sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Settings of one program's client.
+/// Per-program client options.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpsOptions {
     /// `User-Agent`.
     pub user_agent: &'static str,
-    /// How long connecting, with TLS, may take.
+    /// Timeout for connecting, including the TLS handshake.
     pub connect_max: Duration,
-    /// Connections that stay open for the next request.
+    /// Maximum number of idle connections kept for reuse.
     pub idle_connections_max: usize,
 }
 
-/// How connections are made, whatever the program.
+/// Connection settings common to all programs.
 #[derive(Clone)]
 struct Dialling {
     lookup: Lookup,
     book: Arc<AddressBook>,
     proxy: Option<Proxy>,
-    /// How soon TCP asks whether a silent connection still stands.
+    /// Idle time before TCP keepalive probes; `None` disables them.
     keepalive: Option<Duration>,
 }
 
@@ -63,11 +62,11 @@ impl Default for Dialling {
     }
 }
 
-/// Why no answer came.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The server's certificate is not issued by the pinned CA.
-    #[error("the server does not show a certificate of the pinned CA")]
+    #[error("the server did not present a certificate signed by the pinned CA")]
     UnknownCa,
     /// The server's certificate is for another name.
     #[error("{0}")]
@@ -75,20 +74,20 @@ pub enum RequestError {
     /// Any other TLS failure.
     #[error("{0}")]
     Tls(String),
-    /// No connection. The server has not seen the request.
+    /// Connecting failed, so the server has not seen the request.
     #[error("{0}")]
     Unreachable(String),
     /// The connection broke. The server may have seen the request.
     #[error("{0}")]
     Broken(String),
-    /// A time limit passed.
-    #[error("no answer in time")]
+    /// A timeout expired.
+    #[error("request timed out")]
     Timeout {
         /// The server may have seen the request.
         sent: bool,
     },
-    /// The answer is longer than this number of bytes.
-    #[error("the answer is longer than {0} bytes")]
+    /// The response exceeds this number of bytes.
+    #[error("the response exceeds {0} bytes")]
     TooLong(usize),
 }
 
@@ -102,7 +101,8 @@ pub struct HttpsClient {
 }
 
 impl HttpsClient {
-    /// With the trust and the certificate of `tls`, through a proxy for the hosts that it is for.
+    /// Creates a client with the trust anchors and certificate of `tls`. `proxy` is used for the
+    /// hosts that it applies to.
     pub fn new(
         tls: &ClientConfig,
         options: HttpsOptions,
@@ -111,8 +111,8 @@ impl HttpsClient {
         Self::with(tls, options, Dialling { proxy, ..Dialling::default() })
     }
 
-    /// The same for an agent. `quiet` = the protocol on the connection
-    /// notices by itself that the other side is gone, and TCP need not ask.
+    /// Creates an agent's client. `quiet` disables TCP keepalives, for protocols that detect a dead
+    /// peer themselves.
     pub(crate) fn for_agent(
         tls: &ClientConfig,
         options: HttpsOptions,
@@ -130,7 +130,7 @@ impl HttpsClient {
     ) -> Result<Self, RequestError> {
         let Dialling { lookup, book, proxy, keepalive } = dialling;
         let addresses = Arc::new(Addresses { lookup, book, known: Mutex::default() });
-        // Not what reqwest finds in the environment.
+        // Ignore the proxy that reqwest would find in the environment.
         let mut builder = reqwest::Client::builder().no_proxy();
         if let Some(proxy) = &proxy {
             builder = builder.proxy(proxy.for_requests());
@@ -153,7 +153,8 @@ impl HttpsClient {
         self.proxy.as_ref().filter(|proxy| proxy.takes(url))
     }
 
-    /// The address of the server that answered. Behind a proxy it is known only if the URL has it.
+    /// Returns the address of the responding server. Through a proxy, it is known only if the URL
+    /// contains it.
     pub(crate) fn address_of(&self, response: &Response) -> Option<SocketAddr> {
         let url = response.url();
         if self.proxy_for(url).is_none() {
@@ -163,13 +164,13 @@ impl HttpsClient {
         Some(SocketAddr::new(ip, url.port_or_known_default()?))
     }
 
-    /// This machine's own address on the connection that the answer came by.
+    /// Returns the local address of the connection that carried the response.
     pub(crate) fn own_address_of(&self, response: &Response) -> Option<IpAddr> {
         let info = response.extensions().get::<HttpInfo>()?;
         Some(info.local_addr().ip().to_canonical())
     }
 
-    /// The addresses of a URL's host; none where a proxy looks the host up.
+    /// Resolves a URL's host. Returns nothing if a proxy resolves it.
     pub(crate) async fn addresses_of(&self, url: &Url) -> Vec<SocketAddr> {
         let host = url.host_str().unwrap_or_default();
         let port = url.port_or_known_default().unwrap_or(443);
@@ -183,13 +184,13 @@ impl HttpsClient {
         found.map(|at| SocketAddr::new(at.ip().to_canonical(), port)).collect()
     }
 
-    /// A request, to be given to [`Self::send`].
+    /// Starts building a request for [`Self::send`].
     pub fn request(&self, method: reqwest::Method, url: impl reqwest::IntoUrl) -> RequestBuilder {
         self.http.request(method, url)
     }
 
-    /// Sends a request. `answer_max` limits connecting and waiting for the answer's head, but not
-    /// the name look-up.
+    /// Sends a request. The timeout covers connecting and receiving the response head, but not the
+    /// DNS lookup.
     pub async fn send(
         &self,
         request: RequestBuilder,
@@ -226,7 +227,7 @@ impl HttpsClient {
     }
 }
 
-/// The whole body of an answer, up to `bytes_max`.
+/// Reads the whole response body, up to `bytes_max`.
 pub async fn body_read(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, RequestError> {
     let mut body = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(|error| RequestError::from(&error))? {
@@ -249,7 +250,7 @@ impl From<&reqwest::Error> for RequestError {
             }
             let io = cause.downcast_ref::<io::Error>();
             io_kind = io.map(io::Error::kind).or(io_kind);
-            // The error inside an io::Error is not its source; its source is that error's source.
+            // `io::Error::source` skips the wrapped error and returns that error's source.
             let wrapped = io.and_then(io::Error::get_ref).map(|e| e as &dyn Error);
             at = wrapped.or_else(|| cause.source());
         }
@@ -272,7 +273,7 @@ impl RequestError {
         };
         let clock = |now: u64, good: &str, limit: u64| {
             Self::Tls(format!(
-                "this machine's clock says {}, but the server's certificate is good {good} {}: \
+                "this machine's clock reads {}, but the server's certificate is valid {good} {}: \
                  one of the two clocks is wrong; compare them with `date -u`",
                 utc(now),
                 utc(limit)
@@ -294,7 +295,7 @@ impl RequestError {
     }
 }
 
-/// A time in seconds since 1970 as RFC 3339 writes it, UTC.
+/// Formats Unix seconds as an RFC 3339 time in UTC.
 pub fn utc(seconds: u64) -> String {
     let time = Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 };
     match serde_json::to_value(time) {
@@ -310,19 +311,20 @@ fn system_lookup(host: String, port: u16) -> Looked {
     Box::pin(async move { Ok(tokio::net::lookup_host((host, port)).await?.collect()) })
 }
 
-/// What the name servers said of one host name.
+/// The cached DNS result for a host name.
 #[derive(Default)]
 struct Found {
-    /// None = its addresses are to be looked up again. Until there is an answer, they still count.
+    /// When the addresses were resolved. `None` forces a new lookup; they remain in use until it
+    /// completes.
     since: Option<Instant>,
     addresses: Vec<SocketAddr>,
-    /// No connection could be made to them: the host may be where it was before.
+    /// Connecting to these addresses failed, so the last known ones are tried too.
     failed: bool,
-    /// A question is on its way.
+    /// A lookup is in flight.
     asked: bool,
 }
 
-/// Addresses of host names. [`HttpsClient::send`] fills them in before it connects.
+/// The DNS cache. [`HttpsClient::send`] populates it before connecting.
 struct Addresses {
     lookup: Lookup,
     book: Arc<AddressBook>,
@@ -334,7 +336,7 @@ impl Addresses {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks the URL's host up, unless it is known. Returns the host.
+    /// Resolves the URL's host unless it is cached. Returns the host.
     async fn ensure(self: &Arc<Self>, url: &Url) -> Result<String, RequestError> {
         let host = url.host_str().unwrap_or_default().to_owned();
         if is_address(&host) {
@@ -352,19 +354,19 @@ impl Addresses {
         }
         let most = if before { LOOKUP_KNOWN_MAX } else { LOOKUP_MAX };
         let port = url.port_or_known_default().unwrap_or(443);
-        // A task of its own: it goes on when this stops waiting.
+        // A separate task, so that the lookup continues after this call times out.
         let asking = tokio::spawn(self.clone().ask(host.clone(), port));
         match timeout(most, asking).await {
             Ok(Ok(Err(error))) if !before => Err(RequestError::Unreachable(error.to_string())),
             Err(_) if !before => Err(RequestError::Unreachable(format!(
-                "no name server answered for {host} within {} s",
+                "DNS lookup of {host} timed out after {} s",
                 most.as_secs()
             ))),
             Ok(_) | Err(_) => Ok(host),
         }
     }
 
-    /// Asks the name servers.
+    /// Performs the DNS lookup and caches the result.
     async fn ask(self: Arc<Self>, host: String, port: u16) -> io::Result<()> {
         self.known().entry(host.clone()).or_default().asked = true;
         let found = timeout(LOOKUP_MAX, (self.lookup)(host.clone(), port)).await;
@@ -375,7 +377,7 @@ impl Addresses {
         Ok(())
     }
 
-    /// Where to look for a host, the likeliest address first.
+    /// Returns the addresses to try for a host, most likely first.
     fn candidates(&self, host: &str) -> Vec<SocketAddr> {
         let (mut addresses, failed) = match self.known().get(host) {
             Some(found) => (found.addresses.clone(), found.failed),
@@ -384,7 +386,7 @@ impl Addresses {
         if failed || addresses.is_empty() {
             let before = self.book.addresses(host).into_iter();
             let others = before.filter(|ip| !addresses.iter().any(|known| known.ip() == *ip));
-            // The port is the URL's.
+            // Port 0 means the URL's port.
             let others: Vec<_> = others.map(|ip| SocketAddr::new(ip, 0)).collect();
             addresses.extend(others);
         }
@@ -395,7 +397,7 @@ impl Addresses {
         let Some(at) = at.filter(|_| !is_address(host)) else { return };
         self.book.reached(host, at.ip());
         if let Some(found) = self.known().get_mut(host) {
-            // Where another address was the right one, it goes on being tried.
+            // If only a fallback address worked, keep trying the fallbacks.
             found.failed &= !found.addresses.iter().any(|known| known.ip() == at.ip());
         }
     }
@@ -407,7 +409,7 @@ impl Addresses {
     }
 }
 
-/// True for an IP address, in brackets or without them: it needs no look-up.
+/// Returns true if the host is an IP address, with or without brackets, and needs no lookup.
 fn is_address(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
@@ -417,7 +419,7 @@ impl Resolve for Addresses {
         let found = self.candidates(name.as_str());
         Box::pin(async move {
             if found.is_empty() {
-                return Err(io::Error::other("the name was not looked up").into());
+                return Err(io::Error::other("the host name has not been resolved").into());
             }
             Ok(Box::new(found.into_iter()) as Addrs)
         })
@@ -462,7 +464,7 @@ pub(crate) mod tests {
         (address, server)
     }
 
-    /// As a machine has it whose first name server is dead: slower than connecting may be.
+    /// Simulates a dead first name server: the lookup takes longer than the connect timeout.
     fn slow_lookup(_: String, port: u16) -> Looked {
         Box::pin(async move {
             tokio::time::advance(OPTIONS.connect_max * 2).await;
@@ -487,7 +489,7 @@ pub(crate) mod tests {
         server.await.unwrap();
     }
 
-    /// The name servers answer once.
+    /// Succeeds only on the first lookup.
     fn lookup_once(_: String, port: u16) -> Looked {
         static ASKED: AtomicBool = AtomicBool::new(false);
         let again = ASKED.swap(true, Ordering::Relaxed);
@@ -511,7 +513,7 @@ pub(crate) mod tests {
         assert!(addresses.ensure(&other).await.is_err());
     }
 
-    /// As a machine has it that reaches its name servers only through an exit.
+    /// Simulates a machine whose name servers are reachable only through an exit node.
     fn no_lookup(_: String, _: u16) -> Looked {
         Box::pin(std::future::pending())
     }
@@ -525,7 +527,7 @@ pub(crate) mod tests {
         let dialling = Dialling { lookup: no_lookup, book, ..Dialling::default() };
         let options = HttpsOptions { connect_max: PATIENCE, ..OPTIONS };
         let client = HttpsClient::with(&tls, options, dialling).unwrap();
-        // The second time the question of the first one is still on its way.
+        // On the second attempt, the first lookup is still in flight.
         for _ in 0..2 {
             let (address, server) = server_that_closes(&ca, "controller.test").await;
             let url = format!("https://controller.test:{}/", address.port());
@@ -558,7 +560,7 @@ pub(crate) mod tests {
     async fn an_address_that_is_silent_does_not_hold_up_the_next() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-        // No program accepts its connections: the kernel stops answering when the queue is full.
+        // Nothing accepts its connections, so the kernel stops responding once the backlog is full.
         let full = socket.listen(0).unwrap();
         let silent = full.local_addr().unwrap();
         let mut held = Vec::new();

@@ -1,5 +1,5 @@
-//! What every agent shares: enrolment, mTLS, sync from a checkpoint, local state, the local
-//! protocol, and what a daemon does around its work.
+//! Code shared by all agents: enrolment, mTLS, checkpoint-based sync, local state, the local
+//! protocol and daemon plumbing.
 //!
 //! ```text
 //!  token ─► enrol ─► identity ─┐
@@ -10,15 +10,17 @@
 //! ```
 //!
 //! Invariants:
-//! - Nothing is trusted on first use: the CA's key is pinned by the token, and every connection is
-//!   checked against it.
-//! - Private keys are made here and never leave: the device key signs a CSR, the WireGuard key
-//!   stays in the data daemon.
-//! - Peers and the checkpoint they stand at change in one transaction; the checkpoint never goes
-//!   back within an epoch.
-//! - What comes from outside is bounded (frames, bodies, peers) and can be an error, never a panic.
+//! - There is no trust on first use: the token pins the CA's key, and every connection is checked
+//!   against it.
+//! - Private keys are generated here and never leave: the device key signs a CSR, and the WireGuard
+//!   key stays in the data daemon.
+//! - The peers and their checkpoint change in one transaction. The checkpoint never moves backwards
+//!   within an epoch.
+//! - All external input (frames, bodies, peers) is bounded, and may cause an error but never a
+//!   panic.
 //!
-//! Start reading at `sync/session.rs` (the rules), then `sync/follow.rs` (the loop around it).
+//! Start reading at `sync/session.rs` (the protocol logic), then `sync/follow.rs` (the loop around
+//! it).
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -44,8 +46,8 @@ pub mod sync;
 pub mod text;
 pub mod tls;
 
-/// Peers that an agent keeps, and that one answer may have it forget: of the largest CVLAN, twice
-/// as many may be gone.
+/// Maximum number of peers that an agent stores, or that one response removes. Removals may reach
+/// twice the size of the largest CVLAN.
 pub const PEERS_MAX: usize = 1 << 18;
-/// Controller URLs that an agent keeps.
+/// Maximum number of controller URLs that an agent stores.
 pub const URLS_MAX: usize = 16;

@@ -1,35 +1,36 @@
-//! Networks behind machines, as a controller tells them.
+//! Interprets the subnet routes in a controller's network map.
 
 use cvlan_proto::{StringList, v1};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Networks of one machine that are looked at.
+/// Maximum number of subnets considered per machine.
 const NETWORKS_MAX: usize = 1_024;
 
-/// The networks in a list; others than those in CIDR notation are left out.
+/// Parses the networks in a list, skipping entries that are not in CIDR notation.
 pub fn parse(list: Option<&StringList>) -> Vec<IpNet> {
     let texts: Vec<String> = list.cloned().map(Vec::from).unwrap_or_default();
     let networks = texts.iter().take(NETWORKS_MAX).filter_map(|text| text.parse().ok());
     networks.map(|network: IpNet| network.trunc()).collect()
 }
 
-/// True for the gateway of the CVLAN: it has the range that its own address is in.
+/// Returns true if the peer is the CVLAN's gateway, which routes the range that contains its own
+/// address.
 pub fn is_gateway(peer: &v1::Peer) -> bool {
     let own = addresses(peer);
     let networks = parse(peer.routes.as_ref());
     networks.iter().any(|network| !is_internet(network) && has_any(network, &own))
 }
 
-/// The networks behind a machine. Neither ranges of the CVLAN itself nor the internet are among them.
+/// Returns the subnets routed through a peer, excluding the CVLAN's own ranges and default routes.
 pub fn behind(peer: &v1::Peer) -> Vec<IpNet> {
     let (own, mut networks) = (addresses(peer), parse(peer.routes.as_ref()));
     networks.retain(|network| !is_internet(network) && !has_any(network, &own));
     networks
 }
 
-/// The parts of the internet that a machine is an exit to: 0.0.0.0/0, ::/0, both or none.
+/// Returns the default routes for which a peer is an exit node: 0.0.0.0/0, ::/0, both or neither.
 pub fn internet_behind(peer: &v1::Peer) -> Vec<IpNet> {
     let mut networks = parse(peer.routes.as_ref());
     networks.retain(is_internet);
@@ -38,7 +39,8 @@ pub fn internet_behind(peer: &v1::Peer) -> Vec<IpNet> {
 
 /// The prefixes of the CVLAN that this machine rejects. `routed` are those of its visible routers.
 ///
-/// A router rejects nothing inside its own routes, and a standby router reaches its prefix by its own network.
+/// A router rejects nothing inside its own routes, and a standby router reaches its prefix over its
+/// own network.
 pub fn rejected(own: &v1::Self_, routed: &BTreeSet<IpNet>) -> Vec<IpNet> {
     let mut active = [&own.networks, &own.networks_plain].map(|list| parse(list.as_ref())).concat();
     active.retain(|network| !is_internet(network));
@@ -50,7 +52,7 @@ pub fn rejected(own: &v1::Self_, routed: &BTreeSet<IpNet>) -> Vec<IpNet> {
     prefixes
 }
 
-/// True for all addresses of a family. A machine uses such a network only if its user wants that.
+/// Returns true for a default route. A machine uses one only if its user selects the exit node.
 pub fn is_internet(network: &IpNet) -> bool {
     network.prefix_len() == 0
 }

@@ -6,14 +6,14 @@ use std::io::Write;
 /// How results are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
     /// For scripts; stable.
     Json,
 }
 
-/// Writes text. A reader that has seen enough is no error.
+/// Writes text to stdout. A closed pipe is not an error.
 pub fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

@@ -1,11 +1,10 @@
-//! The HTTP proxy through which this machine reaches controllers and relays, where it needs one.
+//! The optional HTTP proxy through which this machine reaches controllers and relays.
 //!
 //! ```text
 //!  --proxy, CVLAN_PROXY ─► HTTPS_PROXY ─► none        the first that is set counts
 //! ```
-//! Connections go through it by CONNECT (RFC 9110, section 9.3.6): TLS is between this machine and
-//! the controller, and the proxy can read nothing. `NO_PROXY` names hosts that are reached without
-//! it. Loopback addresses always are.
+//! Connections use CONNECT (RFC 9110, section 9.3.6), so TLS is end to end and the proxy cannot
+//! read them. Hosts in `NO_PROXY` and loopback addresses bypass the proxy.
 
 use crate::https::RequestError;
 use cvlan_core::name::text_shown;
@@ -20,24 +19,24 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The setting that stands for no proxy, whatever the environment says.
+/// The value that disables the proxy, overriding the environment.
 const NONE: &str = "none";
-/// The longest first line of an answer that is read.
+/// Maximum length of the status line that is read.
 const LINE_MAX: u64 = 512;
 
-/// The proxy of this process. Like the environment it is the same for all connections.
+/// The process-wide proxy, shared by all connections.
 static OWN: OnceLock<Option<Proxy>> = OnceLock::new();
 
-/// What cannot be a proxy. Its text never has the setting, which may contain a password.
+/// An invalid proxy setting. The message omits the value, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the proxy is not set as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT; special characters \
-     of a password are written as in any URL, # as %23; `none` switches the proxy off"
+    "invalid proxy; use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, and percent-encode \
+     special characters in the password, such as # as %23; `none` disables the proxy"
 )]
 pub struct ProxyInvalid;
 
-/// Decides on the proxy of this process; to be called before its first connection. `setting` is the
-/// value of `--proxy`.
+/// Sets the process-wide proxy. Call it before the first connection. `setting` is the value of
+/// `--proxy`.
 pub fn set(setting: Option<&str>) -> Result<(), ProxyInvalid> {
     let proxy = match setting.map(str::trim) {
         None | Some("") => of_environment(),
@@ -48,7 +47,7 @@ pub fn set(setting: Option<&str>) -> Result<(), ProxyInvalid> {
     Ok(())
 }
 
-/// The proxy of this process, if it has one.
+/// Returns the process-wide proxy, if there is one.
 pub fn own() -> Option<&'static Proxy> {
     OWN.get_or_init(of_environment).as_ref()
 }
@@ -59,23 +58,23 @@ fn of_environment() -> Option<Proxy> {
         return None;
     }
     Proxy::named(&url)
-        .inspect_err(|error| tracing::warn!("HTTPS_PROXY is ignored: {error}"))
+        .inspect_err(|error| tracing::warn!("ignoring HTTPS_PROXY: {error}"))
         .unwrap_or_default()
 }
 
-/// The first of these variables that is set.
+/// Returns the value of the first of these variables that is set.
 fn variable(names: [&str; 2]) -> String {
     let values = names.into_iter().filter_map(|name| std::env::var(name).ok());
     values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// An HTTP proxy. Shown without user and password.
+/// An HTTP proxy. Displayed without credentials.
 #[derive(Clone)]
 pub struct Proxy {
-    /// Without user and password.
+    /// Without credentials.
     url: Url,
     credentials: Option<HeaderValue>,
-    /// Which hosts it is for.
+    /// The hosts that it applies to.
     hosts: Arc<Matcher>,
 }
 
@@ -93,7 +92,7 @@ impl fmt::Debug for Proxy {
 }
 
 impl Proxy {
-    /// `except` = hosts that are reached without it, as in `NO_PROXY`.
+    /// `except` lists the hosts that bypass the proxy, in the format of `NO_PROXY`.
     pub fn new(url: &str, except: &str) -> Result<Self, ProxyInvalid> {
         let all = Matcher::builder().https(url).build();
         let any = Uri::from_static("https://controller.invalid");
@@ -103,13 +102,13 @@ impl Proxy {
         if plain.scheme() != "http" {
             return Err(ProxyInvalid);
         }
-        // The matcher takes `*` for all names, but not for IP addresses.
+        // The matcher applies `*` to all host names, but not to IP addresses.
         let none = except.split(',').any(|host| host.trim() == "*");
         let hosts = Matcher::builder().https(if none { "" } else { url }).no(except).build();
         Ok(Self { url: plain, credentials, hosts: Arc::new(hosts) })
     }
 
-    /// The proxy that a setting names; None where it is empty or `none`.
+    /// Parses a proxy setting. Returns `None` if it is empty or `none`.
     pub fn named(setting: &str) -> Result<Option<Self>, ProxyInvalid> {
         match setting.trim() {
             "" | NONE => Ok(None),
@@ -117,7 +116,7 @@ impl Proxy {
         }
     }
 
-    /// The proxy of a daemon that has this environment, in the form of `/proc/PID/environ`.
+    /// Returns the proxy of a daemon, given its environment in the format of `/proc/PID/environ`.
     pub fn of_process(environment: &[u8]) -> Result<Option<Self>, ProxyInvalid> {
         let environment = String::from_utf8_lossy(environment);
         let first = |names: &[&str]| {
@@ -135,7 +134,7 @@ impl Proxy {
         }
     }
 
-    /// Name or address, and port.
+    /// Returns the host and port.
     pub fn host(&self) -> (&str, u16) {
         (self.url.host_str().unwrap_or_default().trim_matches(['[', ']']), port(&self.url))
     }
@@ -144,7 +143,7 @@ impl Proxy {
         &self.url
     }
 
-    /// True where connections to this URL go through the proxy.
+    /// Returns true if connections to this URL go through the proxy.
     pub(crate) fn takes(&self, url: &Url) -> bool {
         let host = url.host_str().unwrap_or_default();
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -153,7 +152,7 @@ impl Proxy {
         to.is_some_and(|to: Uri| self.hosts.intercept(&to).is_some())
     }
 
-    /// The same for reqwest.
+    /// Converts it to a reqwest proxy.
     pub(crate) fn for_requests(&self) -> reqwest::Proxy {
         let own = self.clone();
         let proxy = reqwest::Proxy::custom(move |to| own.takes(to).then(|| own.url.clone()));
@@ -163,8 +162,8 @@ impl Proxy {
         }
     }
 
-    /// Names the proxy in an error where it is the cause. reqwest does not tell a proxy's answer, so
-    /// the proxy is asked once more.
+    /// Rewrites an error if the proxy caused it. reqwest does not expose the proxy's response, so
+    /// the CONNECT is repeated.
     pub(crate) async fn explain(
         &self,
         error: RequestError,
@@ -175,34 +174,34 @@ impl Proxy {
             RequestError::Unreachable(why) => why,
             // The proxy may still be trying to reach the controller.
             RequestError::Timeout { sent: false } => {
-                let why = format!("no connection in time through the proxy {self}");
+                let why = format!("timed out connecting through the proxy {self}");
                 return RequestError::Unreachable(why);
             }
             error => return error,
         };
         match timeout(within, self.ask(to)).await {
             Ok(Ok(Some(refusal))) => {
-                RequestError::Unreachable(format!("the proxy {self} refused: {refusal}"))
+                RequestError::Unreachable(format!("the proxy {self} rejected the connection: {refusal}"))
             }
-            // reqwest takes the brackets for a part of the name that the certificate should have.
+            // reqwest treats the brackets as part of the name that it expects in the certificate.
             Ok(Ok(None)) if to.host_str().is_some_and(|host| host.starts_with('[')) => {
                 RequestError::Unreachable(format!(
-                    "through a proxy, {to} is reached only by a name or an IPv4 address: see \
-                     --advertise-node of the controller"
+                    "{to} can be reached through a proxy only by host name or IPv4 address; see \
+                     the controller's --advertise-node"
                 ))
             }
-            // It connects by now.
+            // The proxy now connects.
             Ok(Ok(None)) => RequestError::Unreachable(why),
             Ok(Err(error)) => self.unreachable(&error.kind().to_string()),
-            Err(_) => self.unreachable("no answer in time"),
+            Err(_) => self.unreachable("timed out"),
         }
     }
 
     pub(crate) fn unreachable(&self, why: &str) -> RequestError {
-        RequestError::Unreachable(format!("the proxy {self} cannot be reached: {why}"))
+        RequestError::Unreachable(format!("cannot reach the proxy {self}: {why}"))
     }
 
-    /// Asks for a connection. Returns why there is none.
+    /// Sends a CONNECT request. Returns the reason if the proxy rejects it.
     async fn ask(&self, to: &Url) -> io::Result<Option<String>> {
         let place = format!("{}:{}", to.host_str().unwrap_or_default(), port(to));
         let mut head = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n").into_bytes();
@@ -217,17 +216,17 @@ impl Proxy {
         Ok(self.refusal(&String::from_utf8_lossy(&line), port(to)))
     }
 
-    /// What the first line of an answer means; None where it connects.
+    /// Interprets the status line of a CONNECT response. Returns `None` on success.
     fn refusal(&self, line: &str, port: u16) -> Option<String> {
         let answer = line.trim().strip_prefix("HTTP/").and_then(|line| line.split_once(' '));
         let Some((_, answer)) = answer else {
-            return Some("its answer is not HTTP; is it an HTTP proxy?".to_owned());
+            return Some("its response is not HTTP; check that it is an HTTP proxy".to_owned());
         };
         let hint = match answer.get(..3).unwrap_or_default() {
-            "407" if self.credentials.is_some() => "; its user or password is wrong".to_owned(),
-            "407" => "; it wants http://USER:PASSWORD@HOST:PORT".to_owned(),
+            "407" if self.credentials.is_some() => "; the user name or password is wrong".to_owned(),
+            "407" => "; it requires credentials: http://USER:PASSWORD@HOST:PORT".to_owned(),
             "403" if port != 443 => {
-                format!("; many proxies let only port 443 through, and the controller has {port}")
+                format!("; many proxies allow only port 443, and the controller uses {port}")
             }
             code if code.starts_with('2') => return None,
             _ => String::new(),
@@ -328,8 +327,8 @@ mod tests {
 
     type Heads = Arc<Mutex<Vec<String>>>;
 
-    /// A proxy with one answer for all. Where that is 200, connections lead to `to`, whatever host
-    /// they are for. Returns its address, and the heads of requests as they come.
+    /// Runs a proxy with a fixed response. If that is 200, all connections go to `to`. Returns its
+    /// address and the request heads that it receives.
     async fn serve(answer: &'static str, to: SocketAddr) -> (SocketAddr, Heads) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, heads) = (listener.local_addr().unwrap(), Heads::default());

@@ -1,13 +1,13 @@
-//! The next certificate, before the one that a machine has is over.
+//! Renews an agent's certificate before it expires.
 //!
 //! ```text
 //!  60 to 75 % of its life ─► request of the same key ─► one controller after the other ─► saved ─► shown from the next connection on
 //! ```
-//! The controller is asked without showing a certificate in TLS: that of a machine that was off may
-//! be over, and is taken for some days yet.
+//! The request uses no TLS client certificate. A machine that was offline may have an expired one,
+//! which the controller still accepts for renewal for some days.
 //!
-//! A machine that has learned another certificate authority gets a certificate of it at once, and tells the controller
-//! by that request that it trusts the new one.
+//! A machine that learns of a new certificate authority renews with it immediately. That request
+//! tells the controller that the machine trusts the new CA.
 
 use crate::backoff::jittered;
 use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
@@ -26,16 +26,18 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use uuid::Uuid;
 
-/// Between two looks whether it is time: a machine that sleeps does not count the hours, and its clock may be set.
+/// Interval between checks whether renewal is due. One long timer would miss suspends and clock
+/// changes.
 const LOOK: Duration = Duration::from_secs(20);
-/// After a renewal only another authority leads to the next one within this: by a clock that is far ahead it is time again.
+/// Minimum time between renewals, unless the CA changes. Otherwise a clock that is far ahead would
+/// renew in a loop.
 const RENEWED_REST: Duration = Duration::from_secs(3600);
-/// After a failure, at first and at last: a 24th of what is left of the certificate's life.
+/// Bounds of the retry delay, which is 1/24 of the certificate's remaining lifetime.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
-/// The shortest pause after a failure, however often the authorities change.
+/// Minimum retry delay, however often the CAs change.
 const AGAIN_MIN: Duration = Duration::from_secs(1);
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently, because newer controllers may add fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Answer {
@@ -44,17 +46,17 @@ struct Answer {
     ca: Option<CaPins>,
 }
 
-/// Where a machine's certificate is renewed, and a vrouter's.
+/// Renewal endpoints for machines and vrouters.
 const MACHINE: &str = "/client/renew";
 const VROUTER: &str = "/vrouter/renew";
 
-/// Renews the certificate in `store` whenever it is time, and has `controller` show the new one. Ends
-/// only where the store fails.
+/// Renews the certificate in `store` whenever it is due, and installs it in `controller`. Returns
+/// only if the store fails.
 pub async fn renew(controller: &ControllerClient, store: &RefCell<Store>) -> StoreError {
     renew_at(MACHINE, controller, store).await
 }
 
-/// The same for a vrouter.
+/// Like [`renew`], for a vrouter.
 pub async fn renew_vrouter(controller: &ControllerClient, store: &RefCell<Store>) -> StoreError {
     renew_at(VROUTER, controller, store).await
 }
@@ -105,14 +107,14 @@ async fn run(
                     pins = store.authorities()?;
                 }
                 tls_set(controller, &Identity { certificate, ca_chain, ..identity }, &pins);
-                tracing::info!("the certificate was renewed");
+                tracing::info!("renewed the certificate");
                 rests_until = Instant::now() + RENEWED_REST;
                 let _ = timeout(LOOK, authorities.changed()).await;
             }
             Err(error) => {
                 let left = Duration::from_secs(u64::try_from(life.end - now).unwrap_or_default());
                 tracing::warn!(
-                    "the certificate was not renewed, and is good for {}: {error}",
+                    "cannot renew the certificate, which is valid for another {}: {error}",
                     plural(left.as_secs() as usize / 3600, "hour")
                 );
                 let again = (left / 24).clamp(AGAIN.0, AGAIN.1);
@@ -127,18 +129,18 @@ async fn run(
 async fn wait_to_retry(pause: Duration, authorities: &mut watch::Receiver<()>) {
     let end = Instant::now() + pause;
     sleep(AGAIN_MIN).await;
-    // A closed channel is no change.
+    // A closed channel does not count as a change.
     if let Ok(Err(_)) = timeout_at(end, authorities.changed()).await {
         sleep_until(end).await;
     }
 }
 
-/// Shows this identity, and trusts these authorities, from the next connection on.
+/// Uses this identity and trusts these CAs for all new connections.
 fn tls_set(controller: &ControllerClient, identity: &Identity, pins: &[[u8; 32]]) {
     let tls = identity_tls(identity, pins.to_vec()).map_err(|error| error.to_string());
     let set = tls.and_then(|tls| controller.tls_set(&tls).map_err(|error| error.to_string()));
     if let Err(error) = set {
-        tracing::error!("the next certificate is not used: {error}");
+        tracing::error!("cannot use the new certificate: {error}");
     }
 }
 
@@ -147,32 +149,33 @@ fn now_s() -> i64 {
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Is it a certificate, PEM, whose life has begun and is not over, by a clock that says `now`,
-/// seconds since 1970?
+/// Returns true if the PEM certificate is valid at `now`, in Unix seconds.
 fn good_at(certificate: &str, now: i64) -> bool {
     tls::life(certificate).is_some_and(|life| life.contains(&now))
 }
 
-/// Why a new certificate is no good, by a clock that says `now`, seconds since 1970.
+/// Describes why a new certificate is not valid at `now`, in Unix seconds.
 fn clocks_differ(certificate: &str, now: i64) -> String {
     let time = |seconds: i64| utc(u64::try_from(seconds).unwrap_or_default());
     let life = tls::life(certificate).unwrap_or_default();
     format!(
-        "the controller signed a certificate from {} to {}, but this machine's clock says {}: one of \
-         the two clocks is wrong; compare them with `date -u`",
+        "the controller signed a certificate valid from {} to {}, but this machine's clock reads \
+         {}: one of the two clocks is wrong; compare them with `date -u`",
         time(life.start),
         time(life.end),
         time(now)
     )
 }
 
-/// When to renew, seconds since 1970: not all machines that came on one day at once.
+/// Returns the renewal time in Unix seconds, spread by node id so that machines enrolled together
+/// do not renew together.
 fn due(node: Uuid, life: &Range<i64>) -> i64 {
     let percent = 60 + i64::from(node.as_bytes()[15] % 16);
     life.start + (life.end - life.start) / 100 * percent
 }
 
-/// The next certificate. `untold`: the authority that the controller is told of.
+/// Requests a new certificate. `untold` is a newly trusted CA that has not been reported to the
+/// controller yet.
 async fn next(
     path: &str,
     identity: &Identity,
@@ -193,8 +196,8 @@ async fn next(
     let mut failed = EnrolError::NoUrl;
     for url in urls.iter().filter_map(|url| url.parse::<ControllerUrl>().ok()) {
         match controller.post::<Answer>(&url, path, body.clone()).await {
-            // Signed by a controller whose clock is wrong: another one's may be right, and what is
-            // here is still good.
+            // This controller's clock is wrong. Try another, since the current certificate is still
+            // valid.
             Ok(answer) if !good_at(&answer.certificate, now_s()) => {
                 failed = crypto(clocks_differ(&answer.certificate, now_s()))
             }

@@ -1,4 +1,5 @@
-//! Settings from the environment, as compose files, service managers and Windows editors leave them.
+//! Parses flags and environment variables, guarding against common mistakes from compose files,
+//! service managers and Windows editors.
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
@@ -9,9 +10,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// Reads flags and variables. A variable that is set to nothing counts as not set. A value with a
-/// line end of Windows is refused, and so is a path that only a shell could read: both would name
-/// another folder.
+/// Parses flags and variables. An empty variable counts as unset. Values with a Windows line ending
+/// and paths that need shell expansion are rejected, because both would name the wrong directory.
 pub fn parse<P: Parser>() -> P {
     let read = |name: &OsStr| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     let mut command = without_empty(P::command(), &read);
@@ -30,7 +30,7 @@ pub fn parse<P: Parser>() -> P {
     P::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
-/// The command without the variables that are set to nothing.
+/// Makes the command ignore empty variables.
 fn without_empty(command: Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Command {
     let command = command.mut_args(|arg| {
         let is_empty = arg.get_env().and_then(read).is_some_and(|value| value.trim().is_empty());
@@ -39,9 +39,9 @@ fn without_empty(command: Command, read: &dyn Fn(&OsStr) -> Option<String>) -> C
     command.mut_subcommands(|command| without_empty(command, read))
 }
 
-/// The first setting that leads to another place than was meant.
+/// Returns an error message for the first invalid path setting.
 fn path_wrong(command: &Command, matches: &ArgMatches) -> Option<String> {
-    // What has a variable is a setting. Other paths are files that a person names at a shell.
+    // Only arguments with a variable are settings. Other paths are typed at a shell.
     let mut settings = command.get_arguments().filter(|arg| arg.get_env().is_some());
     let own = settings.find_map(|arg| {
         let name = arg.get_id().as_str();
@@ -55,24 +55,24 @@ fn path_wrong(command: &Command, matches: &ArgMatches) -> Option<String> {
     })
 }
 
-/// Refuses a path with something in it that nothing replaces, a file in the place of a folder, and the
-/// other way round.
+/// Rejects a path with unexpanded shell syntax, a file where a directory is expected, and vice
+/// versa.
 pub fn path_check(path: &Path, is_folder: bool) -> Result<(), &'static str> {
     let fault = match path_fault(&path.to_string_lossy()) {
         Some(fault) if !path.exists() => fault,
-        _ if is_folder && path.is_file() => "the path leads to a file; name a folder",
-        _ if !is_folder && path.is_dir() => "the path leads to a folder; name a file",
+        _ if is_folder && path.is_file() => "the path is a file; specify a directory",
+        _ if !is_folder && path.is_dir() => "the path is a directory; specify a file",
         _ => return Ok(()),
     };
     Err(fault)
 }
 
-/// The values of a list, with commas or blanks between them.
+/// A list of values separated by commas or spaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List<T>(pub Vec<T>);
 
 impl<T> List<T> {
-    /// Reads each value with `read`.
+    /// Parses each value with `read`.
     pub fn read<E: Display>(
         text: &str,
         read: impl Fn(&str) -> Result<T, E>,
@@ -92,12 +92,13 @@ impl<T: FromStr<Err: Display>> FromStr for List<T> {
     }
 }
 
-/// A value without the blanks around it, as they stand behind the commas of a list.
+/// Parses a value after trimming whitespace, such as that after the commas of a list.
 pub fn trimmed<T: FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
 }
 
-/// The first variable whose value has a control character. Secrets are cleaned where they are read.
+/// Returns an error message for the first variable that contains a control character. Secrets are
+/// sanitised where they are read.
 fn line_end(command: &Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Option<String> {
     let mut variables = command.get_arguments().filter(|arg| !arg.is_hide_env_values_set());
     let own = variables.find_map(|arg| {
@@ -105,7 +106,8 @@ fn line_end(command: &Command, read: &dyn Fn(&OsStr) -> Option<String>) -> Optio
         value.contains(char::is_control).then(|| {
             let name = name.to_string_lossy();
             format!(
-                "{name} is {value:?}, with a line end of Windows; save its file with Unix line ends"
+                "{name} is {value:?}, which has a Windows line ending; save its file with Unix \
+                 line endings"
             )
         })
     });

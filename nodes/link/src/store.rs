@@ -1,10 +1,11 @@
-//! The agent's own state: `state.db` in its state folder, SQLite.
+//! The agent's local state: the SQLite database `state.db` in its state directory.
 //!
-//! On a full disk a running agent goes on in memory: see `room.rs`. Without room it does not start.
+//! If the disk fills up, a running agent continues in memory; see `room.rs`. It does not start
+//! without free space.
 //!
-//! One row of identity, the URLs, the peers, and the position that the peers stand at. Peers and
-//! position change in one durable transaction, so that a crash leaves either the old pair or the
-//! new one.
+//! It holds one identity row, the controller URLs, the peers and their sync position. Peers and
+//! position change in one durable transaction, so a crash leaves either the old pair or the new
+//! one.
 
 mod authority;
 mod exit;
@@ -37,9 +38,9 @@ use uuid::Uuid;
 pub use exit::Exit;
 pub use hosts::HostsBlock;
 
-/// Name of the database in the state folder.
+/// Name of the database in the state directory.
 pub const FILE: &str = "state.db";
-/// What is said of a machine after [`Store::leave`].
+/// The status message after [`Store::leave`].
 pub fn has_left_message() -> String {
     format!(
         "this machine {HAS_LEFT}: to join one, start cvlan-ctrl with a token that it has not had"
@@ -81,40 +82,40 @@ CREATE TABLE daemon (
 ) STRICT;
 ";
 
-/// What can go wrong with the local state.
+/// An error of the local state.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The file system.
+    /// A file system error.
     #[error("{path}: {source}")]
     Io {
-        /// Which file.
         path: String,
-        /// What the kernel said.
         source: std::io::Error,
     },
-    /// SQLite.
+    /// An SQLite error.
     #[error("state.db: {0}")]
     Sqlite(#[from] rusqlite::Error),
-    /// Another daemon has it.
+    /// Another daemon holds the lock.
     #[error("{0} is in use by another daemon")]
     Locked(String),
-    /// Written by a later version.
+    /// Written by a newer version.
     #[error(
-        "state.db has format {0}, this version knows {FORMAT}: run the version that wrote it, or a later one"
+        "state.db has format {0}, but this version supports {FORMAT}; run the version that wrote \
+         it, or a newer one"
     )]
     Format(i64),
-    /// The newest state is in memory.
+    /// The disk is full, and the latest state is only in memory.
     #[error(
-        "the disk of state.db has no room, and this has to be stored: make room, and try again"
+        "the disk that holds state.db is full, and this change must be stored; free some space \
+         and try again"
     )]
     NoRoom,
-    /// What is in it makes no sense.
-    #[error("state.db is damaged: {0}")]
+    /// The content is invalid.
+    #[error("state.db is corrupt: {0}")]
     Damaged(&'static str),
 }
 
 impl StoreError {
-    /// Stable name of the kind of error.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             StoreError::Io { .. } => "state_io",
@@ -127,11 +128,10 @@ impl StoreError {
     }
 }
 
-/// An enrolment that has begun: saved before the first word to a controller, so that a repetition
-/// is the same machine.
+/// An enrolment in progress. It is saved before contacting a controller, so that a retry enrols the
+/// same machine.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Enrolment {
-    /// Which token.
     pub token_id: Uuid,
     /// From the token.
     pub tenant_slug: String,
@@ -139,16 +139,15 @@ pub struct Enrolment {
     pub ca_pin: [u8; 32],
     /// PKCS #8, DER.
     pub device_key: Vec<u8>,
-    /// Chosen here.
+    /// Generated locally.
     pub nonce: [u8; 16],
 }
 
-/// Who this machine is.
+/// The identity of this machine.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Which node.
     pub node_id: Uuid,
-    /// WireGuard public key that it registered with.
+    /// The WireGuard public key that it enrolled with.
     pub wg_key: [u8; 32],
     /// SHA-256 of the CA's SubjectPublicKeyInfo.
     pub ca_pin: [u8; 32],
@@ -156,46 +155,46 @@ pub struct Identity {
     pub device_key: Vec<u8>,
     /// PEM.
     pub certificate: String,
-    /// PEM, one after the other.
+    /// Concatenated PEM.
     pub ca_chain: String,
 }
 
-/// Where the peers stand, and how they got there.
+/// The sync position of the stored peers, with counters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Position {
-    /// None before the first map.
+    /// `None` before the first network map.
     pub checkpoint: Option<Checkpoint>,
-    /// About the machine itself.
+    /// This machine's own entry.
     pub own: Option<v1::Self_>,
-    /// Full maps taken, ever.
+    /// Total number of full network maps applied.
     pub full_maps: u64,
-    /// Deltas taken, ever.
+    /// Total number of deltas applied.
     pub deltas: u64,
 }
 
-/// The daemon that last ran, or runs.
+/// The running or most recent daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Daemon {
-    /// Where it answers.
+    /// Path of its socket.
     pub ctrl_socket: String,
-    /// Full maps taken before it started.
+    /// Full network maps applied before it started.
     pub full_maps_from: u64,
-    /// Deltas taken before it started.
+    /// Deltas applied before it started.
     pub deltas_from: u64,
 }
 
-/// `f_type` of Btrfs and bcachefs, which write a changed page to another place.
+/// `f_type` of the copy-on-write file systems Btrfs and bcachefs.
 const COPIES_ON_WRITE: [u64; 2] = [0x9123_683e, 0xca45_1a4e];
 
-/// SQLite's journal mode for a kind of file system. A write-ahead log has a mapped index. Where pages
-/// are copied on write, a full disk has no room for its changes, and the system kills the process.
+/// Returns SQLite's journal mode for a file system type. WAL uses a memory-mapped index. On a full
+/// copy-on-write file system, writing to that mapping kills the process.
 fn journal(kind: u64) -> &'static str {
     if COPIES_ON_WRITE.contains(&kind) { "persist" } else { "wal" }
 }
 
 /// The open database.
 pub struct Store {
-    /// The newest state: on the disk, or in memory while that has no room.
+    /// The latest state: on disk, or in memory while the disk is full.
     sql: Connection,
     behind: Option<Behind>,
     learns: bool,
@@ -204,7 +203,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens `folder` (made 0700 where it is missing) for a daemon: one at a time.
+    /// Opens the state directory exclusively for a daemon, creating it with mode 0700 if needed.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
         let lock = folder_lock(folder)?;
         drop(private_open(&folder.join(FILE))?);
@@ -215,7 +214,7 @@ impl Store {
         sql.pragma_update(None, "synchronous", "full")?;
         sql.pragma_update(None, "cache_size", -256)?;
         sql.pragma_update(None, "journal_size_limit", 1 << 20)?;
-        // The log is written over and does not grow: where a disk is full, deleted peers still go.
+        // The WAL is reused instead of growing, so peers can still be deleted on a full disk.
         sql.pragma_update(None, "wal_autocheckpoint", 1)?;
         match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => {
@@ -237,7 +236,8 @@ impl Store {
         Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })
     }
 
-    /// Opens `folder` to look at it, beside a running daemon; None where no daemon has made it yet.
+    /// Opens the state directory for reading, alongside a running daemon. Returns `None` if no
+    /// daemon has created the database yet.
     pub fn open_to_read(folder: &Path) -> Result<Option<Self>, StoreError> {
         let path = folder.join(FILE);
         match path.try_exists() {
@@ -245,7 +245,8 @@ impl Store {
             Ok(false) => return Ok(None),
             Err(source) => return Err(StoreError::Io { path: path.display().to_string(), source }),
         }
-        // Reading a WAL takes its shared-memory file, which a read-only connection cannot make.
+        // Reading a WAL requires its shared-memory file, which a read-only connection cannot
+        // create.
         let sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         sql.busy_timeout(BUSY)?;
         sql.pragma_update(None, "query_only", true)?;
@@ -265,7 +266,7 @@ impl Store {
         }
     }
 
-    /// The enrolment that has begun, if any; it stays after it is complete.
+    /// Returns the enrolment, if one has begun. It is kept after completion.
     pub fn enrolment(&self) -> Result<Option<Enrolment>, StoreError> {
         let row = self.sql.query_row(
             "SELECT token_id, tenant_slug, ca_pin, device_key, nonce FROM identity",
@@ -290,7 +291,7 @@ impl Store {
         }))
     }
 
-    /// Saves an enrolment before it is spoken of, in the place of any other.
+    /// Saves an enrolment before it is sent, replacing any other.
     pub fn enrolment_begin(
         &mut self,
         enrolment: &Enrolment,
@@ -312,7 +313,6 @@ impl Store {
         Ok(tx.commit()?)
     }
 
-    /// Completes the enrolment.
     pub fn enrolment_complete(&mut self, identity: &Identity) -> Result<(), StoreError> {
         let changed = self.on_disk()?.execute(
             "UPDATE identity SET node_id = ?, wg_key = ?, certificate = ?, ca_chain = ?",
@@ -326,11 +326,11 @@ impl Store {
         if changed == 1 {
             Ok(())
         } else {
-            Err(StoreError::Damaged("an enrolment ended that never began"))
+            Err(StoreError::Damaged("no enrolment is in progress"))
         }
     }
 
-    /// The next certificate of the same machine.
+    /// Stores a renewed certificate.
     pub fn certificate_set(&mut self, certificate: &str, ca_chain: &str) -> Result<(), StoreError> {
         self.change(|tx| {
             let set = "UPDATE identity SET certificate = ?, ca_chain = ?";
@@ -338,7 +338,7 @@ impl Store {
         })
     }
 
-    /// Who this machine is; None until it is enrolled.
+    /// Returns this machine's identity, or `None` until it is enrolled.
     pub fn identity(&self) -> Result<Option<Identity>, StoreError> {
         let row = self.sql.query_row(
             "SELECT node_id, wg_key, ca_pin, device_key, certificate, ca_chain FROM identity WHERE node_id IS NOT NULL",
@@ -364,19 +364,19 @@ impl Store {
         Ok(urls)
     }
 
-    /// Other controllers.
+    /// Replaces the controller URLs.
     pub fn urls_set(&mut self, urls: &[String]) -> Result<(), StoreError> {
         self.change(|tx| urls_write(tx, urls))
     }
 
-    /// A token that this machine did not register with, in the place of the one that it did.
+    /// Replaces the id of the enrolment token with that of a newer token.
     pub fn token_set(&mut self, token_id: Uuid) -> Result<(), StoreError> {
         self.on_disk()?.execute("UPDATE identity SET token_id = ?", [token_id.as_bytes()])?;
         Ok(())
     }
 
-    /// Takes the machine out of its network. The key of its certificate is gone for good; its token is
-    /// remembered, so that it does not come back with the same one.
+    /// Leaves the CVLAN and permanently deletes the certificate's key. The token id is kept, so
+    /// that the same token cannot enrol the machine again.
     pub fn leave(&mut self) -> Result<(), StoreError> {
         let tx = self.on_disk()?.transaction()?;
         tx.execute(
@@ -392,12 +392,12 @@ impl Store {
         Ok(tx.commit()?)
     }
 
-    /// True after [`Store::leave`], until the machine registers with another token.
+    /// Returns true after [`Store::leave`], until the machine enrols with another token.
     pub fn has_left(&self) -> Result<bool, StoreError> {
         Ok(self.enrolment()?.is_some_and(|enrolment| enrolment.device_key.is_empty()))
     }
 
-    /// Forgets who this machine is. The counters of its maps stay.
+    /// Deletes this machine's identity. The network map counters are kept.
     pub fn forget(&mut self) -> Result<(), StoreError> {
         let tx = self.on_disk()?.transaction()?;
         tx.execute("DELETE FROM identity", [])?;
@@ -409,7 +409,7 @@ impl Store {
         Ok(tx.commit()?)
     }
 
-    /// Where the peers stand.
+    /// Returns the sync position.
     pub fn position(&self) -> Result<Position, StoreError> {
         let (checkpoint, own, full_maps, deltas) = self.sql.query_row(
             "SELECT checkpoint, own, full_maps, deltas FROM position",
@@ -444,7 +444,7 @@ impl Store {
         Ok(peers)
     }
 
-    /// Names of these peers, as far as they are known.
+    /// Returns the names of these peers, skipping unknown ones.
     pub fn peer_names(&self, ids: &[Uuid]) -> Result<Vec<String>, StoreError> {
         let mut names = Vec::new();
         for id in ids {
@@ -462,7 +462,7 @@ impl Store {
         peer.map_err(|_| StoreError::Damaged("peer"))
     }
 
-    /// Stores what a stream brought: peers and checkpoint, in one transaction.
+    /// Stores an update from the sync stream: peers and checkpoint, in one transaction.
     pub fn apply_effect(&mut self, effect: &Effect) -> Result<(), StoreError> {
         let learned = match effect {
             Effect::Replace { checkpoint, .. }
@@ -478,7 +478,8 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets peers and checkpoint: this machine is no longer, or not now, in its network.
+    /// Deletes the peers and the checkpoint, when this machine is permanently or temporarily out of
+    /// its CVLAN.
     pub fn wipe(&mut self) -> Result<(), StoreError> {
         self.change(|tx| {
             tx.execute("DELETE FROM peer", [])?;
@@ -486,7 +487,7 @@ impl Store {
         })
     }
 
-    /// A daemon starts that answers at `ctrl_socket`.
+    /// Records the start of a daemon that listens on `ctrl_socket`.
     pub fn daemon_started(&mut self, ctrl_socket: &str) -> Result<(), StoreError> {
         self.change(|tx| {
             let set = "INSERT OR REPLACE INTO daemon SELECT 1, ?, full_maps, deltas FROM position";
@@ -511,8 +512,8 @@ impl Store {
     }
 }
 
-/// Makes `folder` (0700) where it is missing, and holds it for one daemon, as long as the file is
-/// open.
+/// Creates the directory with mode 0700 if needed, and locks it exclusively for as long as the
+/// returned file is open.
 pub fn folder_lock(folder: &Path) -> Result<File, StoreError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.map_err(|source| StoreError::Io { path: folder.display().to_string(), source })?;
@@ -524,7 +525,7 @@ pub fn folder_lock(folder: &Path) -> Result<File, StoreError> {
 
 fn private_open(path: &Path) -> Result<File, StoreError> {
     let opened = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path);
-    // A machine whose disk failed still has its tunnel.
+    // Keep the tunnel working on a machine whose disk has become read-only.
     let opened = opened.or_else(|error| match error.kind() {
         ErrorKind::ReadOnlyFilesystem => File::open(path),
         _ => Err(error),
@@ -547,7 +548,7 @@ impl rusqlite::types::FromSql for Uuid16 {
 fn effect_write(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
     match effect {
         Effect::Replace { checkpoint, own, peers } => {
-            // A controller lets this machine in.
+            // A controller has accepted this machine.
             tx.execute("DELETE FROM refusal", [])?;
             tx.execute("DELETE FROM peer", [])?;
             peers_write(tx, peers)?;
@@ -702,7 +703,7 @@ mod tests {
                 peers: vec![peer(1, "a")],
             })
             .unwrap();
-        // The bytes that a kill would leave: everything written, nothing committed.
+        // The state that a kill would leave: everything written, nothing committed.
         let copy = tempfile::tempdir().unwrap();
         let tx = store.sql.transaction().unwrap();
         tx.execute("DELETE FROM peer", []).unwrap();

@@ -1,7 +1,7 @@
-//! Support bundles: an archive of texts that help to find a fault.
+//! Support bundles: archives of diagnostic text files.
 //!
-//! Programs leave secrets out of what they show. [`without_secrets`] removes those that other texts may have, such as the
-//! journal; every text passes through it.
+//! Programs omit secrets from their own output. [`without_secrets`] redacts those in other text,
+//! such as the journal; every file passes through it.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What a secret looks like, and what stays of it.
+/// Patterns that match secrets, with their replacements.
 const SECRETS: [(&str, &str); 7] = [
     (
         r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z)",
@@ -21,14 +21,15 @@ const SECRETS: [(&str, &str); 7] = [
     ),
     // Tokens and API keys.
     (r"\b(cv[jkmr]_)[A-Za-z0-9_=-]{8,}", "$1…"),
-    // What a new controller prints at its first start.
+    // The credentials that a new controller prints at its first start.
     (r"(superadmin +\S+ +)\S+", "$1…"),
-    // Sessions.
+    // Session tokens.
     (r"\beyJ[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*", "…"),
     (r"(?i)\b(bearer|basic) [A-Za-z0-9+/=_.-]{16,}", "$1 …"),
-    // User and password of a URL.
+    // User and password in a URL.
     (r"(://)[^/\s]*@", "$1…@"),
-    // password=…, "secret": "…", PresharedKey = …; without quotation marks up to the end of the line.
+    // password=…, "secret": "…", PresharedKey = …; an unquoted value extends to the end of the
+    // line.
     (
         r#"(?i)((?:password|secret|private[ _-]?key|pre-?shared[ _-]?key)["']?\s*[=:]\s*)(?:"(?:[^"\\]|\\.)*"|[^"\s][^\n]*)"#,
         "$1…",
@@ -36,22 +37,22 @@ const SECRETS: [(&str, &str); 7] = [
 ];
 
 static PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
-    // A test reads them all.
+    // A test checks that all patterns compile.
     SECRETS.iter().filter_map(|(pattern, rest)| Some((Regex::new(pattern).ok()?, *rest))).collect()
 });
 
-/// The text with `…` in place of tokens, passwords and keys.
+/// Replaces tokens, passwords and keys with `…`.
 pub fn without_secrets(text: &str) -> String {
     PATTERNS.iter().fold(text.to_owned(), |text, (pattern, rest)| {
         pattern.replace_all(&text, *rest).into_owned()
     })
 }
 
-/// What an archive holds, as people are told before they pass it on.
-pub const CONTENT: &str = "It has names and addresses of machines, networks and people. Passwords, tokens and keys were left out. \
-                           Read it before you give it to others.";
+/// The privacy notice that users see before they share an archive.
+pub const CONTENT: &str = "The bundle contains names and addresses of machines, networks and users. Passwords, tokens \
+     and keys were removed. Review it before you share it.";
 
-/// An archive in the making.
+/// An archive under construction.
 #[derive(Debug)]
 pub struct SupportBundle {
     folder: String,
@@ -60,7 +61,7 @@ pub struct SupportBundle {
 }
 
 impl SupportBundle {
-    /// Without files; `about` names the program and its version.
+    /// Creates a bundle with only a README. `about` names the program and its version.
     pub fn new(about: &str) -> Self {
         let time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let about = format!("CVLAN support bundle of {about}\n\n{CONTENT}\n");
@@ -68,12 +69,13 @@ impl SupportBundle {
         Self { folder, time_s, files: vec![("README.txt".to_owned(), about)] }
     }
 
-    /// Adds a text, without its secrets.
+    /// Adds a text file, with secrets redacted.
     pub fn add(&mut self, name: &str, text: &str) {
         self.files.push((name.to_owned(), without_secrets(text)));
     }
 
-    /// Writes a new file that only its user may read. Returns its path: `to`, or a name in the current folder.
+    /// Writes a new file that only its owner may read. Returns its path: `to`, or a generated name
+    /// in the current directory.
     pub fn write(&self, to: Option<&Path>) -> io::Result<PathBuf> {
         let path = to.map_or_else(|| format!("{}.tar.gz", self.folder).into(), Path::to_owned);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;

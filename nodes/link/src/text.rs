@@ -1,4 +1,4 @@
-//! Text of files that people saved: on any system, with any editor.
+//! Decodes text files that users saved with any editor on any system.
 
 /// Reads UTF-8 and UTF-16, with and without a byte-order mark. Bytes that are neither become
 /// U+FFFD: the caller decides whether they matter.
@@ -7,7 +7,8 @@ pub fn decode(bytes: &[u8]) -> String {
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // These files begin with ASCII: a zero byte beside it shows UTF-16 without a mark.
+        // These files begin with ASCII, so an adjacent zero byte indicates UTF-16 without a
+        // byte-order mark.
         [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
         [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),

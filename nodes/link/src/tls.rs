@@ -1,14 +1,13 @@
 //! TLS towards a controller: its CA is pinned by the SHA-256 of the CA key (SubjectPublicKeyInfo)
 //! that the token carries.
 //!
-//! The controller sends its chain with the CA certificate. That one of its certificates whose key
-//! has the pinned hash becomes the only trust anchor, and the chain and the name are verified
-//! against it as usual (RFC 5280, RFC 9525). A certificate with the pinned key but made by someone
-//! else helps nobody: the leaf must be signed by that key. While another CA takes the place of the first one, both are
-//! pinned.
+//! The controller's chain includes the CA certificate. The certificate whose key matches the pin
+//! becomes the only trust anchor, and the chain and name are verified against it as usual (RFC
+//! 5280, RFC 9525). A forged certificate with the pinned key is useless, because the leaf must be
+//! signed by that key. During a CA rotation, both CAs are pinned.
 //!
-//! A machine without a battery starts with a clock of the past. It still finds its controllers: a
-//! certificate whose time has not come shows that the clock is late.
+//! A machine without an RTC battery boots with its clock in the past. It can still reach its
+//! controllers: a certificate that is not yet valid is taken to mean that the clock is behind.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -24,20 +23,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Certificates of a chain that are looked at.
+/// Maximum number of certificates examined in a chain.
 const CHAIN_MAX: usize = 8;
 
 /// The name of a cluster's CA, `CN=CVLAN CA`: the DER inside of its outermost SEQUENCE (RFC 5280,
 /// section 4.1.2.4).
 const CA_NAME: &[u8] = b"\x31\x11\x30\x0f\x06\x03\x55\x04\x03\x0c\x08CVLAN CA";
 
-/// SHA-256 of a certificate's SubjectPublicKeyInfo; None where it is no certificate.
+/// Returns the SHA-256 of a certificate's SubjectPublicKeyInfo, or `None` if the certificate is
+/// invalid.
 pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     Some(Sha256::digest(parsed.public_key().raw).into())
 }
 
-/// From when to when a certificate, PEM, is good, in seconds since 1970; None where it is none.
+/// Returns a PEM certificate's validity period in Unix seconds, or `None` if it cannot be parsed.
 pub fn life(certificate: &str) -> Option<Range<i64>> {
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
@@ -45,20 +45,20 @@ pub fn life(certificate: &str) -> Option<Range<i64>> {
     Some(validity.not_before.timestamp()..validity.not_after.timestamp())
 }
 
-/// SHA-256 of a CA's SubjectPublicKeyInfo, as people write it: `sha256:HEX`.
+/// Formats a CA pin as `sha256:HEX`.
 pub fn pin_text(pin: &[u8; 32]) -> String {
     format!("sha256:{}", hex::encode(pin))
 }
 
-/// The same in bytes; None where it is no pin.
+/// Parses a pin of the form `sha256:HEX`.
 pub fn pin_parse(text: &str) -> Option<[u8; 32]> {
     let mut pin = [0; 32];
     hex::decode_to_slice(text.strip_prefix("sha256:")?, &mut pin).ok()?;
     Some(pin)
 }
 
-/// A client configuration that trusts the CA with this key and nothing else; `identity` = the
-/// certificate chain, leaf first, and key of mTLS.
+/// Builds a client configuration that trusts only the CA with this key. `identity` is the mTLS
+/// certificate chain, leaf first, and its key.
 pub fn client_config(
     pin: [u8; 32],
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
@@ -66,7 +66,7 @@ pub fn client_config(
     client_config_of(vec![pin], identity)
 }
 
-/// The cryptography of every TLS connection.
+/// The crypto provider of every TLS connection.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
@@ -99,7 +99,7 @@ pub fn client_config_of(
 struct PinnedCa {
     pins: Vec<[u8; 32]>,
     provider: Arc<CryptoProvider>,
-    /// Asks for a certificate of that CA where the server has another one, for browsers.
+    /// Requests a certificate from this CA, in case the server has a different one for browsers.
     names: [DistinguishedName; 1],
 }
 
@@ -109,7 +109,7 @@ impl PinnedCa {
     }
 }
 
-/// What the clock says, or when the certificate began if that is later.
+/// Returns the current time, or the start of the certificate's validity if that is later.
 fn time_of(certificate: &CertificateDer<'_>, clock: UnixTime) -> UnixTime {
     let parsed = x509_parser::parse_x509_certificate(certificate).ok();
     let start = parsed.map(|(_, parsed)| parsed.validity().not_before.timestamp());
@@ -219,7 +219,7 @@ pub(crate) mod tests {
         check(&good, std::slice::from_ref(&ours.der), "10.0.0.2", false);
         check(&good, &[], "10.0.0.1", false);
         check(&other, std::slice::from_ref(&theirs.der), "10.0.0.1", false);
-        // The pinned CA is shown, but the leaf is someone else's.
+        // The chain includes the pinned CA, but the leaf has another issuer.
         check(&other, &[theirs.der.clone(), ours.der.clone()], "10.0.0.1", false);
         check(&good, &[CertificateDer::from(vec![1, 2, 3]), ours.der.clone()], "10.0.0.1", true);
         check(
@@ -270,7 +270,7 @@ pub(crate) mod tests {
         let verifier = PinnedCa::new(vec![spki_sha256(&ours.der).unwrap()], provider);
         let (leaf, chain) = (leaf(&ours, "10.0.0.1"), [ours.der.clone()]);
         let name = ServerName::try_from("10.0.0.1").unwrap();
-        // The certificate is good from 1975 to 4096.
+        // The certificate is valid from 1975 to 4096.
         for (clock, trusted) in [(0, true), (1_800_000_000, true), (100_000_000_000, false)] {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(clock));
             let got = verifier.verify_server_cert(&leaf, &chain, &name, &[], now);

@@ -1,4 +1,4 @@
-//! Tells the service manager how far a daemon is (sd_notify(3)).
+//! Notifies the service manager of a daemon's startup progress (sd_notify(3)).
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -9,17 +9,17 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// True where a service manager started this process, and starts it again when it fails.
+/// Returns true if a service manager started this process, and restarts it on failure.
 pub fn is_service() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|address| !address.is_empty())
 }
 
-/// The daemon is ready. Without a service manager that waits for it, nothing happens.
+/// Reports that the daemon is ready. Does nothing if no service manager is waiting.
 pub fn ready() {
     if let Some(address) = std::env::var_os("NOTIFY_SOCKET").filter(|address| !address.is_empty())
         && let Err(error) = send(address.as_bytes())
     {
-        tracing::warn!("the service manager was not told that the daemon is ready: {error}");
+        tracing::warn!("cannot notify the service manager that the daemon is ready: {error}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! This machine's network interfaces: where it can be reached, and what networks it is on.
+//! This machine's network interfaces: its candidate endpoints and its directly connected networks.
 //!
 //! ```text
 //!  network cards, and what is built on them ─► endpoints, networks
@@ -19,17 +19,17 @@ pub use crate::platform::{
     packets_of,
 };
 
-/// Endpoints that are reported, as many as a controller takes.
+/// Maximum number of reported endpoints, matching the controller's limit.
 pub const ENDPOINTS_MAX: usize = cvlan_core::name::ENDPOINTS_MAX;
 
-/// What an interface leads to.
+/// What an interface connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InterfaceKind {
-    /// Other machines.
+    /// A physical network with other machines.
     Network,
-    /// Containers and virtual machines of this host. Every host has the same such addresses.
+    /// This host's containers and virtual machines. Their addresses repeat on every host.
     Host,
-    /// Other networks, inside of this one's packets.
+    /// A tunnel or overlay.
     Tunnel,
 }
 
@@ -38,37 +38,35 @@ pub(crate) enum InterfaceKind {
 pub(crate) struct InterfaceAddress {
     pub interface: String,
     pub kind: InterfaceKind,
-    /// The address, with its network.
+    /// The address, with its prefix length.
     pub net: IpNet,
-    /// It will go soon, or never came to work.
+    /// The address is temporary or deprecated, or failed duplicate address detection.
     pub passing: bool,
 }
 
-/// The interfaces at one moment.
+/// A snapshot of the interfaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interfaces {
-    /// Without those of loopback.
+    /// Excludes loopback addresses.
     pub(crate) addresses: Vec<InterfaceAddress>,
-    /// Of the first network card.
+    /// MAC address of the first network card.
     pub(crate) mac: [u8; 6],
-    /// Each with the interface that it is reached by.
+    /// Next-hop routers, each with its interface.
     pub(crate) routers: Vec<(String, IpAddr)>,
 }
 
 impl Interfaces {
-    /// Reads them.
     pub fn read() -> io::Result<Self> {
         platform::interfaces_read()
     }
 
-    /// Hardware address of the first network card, as `aa:bb:cc:dd:ee:ff`; zeros where there is
-    /// none.
+    /// Hardware address of the first network card, as `aa:bb:cc:dd:ee:ff`; zeros if there is none.
     pub fn mac(&self) -> String {
         self.mac.map(|byte| format!("{byte:02x}")).join(":")
     }
 
-    /// Where other machines can reach a socket on `port`: public addresses first, and those of both
-    /// families in turn, so that none of them fills the list.
+    /// Candidate endpoints for a socket on `port`. Public addresses come first, and the families
+    /// alternate so that neither fills the list.
     pub fn endpoints(&self, ifname: &str, port: u16) -> Vec<SocketAddr> {
         let of = |kind| {
             let found = self.reachable(ifname).filter(move |found| found.kind == kind);
@@ -87,18 +85,17 @@ impl Interfaces {
         addresses.iter().take(ENDPOINTS_MAX).map(|ip| SocketAddr::new(*ip, port)).collect()
     }
 
-    /// The addresses of the interfaces, with their networks, but `ifname`'s and other tunnels';
-    /// sorted.
+    /// The sorted interface addresses with their prefixes, excluding `ifname` and other tunnels.
     pub fn networks(&self, ifname: &str) -> Vec<IpNet> {
         self.networks_of(ifname, |kind| kind != InterfaceKind::Tunnel)
     }
 
-    /// The same for tunnels other than `ifname`.
+    /// The sorted addresses of tunnels other than `ifname`.
     pub fn tunnels(&self, ifname: &str) -> Vec<IpNet> {
         self.networks_of(ifname, |kind| kind == InterfaceKind::Tunnel)
     }
 
-    /// True if this machine has an address in `network`, or in a network around it, but for `ifname`.
+    /// Returns true if an interface other than `ifname` is on a network that overlaps `network`.
     pub fn is_on(&self, network: &IpNet, ifname: &str) -> bool {
         self.addresses.iter().filter(|found| found.interface != ifname).any(|found| {
             let own = found.net.trunc();
@@ -106,8 +103,8 @@ impl Interfaces {
         })
     }
 
-    /// Interfaces that packets for `network` leave by, without `ifname`: those in it. Where it goes on
-    /// beyond them, those that lead to a router as well.
+    /// The egress interfaces for `network`, excluding `ifname`. These are the directly connected
+    /// ones, plus those with a router if they do not cover the whole network.
     pub fn towards(&self, network: &IpNet, ifname: &str) -> BTreeSet<String> {
         let others = self.addresses.iter().filter(|found| found.interface != ifname);
         let near = others.filter(|found| {
@@ -128,12 +125,12 @@ impl Interfaces {
         names
     }
 
-    /// True where an interface has this address.
+    /// Returns true if an interface has this address.
     pub fn has(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|found| found.net.addr() == address)
     }
 
-    /// The routers that this machine sends packets to, but those behind `ifname`.
+    /// This machine's next-hop routers, excluding those behind `ifname`.
     pub fn routers(&self, ifname: &str) -> Vec<IpAddr> {
         let through = self.routers.iter().filter(|(interface, _)| interface != ifname);
         through.map(|(_, router)| *router).collect()
@@ -144,7 +141,7 @@ impl Interfaces {
         found.map(|found| found.net).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Addresses that are not for one cable alone.
+    /// Addresses with more than link-local scope.
     fn reachable(&self, ifname: &str) -> impl Iterator<Item = &InterfaceAddress> {
         let others = self.addresses.iter().filter(move |found| found.interface != ifname);
         others.filter(|found| Reach::of(found.net.addr()) > Reach::Link)

@@ -1,4 +1,4 @@
-//! What agents need of the operating system that they run on.
+//! The operating system abstraction for agents.
 //!
 //! ```text
 //!  tun_device     packets of this machine go through this process
@@ -12,13 +12,13 @@
 //!                     ▼
 //!  platform       linux/ implements them, and exports each by the name that the files above use
 //! ```
-//! Another operating system gets a folder beside `linux/`, and its line below. The files above name all that
-//! it has to implement.
+//! To support another operating system, add a directory beside `linux/` and a line below. The
+//! top-level files define everything that it must implement.
 //!
-//! Which routes, rules and names there are is decided elsewhere, without I/O: `cvlan-tunnel`, `cvlan-client`.
+//! Routes, rules and names are decided elsewhere, without I/O: `cvlan-tunnel`, `cvlan-client`.
 //!
-//! Deliberately absent: the service manager. `cvlan-notify` tells it that a daemon is ready, and the
-//! controller needs that without all of this.
+//! Deliberately absent: the service manager. `cvlan-notify` signals readiness, which the controller
+//! needs without the rest of this crate.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

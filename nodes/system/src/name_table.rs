@@ -1,22 +1,22 @@
-//! Names that all programs of this machine know.
+//! Host names that all programs on this machine can resolve.
 
 use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{FileWatch, NameBlock, entries, file_of_system};
 
-/// The names of one device in a file of names. Others have theirs there, too. Every operating system has such a
-/// file, in the form of hosts(5): an address and its names on a line.
+/// One device's names in a hosts file that is shared with other programs. Every operating system
+/// has such a file, in the format of hosts(5).
 pub trait NameTable {
-    /// Makes the names what `lines` makes of the rest of the file; without lines they go. Names of another
-    /// device go, too, where `is_old` says so of the device and its lines.
+    /// Replaces the names with the result of `lines`, which receives the rest of the file; an empty
+    /// result removes them. Also removes other devices' blocks for which `is_old` returns true.
     fn set_alone(
         &self,
         lines: impl Fn(&[u8]) -> Vec<String>,
         is_old: impl Fn(&str, &[u8]) -> bool,
     ) -> io::Result<()>;
 
-    /// Takes the names away, where there are some.
+    /// Removes the names, if there are any.
     fn remove(&self) -> io::Result<()>;
 }
 
@@ -25,8 +25,8 @@ pub trait NameTable {
 pub struct NameEntry {
     /// In lower case.
     pub name: String,
-    /// Where it leads to; None = an address that makes no sense.
+    /// The name's address; `None` if it cannot be parsed.
     pub address: Option<IpAddr>,
-    /// It is a name of some CVLAN, written by [`NameTable`].
+    /// The name is in a CVLAN block written by [`NameTable`].
     pub in_block: bool,
 }

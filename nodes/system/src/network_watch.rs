@@ -1,4 +1,4 @@
-//! When this machine's network changes.
+//! Notifications of changes to this machine's network.
 
 use crate::interfaces::Interfaces;
 use std::time::Duration;
@@ -6,32 +6,33 @@ use tokio::time::sleep;
 
 pub use crate::platform::Watch;
 
-/// Tells when this machine's network may have changed. What has changed is read anew.
+/// Signals that this machine's network may have changed. The caller must reread the state.
 pub trait NetworkWatch: Sized {
-    /// Looks at interfaces and their addresses.
+    /// Watches interfaces and their addresses.
     fn new() -> Self;
 
-    /// Looks at routes and rules as well.
+    /// Also watches routes and rules.
     fn with_routes() -> Self;
 
-    /// Returns after something changed and settled, or after a while. Cancel-safe.
+    /// Returns after a change has settled, or after the poll interval. Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// For so long a container may be without a network, as while it is given another one.
+/// How long a container may be without a network, for example while it is moved to another.
 const GONE_AFTER: Duration = Duration::from_secs(5);
 
-/// The reason for an end after [`container_network_gone`].
-pub const NETWORK_GONE: &str = "this container shares the network of another one that was started again, and finds the \
-                                new network only at its own next start";
+/// The exit reason after [`container_network_gone`].
+pub const NETWORK_GONE: &str = "this container shares the network of another container that was restarted, and must restart \
+     to attach to the new network";
 
-/// Returns when this process is the first one of a container whose network is gone for good. That happens where the
-/// container shares the network of another one, which was started again: only a new start finds the new network.
+/// Returns when this process is PID 1 of a container that has permanently lost its network. That
+/// happens if it shares the network of another container that was restarted. Only a restart
+/// attaches it to the new network.
 pub async fn container_network_gone() {
     if std::process::id() != 1 {
         return std::future::pending().await;
     }
-    // Where they cannot be read, nothing is known.
+    // If the interfaces cannot be read, assume that the network exists.
     let has_card = || Interfaces::read().map_or(true, |interfaces| interfaces.mac != [0; 6]);
     let (mut watch, mut had_card) = (Watch::new(), has_card());
     loop {

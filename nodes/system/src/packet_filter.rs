@@ -1,4 +1,5 @@
-//! Which packets this machine forwards from one network into another.
+//! The system's packet filter, which controls the packets that this machine forwards between
+//! networks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,32 +9,33 @@ pub use crate::platform::{
     FilterError, FilterTable, forwarding_set, is_forwarding, is_forwarding_from,
 };
 
-/// A table of rules in the system's packet filter. Its owner writes them in the filter's own language, on Linux
-/// that of nft(8).
+/// A table of rules in the system's packet filter. Its owner writes them in the filter's own
+/// language: nft(8) on Linux.
 pub trait PacketFilter {
-    /// Applies a text, which makes, replaces or removes the table: all of it, or nothing.
+    /// Atomically applies a script that creates, replaces or removes the table.
     fn apply(&self, text: &str) -> impl Future<Output = Result<(), FilterError>> + Send;
 
-    /// The table as the system shows it, alike whatever packets have added; an error where it is not there.
+    /// Lists the table without dynamic state. Fails if it does not exist.
     fn rules(&self) -> impl Future<Output = Result<String, FilterError>> + Send;
 
-    /// All other tables, without what they have counted.
+    /// Lists all other tables, without counters.
     fn rules_of_others(&self) -> impl Future<Output = Result<String, FilterError>> + Send;
 
     /// The elements of a set of names.
     fn names(&self, set: &str) -> impl Future<Output = Result<Vec<String>, FilterError>> + Send;
 
-    /// How many packets each counter of the table has counted.
+    /// The packet count of each counter in the table.
     fn counters(&self) -> impl Future<Output = Result<BTreeMap<String, u64>, FilterError>> + Send;
 
-    /// What the table's sets remember of packets, each for the time `remembered` after its last one.
+    /// The connection attempts recorded in the table's sets. Each is kept for `remembered` after
+    /// its last packet.
     fn attempts(
         &self,
         remembered: Duration,
     ) -> impl Future<Output = Result<Vec<Attempt>, FilterError>> + Send;
 
-    /// Another program's rules that keep packets of the wanted families from and to a device. They have the
-    /// last word.
+    /// Finds another program's rules that drop the device's packets of these families. Such rules
+    /// override this table.
     fn obstacle(
         &self,
         ifname: &str,
@@ -41,31 +43,28 @@ pub trait PacketFilter {
     ) -> impl Future<Output = Option<Obstacle>> + Send;
 }
 
-/// A machine of the CVLAN tries to connect to a host, or pings it.
+/// An attempt by a CVLAN machine to connect to or ping a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Machine, host and port; compared, not understood.
+    /// An opaque key of machine, host and port.
     pub name: String,
-    /// The host.
     pub host: IpAddr,
-    /// How long ago its last packet was.
+    /// Time since the last packet.
     pub age: Duration,
 }
 
-/// Kinds of IP packets.
+/// A set of IP families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Families {
-    /// Those of IPv4.
     pub ipv4: bool,
-    /// Those of IPv6.
     pub ipv6: bool,
 }
 
-/// Rules that drop forwarded packets.
+/// Another program's rules that drop forwarded packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// The packets that they are for.
+    /// The affected families.
     pub families: Families,
-    /// Says which rules these are, and how to change that.
+    /// Identifies the rules and explains how to fix them.
     pub advice: String,
 }

@@ -1,4 +1,5 @@
-//! Which packets of this machine go into a tunnel. The caller decides, and the system keeps to the plan.
+//! Routing of this machine's packets into a tunnel. The caller builds a plan, and the platform
+//! applies it.
 
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,36 +13,38 @@ pub use crate::platform::{DeviceRouting, MARK, interface_to, release_rules, sour
 pub enum RouteTarget {
     /// Into the tunnel.
     Tunnel,
-    /// Where they would go without the tunnel.
+    /// Routed as they would be without the tunnel.
     Outside,
-    /// Nowhere: programs are told at once.
+    /// Rejected, so that programs get an error immediately.
     Nowhere,
 }
 
-/// What the system is to know of a tunnel.
+/// The desired addresses and routes of a tunnel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutingPlan {
-    /// The device's addresses. A prefix of full length keeps the rest of the range out.
+    /// The device's addresses. A full-length prefix excludes the rest of the range.
     pub addresses: Vec<IpNet>,
-    /// Ranges that are the tunnel's alone.
+    /// Ranges that belong only to the tunnel.
     pub ranges: Vec<IpNet>,
-    /// The longest prefix counts, before all other routes of the machine.
+    /// Longest-prefix routes that take precedence over all other routes of the machine.
     pub routes: BTreeMap<IpNet, RouteTarget>,
-    /// The same for the internet, after all other routes of the machine; empty = it uses no exit.
+    /// Internet routes, consulted after all other routes of the machine; empty if no exit node is
+    /// used.
     pub internet: BTreeMap<IpNet, RouteTarget>,
-    /// The subnets of the CVLAN while the device is gone, as during a restart. An exit makes this unnecessary.
+    /// The subnets of the CVLAN while the device is gone, as during a restart. An exit node makes
+    /// this unnecessary.
     pub fallback: BTreeMap<IpNet, RouteTarget>,
     /// Addresses of the device whose packets enter the tunnel even without a route.
     pub sources: BTreeSet<IpAddr>,
     /// The machine's own networks, which those packets still reach.
     pub local: BTreeSet<IpNet>,
-    /// The machine's own addresses that something else has that it needs: they count only for
-    /// packets out of the tunnel.
+    /// Own addresses that conflict with a host that the machine needs. They are local only for
+    /// packets received from the tunnel.
     pub yielded: BTreeSet<IpAddr>,
 }
 
 impl RoutingPlan {
-    /// Where packets for `address` go, on a machine that is on `networks` without the tunnel.
+    /// Looks up `address`, for a machine whose non-tunnel networks are `networks`.
     pub fn target(&self, address: IpAddr, networks: &[IpNet]) -> RouteTarget {
         let longest = |routes: &BTreeMap<IpNet, RouteTarget>| {
             let found = routes.iter().filter(|(range, _)| range.contains(&address));
@@ -57,25 +60,22 @@ impl RoutingPlan {
     }
 }
 
-/// The system does not let a device have an address. All other problems go to the log.
+/// The system rejected an address for the device. All other errors are only logged.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot give {ifname} the address {address}: {source}")]
+#[error("cannot add address {address} to {ifname}: {source}")]
 pub struct AddressRefused {
-    /// The device's name.
     pub ifname: String,
-    /// The address.
     pub address: IpNet,
-    /// What the system said.
     pub source: io::Error,
 }
 
-/// Keeps the addresses and routes of one device in the system. They end with it, except for the rules that prevent
-/// leaks: see [`release_rules`].
+/// Maintains one device's addresses and routes. They are removed with it, except for the rules that
+/// prevent leaks: see [`release_rules`].
 pub trait Routing: Sized {
-    /// For a device with this name and number, and a tunnel on this UDP port.
+    /// Opens routing for the device with this name and index, and a tunnel on this UDP port.
     fn open(ifname: &str, device: u32, port: u16) -> io::Result<Self>;
 
-    /// Goes to another plan, or puts back what is missing of the same.
+    /// Applies a new plan, or restores missing parts of the current one.
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused>;
 }
 
@@ -100,7 +100,7 @@ mod tests {
             assert_eq!(found, expected);
         };
         check(&plan, [Tunnel, Outside, Outside, Outside, Outside, Outside]);
-        // The machine uses an exit for IPv4.
+        // The machine uses an exit node for IPv4.
         plan.internet = routes(&[("0.0.0.0/0", Nowhere), ("0.0.0.0/1", Tunnel), ("::/0", Nowhere)]);
         check(&plan, [Tunnel, Outside, Outside, Outside, Tunnel, Nowhere]);
     }

@@ -7,9 +7,7 @@ pub use crate::platform::tcp_connections;
 /// An open TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpConnection {
-    /// The end on this machine.
     pub local: SocketAddr,
-    /// The other end.
     pub remote: SocketAddr,
     /// A socket listens at the local end, so the other end opened the connection.
     pub is_inbound: bool,

@@ -1,4 +1,4 @@
-//! The device through which packets of this machine come into this process, and go out again.
+//! The TUN device through which this process exchanges packets with the machine's network stack.
 
 use std::io;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ pub use crate::platform::Tun;
 
 /// A TUN device of this process.
 pub trait TunDevice: Sized {
-    /// Makes a device with this name, which takes IP packets of up to `mtu` bytes.
+    /// Creates a device with this name and an MTU of `mtu` bytes.
     fn open(ifname: &str, mtu: u16) -> io::Result<Self>;
 
-    /// What reads and writes its packets, without waiting. The device is gone with the last of them.
+    /// A non-blocking handle for reading and writing packets. The device is removed when the last
+    /// handle is dropped.
     fn packets(&self) -> Arc<SyncDevice>;
 
-    /// The system's number of the device.
+    /// The interface index.
     fn index(&self) -> io::Result<u32>;
 
-    /// True once something else has taken the device away.
+    /// Returns true once another program has removed the device.
     fn is_gone(&self) -> bool;
 }

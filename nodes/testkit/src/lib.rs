@@ -1,11 +1,11 @@
-//! The kit that starts real controllers, for the tests of `nodes/api` and `cli`, and for the
-//! simulation's torture and benchmarks.
+//! The test kit that starts real controllers, for the tests of `nodes/api` and `cli` and for the
+//! simulation's torture tests and benchmarks.
 //!
 //! ```text
 //! program ─► command ─► Member: a controller as a process, with a folder and ports of its own
 //!                                  ▲ Machine: an agent, with a certificate and a stream; VRouter: likewise
 //! ```
-//! A controller that runs inside a test's own process is started by `cvlan_api::process::start`.
+//! To run a controller inside the test's own process, use `cvlan_api::process::start`.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! An agent of a test: a machine with its keys, its certificate and its sync stream.
+//! A test agent: a machine with its keys, certificate and sync stream.
 
 use crate::wait::{PATIENCE, until};
 use base64::Engine as _;
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// The listener of a controller that agents connect to.
+/// A controller's agent listener.
 pub trait AgentListener {
     fn node_address(&self) -> SocketAddr;
     fn ca_pem(&self) -> String;
@@ -33,12 +33,12 @@ pub fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// A WireGuard public key that no other machine has.
+/// Returns a unique WireGuard public key.
 pub fn wg_key() -> String {
     BASE64.encode(PublicKey::from(&StaticSecret::from(random::<32>())).as_bytes())
 }
 
-/// The same key for the same number.
+/// Returns a deterministic key for a number.
 pub fn wg_key_of(n: u64) -> String {
     let mut key = [0x5a; 32];
     key[..8].copy_from_slice(&n.to_le_bytes());
@@ -63,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// The body of a valid registration.
+    /// Returns the body of a valid registration request.
     pub async fn request(&self, controller: &impl AgentListener, token: &str) -> Value {
         let tenant = token_parse(token).unwrap().claims.tenant_slug;
         let path = format!("/client/discover?tenant={tenant}");
@@ -72,7 +72,7 @@ impl Machine {
         self.request_for(token, discovered["challengeKey"].as_str().unwrap())
     }
 
-    /// The same for a controller whose challenge key, base64, is known.
+    /// Like `request`, but with a known challenge key (base64).
     pub fn request_for(&self, token: &str, challenge: &str) -> Value {
         let parsed = token_parse(token).unwrap();
         let challenge = <[u8; 32]>::try_from(BASE64.decode(challenge).unwrap()).unwrap();
@@ -110,7 +110,7 @@ impl Machine {
             .unwrap()
     }
 
-    /// The body of a request for the next certificate.
+    /// Returns the body of a certificate renewal request.
     pub fn renewal(&self, certificate: &str) -> Value {
         let csr = CertificateParams::default().serialize_request(&self.key).unwrap();
         json!({"certificate": certificate, "csr": csr.pem().unwrap()})
@@ -136,8 +136,8 @@ impl Machine {
     }
 }
 
-/// Returns true if this response only means that the cluster is electing a leader or catching up.
-/// A pause of the machine can cause it at any time, so a test sends its request again.
+/// Returns true if this response only means that the cluster is electing a leader or catching up. A
+/// stall of the test host can cause it at any time, so tests retry.
 pub fn is_transient(status: u16, problem: &Value) -> bool {
     const CODES: [&str; 8] = [
         "no_leader",
@@ -152,8 +152,8 @@ pub fn is_transient(status: u16, problem: &Value) -> bool {
     status == 503 && CODES.iter().any(|code| problem["code"] == *code)
 }
 
-/// Sends a request that must succeed. Agents' requests are idempotent, so it repeats them during
-/// an election.
+/// Sends a request that must succeed. Agents' requests are idempotent, so it retries them during an
+/// election.
 pub(crate) async fn ask(
     controller: &impl AgentListener,
     method: Method,
@@ -180,12 +180,12 @@ pub(crate) async fn ask(
     text
 }
 
-/// reqwest builds no client without it.
+/// reqwest cannot build a client without a default provider.
 pub fn install_tls_provider() {
     let _ = crypto_provider().install_default();
 }
 
-/// The cryptography of every TLS connection.
+/// The crypto provider of every TLS connection.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
@@ -223,14 +223,14 @@ pub async fn tls_connect(
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())
 }
 
-/// An agent's half of a stream.
+/// The agent's end of a sync stream.
 pub struct Sync {
     io: TlsStream<TcpStream>,
     buffer: BytesMut,
 }
 
 impl Sync {
-    /// `Err` = the answer's status line and body, or the TLS error.
+    /// The error is the response's status line and body, or the TLS error.
     pub async fn upgrade(io: TlsStream<TcpStream>) -> Result<Self, String> {
         Self::upgrade_at(io, "/client/sync").await
     }
@@ -240,14 +240,14 @@ impl Sync {
         Ok(Self { io, buffer })
     }
 
-    /// The stream of a vrouter, for the node of one of its gateways.
+    /// Opens a vrouter's stream for one of its gateway nodes.
     pub async fn upgrade_as(io: TlsStream<TcpStream>, node: &str) -> Result<Self, String> {
         let more = format!("cvlan-node: {node}\r\n");
         let (io, buffer) = Self::upgrade_with(io, "/client/sync", "cvlan-sync/1", &more).await?;
         Ok(Self { io, buffer })
     }
 
-    /// The connection, and the bytes after the head of the answer.
+    /// Returns the connection and the bytes after the response header.
     pub async fn upgrade_to(
         io: TlsStream<TcpStream>,
         path: &str,
@@ -292,7 +292,7 @@ impl Sync {
         self.hello_knowing(checkpoint, &[]).await;
     }
 
-    /// The hello of an agent that knows these features.
+    /// Sends the hello of an agent that supports these features.
     pub async fn hello_knowing(&mut self, checkpoint: &str, features: &[&str]) {
         let hello = v1::Hello {
             checkpoint: checkpoint.into(),
@@ -303,7 +303,7 @@ impl Sync {
         self.say(Frame::Hello(hello)).await;
     }
 
-    /// The next frame; `None` = the stream ended.
+    /// Returns the next frame, or `None` if the stream has ended.
     pub async fn next(&mut self) -> Option<Frame> {
         let read = async {
             loop {
@@ -323,27 +323,27 @@ impl Sync {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("neither a frame nor the end")
+        tokio::time::timeout(PATIENCE, read).await.expect("timed out waiting for a frame or the end of the stream")
     }
 
     pub async fn map(&mut self) -> v1::Map {
         match self.next().await {
             Some(Frame::Map(map)) => map,
-            other => panic!("a map, not {other:?}"),
+            other => panic!("expected a map, got {other:?}"),
         }
     }
 
     pub async fn delta(&mut self) -> v1::Delta {
         match self.next().await {
             Some(Frame::Delta(delta)) => delta,
-            other => panic!("a delta, not {other:?}"),
+            other => panic!("expected a delta, got {other:?}"),
         }
     }
 
     pub async fn bye(&mut self) -> v1::Bye {
         match self.next().await {
             Some(Frame::Bye(bye)) => bye,
-            other => panic!("a bye, not {other:?}"),
+            other => panic!("expected a bye, got {other:?}"),
         }
     }
 }

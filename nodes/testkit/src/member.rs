@@ -1,4 +1,4 @@
-//! A controller as a process of its own, with a folder and ports of its own.
+//! A controller in its own process, with its own directory and ports.
 
 use crate::machine::AgentListener;
 use crate::process::{Process, free_ports, program};
@@ -15,7 +15,7 @@ use std::process::{Command, ExitStatus, Stdio};
 pub const LISTEN_FLAGS: [&str; 4] =
     ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"];
 
-/// The command that starts a controller, without the settings of this process's environment.
+/// Returns the command that starts a controller with a clean environment.
 pub fn command(data: &Path) -> anyhow::Result<Command> {
     let mut command = Command::new(program("cvlan-api")?);
     command.env_clear().env("RUST_LOG", "warn").stdin(Stdio::null()).stdout(Stdio::piped());
@@ -23,7 +23,7 @@ pub fn command(data: &Path) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Starts a controller and reads what it prints until it is up.
+/// Starts a controller and reads its output until it is up.
 pub fn start(command: &mut Command) -> anyhow::Result<(Process, Vec<String>)> {
     let mut process = Process::start(command.stdout(Stdio::piped()))?;
     let mut lines = Vec::new();
@@ -33,10 +33,10 @@ pub fn start(command: &mut Command) -> anyhow::Result<(Process, Vec<String>)> {
             return Ok((process, lines));
         }
     }
-    bail!("the controller ended with {}: {lines:?}", process.0.wait()?)
+    bail!("the controller exited with {}: {lines:?}", process.0.wait()?)
 }
 
-/// The word that follows `mark` in what a controller printed.
+/// Returns the word after `mark` in a controller's output.
 pub fn announced(lines: &[String], mark: &str) -> Option<String> {
     let rest = lines.iter().find_map(|line| Some(line.split_once(mark)?.1))?;
     rest.split_whitespace().next().map(str::to_owned)
@@ -44,13 +44,13 @@ pub fn announced(lines: &[String], mark: &str) -> Option<String> {
 
 pub struct Member {
     process: Option<Process>,
-    /// Its data folder.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Of the REST API, the agents, the metrics and the cluster.
+    /// The ports of the admin, agent, metrics and peer listeners.
     pub ports: [u16; 4],
-    /// The lines that it printed until it was up.
+    /// The output lines up to the end of startup.
     pub lines: Vec<String>,
-    /// Further flags, also of its next start.
+    /// Extra flags, which are reused on restart.
     pub flags: Vec<String>,
 }
 
@@ -65,13 +65,13 @@ impl AgentListener for Member {
 }
 
 impl Member {
-    /// The command that starts a member on loopback.
+    /// Returns the command that starts a member on loopback.
     pub fn command(dir: &Path, ports: [u16; 4], token: Option<&str>) -> Command {
         let mut command = command(dir).unwrap();
         for (flag, port) in LISTEN_FLAGS.iter().zip(ports) {
             command.arg(flag).arg(format!("127.0.0.1:{port}"));
         }
-        // Only the test of the expiry waits for it, and sets its own.
+        // Only the presence expiry test waits for the expiry, and it sets its own value.
         command.env("CVLAN_PRESENCE_EXPIRY", "3600");
         command.envs(token.map(|token| ("CVLAN_JOIN_TOKEN", token)));
         command
@@ -82,13 +82,13 @@ impl Member {
         Self::start_with(dir, ports, token, &[])
     }
 
-    /// The same, with further flags.
+    /// Like `start`, with extra flags.
     pub fn start_with(dir: PathBuf, ports: [u16; 4], token: Option<&str>, flags: &[&str]) -> Self {
         Self::begin(dir, ports, token, flags).unwrap()
     }
 
-    /// Starts a member on free ports. Another process may take one of them first: then a few more
-    /// are tried.
+    /// Starts a member on free ports. Retries a few times, because another process may take a port
+    /// first.
     pub fn on_free_ports(dir: &Path, token: Option<&str>, flags: &[&str]) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..5 {
@@ -111,7 +111,7 @@ impl Member {
         Ok(Self { process: Some(process), dir, ports, lines, flags })
     }
 
-    /// Stops it in order and starts it with other flags.
+    /// Stops the member gracefully and restarts it with different flags.
     pub async fn restart(&mut self, flags: &[&str]) {
         self.terminate();
         self.ended().await;
@@ -119,11 +119,11 @@ impl Member {
         self.again();
     }
 
-    /// Starts it again on the same folder and ports. A connection from one of these ports may take
-    /// it for a moment.
+    /// Restarts the member with the same directory and ports. Retries, because an outgoing
+    /// connection may briefly occupy a port.
     pub fn again(&mut self) {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
-        *self = until_blocking("the controller starts again", || {
+        *self = until_blocking("the controller restarts", || {
             Self::begin(self.dir.clone(), self.ports, None, &flags).map_err(|e| format!("{e:#}"))
         });
     }
@@ -140,12 +140,12 @@ impl Member {
         self.process.as_ref().unwrap().signal(signal).unwrap();
     }
 
-    /// Stops its threads where they are; returns once none of them runs.
+    /// Suspends the process, and returns once all its threads have stopped.
     pub fn pause(&self) {
         self.process.as_ref().unwrap().pause().unwrap();
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub async fn ended(&mut self) -> ExitStatus {
         let status = self.process.as_mut().unwrap().ended(PATIENCE).await.unwrap();
         self.process = None;

@@ -1,4 +1,4 @@
-//! Child processes that end with their owner, their ports, and waiting for them.
+//! Child processes that are killed with their owner, and helpers to pick ports and wait for exit.
 
 use crate::wait::poll;
 use anyhow::{Context, ensure};
@@ -10,19 +10,19 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// A program of this workspace, beside the one that runs. Tests run one folder deeper.
+/// Finds a workspace binary next to the running one. Test binaries are one directory deeper.
 pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe()?;
     let found =
         own.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|p| p.exists());
-    found.with_context(|| format!("{name} is missing beside {}: run `make build`", own.display()))
+    found.with_context(|| format!("{name} not found next to {}; run `make build`", own.display()))
 }
 
 /// Number of recent ports that [`free_ports`] does not return again.
 const RESERVED_PORTS_MAX: usize = 256;
 
-/// Ports of loopback that are free now; another process may take them before they are used. The
-/// ports of a controller that is down stay reserved for its restart.
+/// Returns loopback ports that are currently free; another process may take them before they are
+/// used. The ports of a stopped controller stay reserved for its restart.
 pub fn free_ports<const N: usize>() -> [u16; N] {
     static RESERVED: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
     let mut reserved = RESERVED.lock().unwrap();
@@ -51,35 +51,36 @@ impl Process {
         Ok(kill_process(Pid::from_child(&self.0), signal)?)
     }
 
-    /// Stops its threads where they are. On a busy machine some of them go on for a while after the
-    /// signal, so this waits until the kernel says that all have stopped.
+    /// Suspends the process. On a busy host some threads keep running after the signal, so this
+    /// waits until the kernel reports that all have stopped.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)?;
         let stopped = waitpid(Some(Pid::from_child(&self.0)), WaitOptions::UNTRACED)?;
-        ensure!(stopped.is_some_and(|(_, status)| status.stopped()), "it has ended");
+        ensure!(stopped.is_some_and(|(_, status)| status.stopped()), "the process has exited");
         Ok(())
     }
 
-    /// Its exit status, once it has ended by itself or after a signal.
+    /// Waits for the process to exit and returns its status.
     pub async fn ended(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         let look = async || match self.0.try_wait() {
             Ok(Some(status)) => Ok(status),
-            Ok(None) => Err("it runs".to_owned()),
+            Ok(None) => Err("still running".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        poll("the process ends", limit, look).await
+        poll("the process exits", limit, look).await
     }
 
-    /// Its resident memory, MiB.
+    /// Returns the resident memory in MiB.
     pub fn resident_mib(&self) -> anyhow::Result<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id()))?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
         let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
-        ensure!(kib > 0.0, "the process has ended");
+        ensure!(kib > 0.0, "the process has exited");
         Ok(kib / 1024.0)
     }
 
-    /// What it takes of the memory, MiB: a page that several processes have is divided among them.
+    /// Returns the proportional set size (PSS) in MiB, which divides shared pages among their
+    /// processes.
     pub fn memory_share_mib(&self) -> anyhow::Result<f64> {
         let maps = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.0.id()))?;
         let line = maps.lines().find_map(|l| l.strip_prefix("Pss:")).context("no Pss")?;
@@ -87,10 +88,10 @@ impl Process {
         Ok(kib / 1024.0)
     }
 
-    /// The processor time that it has used.
+    /// Returns the CPU time used.
     pub fn cpu(&self) -> anyhow::Result<Duration> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;
-        // Fields after the name in brackets; 14 and 15 of proc(5).
+        // Fields 14 and 15 of proc(5), located relative to the parenthesized name.
         let fields: Vec<&str> =
             stat.rsplit_once(')').context("no name")?.1.split_whitespace().collect();
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
@@ -102,7 +103,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,4 +1,4 @@
-//! Runs step-ca in tests. It issues certificates by ACME, and signs for machines.
+//! Runs step-ca in tests. It issues certificates over ACME and signs machine certificates.
 
 use crate::PATIENCE;
 use crate::machine::http_client;
@@ -17,9 +17,9 @@ pub struct StepCa {
     program: PathBuf,
     dir: PathBuf,
     port: u16,
-    /// The port of loopback at which it checks names.
+    /// The loopback port on which it validates ACME challenges.
     pub challenge_port: u16,
-    /// Certificate of its root, PEM.
+    /// The root certificate, PEM.
     pub root_pem: String,
 }
 
@@ -30,7 +30,7 @@ fn program() -> Option<PathBuf> {
     named.into_iter().chain(found).find(|program| program.is_file())
 }
 
-/// A CA, its key, and how it issues.
+/// Returns the certificate parameters and key of a CA.
 fn authority(name: &str, below: u8) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -40,7 +40,8 @@ fn authority(name: &str, below: u8) -> (CertificateParams, KeyPair) {
 }
 
 impl StepCa {
-    /// Its files in `dir`, and ports; it does not run yet. `None`, and a word on stderr, if step-ca is not installed.
+    /// Creates its files in `dir` and picks ports, without starting it. Reports a skip and returns
+    /// `None` if step-ca is not installed.
     pub fn new(dir: &Path, provisioners: Value) -> Option<Self> {
         let Some(program) = program() else {
             crate::skip("step-ca is missing: `make test` installs it, or set STEP_CA_BIN");
@@ -66,7 +67,7 @@ impl StepCa {
         Some(ca)
     }
 
-    /// Gives step-ca other provisioners, from its next start on.
+    /// Replaces step-ca's provisioners, effective from its next start.
     pub fn provisioners_set(&self, provisioners: Value) {
         let (dir, port) = (&self.dir, self.port);
         let config = json!({
@@ -83,12 +84,12 @@ impl StepCa {
         std::fs::write(dir.join("ca.json"), config.to_string()).unwrap();
     }
 
-    /// Its address, without a slash at its end.
+    /// Base URL, without a trailing slash.
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts step-ca and waits until it responds.
     pub async fn start(&mut self) {
         let log = self.dir.join("log");
         let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
@@ -99,12 +100,13 @@ impl StepCa {
         self.process = Some(Process::start(command.stderr(log)).unwrap());
         let (http, url) = (http_client(&self.root_pem), format!("{}/health", self.url()));
         let look = async || http.get(&url).send().await.map(drop).map_err(|e| e.to_string());
-        if let Err(error) = poll("step-ca answers", PATIENCE, look).await {
+        if let Err(error) = poll("step-ca responds", PATIENCE, look).await {
             panic!("{error}: {}", self.log());
         }
     }
 
-    /// A certificate with this URI and key that step-ca signs without being asked by a controller.
+    /// Signs a certificate for this URI and key with step-ca's intermediate, bypassing the
+    /// controller.
     pub fn sign(&self, uri: &str, key: &KeyPair) -> String {
         let read = |name: &str| std::fs::read_to_string(self.dir.join(name)).unwrap();
         let middle = KeyPair::from_pem(&read("middle.key")).unwrap();
@@ -116,18 +118,19 @@ impl StepCa {
         [leaf.pem(), read("middle.pem")].concat()
     }
 
-    /// Ends step-ca. Its files stay.
+    /// Stops step-ca and keeps its files.
     pub fn stop(&mut self) {
         drop(self.process.take());
     }
 
-    /// What step-ca has logged.
+    /// Returns step-ca's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 }
 
-/// The certificate, DER, that a browser is shown for `https://localhost:PORT/`, if it trusts this CA.
+/// Returns the certificate (DER) that `https://localhost:PORT/` presents to a browser that trusts
+/// this CA.
 pub async fn page_certificate(port: u16, ca_pem: &str) -> Result<Vec<u8>, String> {
     let ca = reqwest::Certificate::from_pem(ca_pem.as_bytes()).unwrap();
     let browser = reqwest::Client::builder().tls_certs_only([ca]).tls_info(true).no_proxy();

@@ -1,4 +1,4 @@
-//! A vrouter of a test: its certificate, what it asks, and the streams of its gateways.
+//! A test vrouter: its certificate, its requests and the sync streams of its gateways.
 
 use crate::machine::{AgentListener, Sync, ask, tls_connect};
 use base64::Engine as _;
@@ -19,7 +19,7 @@ pub struct VRouter {
     pub certificate: String,
 }
 
-/// The body of a request to join with this key.
+/// Returns the body of a join request for this key.
 pub fn vrouter_joins(key: &KeyPair, token: &str, endpoint: &str) -> Value {
     let csr = CertificateParams::default().serialize_request(key).unwrap().pem().unwrap();
     json!({"token": token, "csr": csr, "endpoint": endpoint, "version": "0"})
@@ -40,7 +40,7 @@ pub async fn ask_as(
     );
     io.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
-    // A peer that closes without a farewell has said all.
+    // The response is complete even if the peer closes without a TLS close_notify.
     let _ = io.read_to_end(&mut answer).await;
     let answer = String::from_utf8(answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{answer}"));
@@ -57,7 +57,7 @@ impl VRouter {
         Self { key, id: answer.vrouter_id, certificate: answer.certificate }
     }
 
-    /// `head` = method, path, HTTP/1.1, and further headers.
+    /// `head` is the request line followed by any extra headers.
     pub async fn ask(
         &self,
         controller: &impl AgentListener,

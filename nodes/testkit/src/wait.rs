@@ -1,16 +1,17 @@
-//! How tests wait: for a state, with one generous limit. A test never asserts how long that took.
+//! Wait helpers for tests. Tests poll for a state with one generous timeout, and never assert how
+//! long it took.
 
 use anyhow::bail;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The limit of every wait in a test. Only a broken product reaches it, also on a busy machine.
+/// The timeout of every wait in a test. Only a real failure reaches it, even on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Repeats `check` until it returns `Ok`, and panics after [`PATIENCE`]. An `Err` describes the
-/// current state. Under tokio's paused clock the limit is simulated time.
+/// current state. Under tokio's paused clock the timeout is simulated time.
 pub async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T, String>) -> T {
     poll(what, PATIENCE, check).await.unwrap_or_else(|error| panic!("{error}"))
 }
@@ -28,13 +29,13 @@ pub fn until_blocking<T>(what: &str, mut check: impl FnMut() -> Result<T, String
         let is_last = std::time::Instant::now() > deadline;
         match check() {
             Ok(found) => return found,
-            Err(state) if is_last => panic!("not within {PATIENCE:?}: {what}: {state}"),
+            Err(state) if is_last => panic!("timed out after {PATIENCE:?}: {what}: {state}"),
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// [`until`] with its own limit and an error instead of a panic, for benchmarks and torture.
+/// [`until`] with its own timeout and an error instead of a panic, for benchmarks and torture.
 pub async fn poll<T>(
     what: &str,
     limit: Duration,
@@ -46,7 +47,7 @@ pub async fn poll<T>(
         let is_last = Instant::now() > deadline;
         match check().await {
             Ok(found) => return Ok(found),
-            Err(state) if is_last => bail!("not within {limit:?}: {what}: {state}"),
+            Err(state) if is_last => bail!("timed out after {limit:?}: {what}: {state}"),
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }

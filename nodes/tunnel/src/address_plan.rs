@@ -1,5 +1,5 @@
-//! Which addresses are routed into the tunnel where a CVLAN and the machine's own networks have the
-//! same ones. No I/O.
+//! Decides which addresses are routed into the tunnel if a CVLAN overlaps the machine's local
+//! networks. No I/O.
 //!
 //! ```text
 //!  no overlap                      the range                 ─► tunnel
@@ -8,13 +8,13 @@
 //!  behind a peer                   the network but own ones  ─► tunnel
 //!  a rejected prefix               the same; the tunnel returns the error, which also ends open connections
 //! ```
-//! - Every peer is reached, unless it has the address of a router, a name server or a controller that
-//!   the machine needs. Packets for a peer go into the tunnel or nowhere.
-//! - All other addresses of the machine's own networks stay as they were.
-//! - An exit gets packets for the internet, and none for what each machine has around itself.
+//! - Every peer is reachable, unless its address is that of a router, name server or controller
+//!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
+//! - Routing to all other addresses of the machine's local networks is unchanged.
+//! - An exit node gets internet traffic, but none for ranges that are local to every machine.
 //!
-//! A cloud gives its machines addresses with a prefix of full length. They say nothing about the size
-//! of the network, so such a network counts as being around the range.
+//! Cloud providers assign addresses with a full-length prefix, which does not reveal the size of
+//! the network. Such a network is assumed to cover the whole range.
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
 use cvlan_core::internet::{around_machine, is_on_internet};
@@ -24,41 +24,41 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Where packets go, for a machine with these peers and networks.
+/// The routing of a machine, given its peers and local networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressPlan {
-    /// What the system is to know.
+    /// The addresses and routes to install in the OS.
     pub routing: RoutingPlan,
-    /// What people should know.
+    /// Conflicts to report to the user.
     pub conflicts: Vec<Conflict>,
 }
 
-/// Addresses that the CVLAN and the machine's own networks both have.
+/// An address overlap between the CVLAN and the machine's local networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
-    /// A range.
+    /// The CVLAN's range overlaps a local network.
     Range {
-        /// Of the CVLAN.
+        /// The CVLAN's range.
         range: IpNet,
-        /// Of the machine.
+        /// The local network.
         network: IpNet,
     },
-    /// A peer's address.
+    /// A peer has an address that the machine needs outside the CVLAN.
     Peer(IpAddr),
-    /// The machine's own address in the CVLAN.
+    /// The machine's own CVLAN address is also needed outside the CVLAN.
     Own(IpAddr),
-    /// A network behind a peer, and one that the machine is on.
+    /// A subnet behind a peer overlaps a local network.
     Network {
-        /// Behind a peer.
+        /// The subnet behind the peer.
         network: IpNet,
-        /// Of the machine.
+        /// The local network.
         own: IpNet,
     },
-    /// An address in a network behind a peer.
+    /// A subnet behind a peer contains an address that the machine needs outside the CVLAN.
     Needed {
-        /// Behind a peer.
+        /// The subnet behind the peer.
         network: IpNet,
-        /// Of a router, name server or controller.
+        /// The address of a router, name server or controller.
         address: IpAddr,
     },
 }
@@ -81,36 +81,40 @@ impl fmt::Display for Conflict {
         match self {
             Conflict::Range { range, network } => write!(
                 f,
-                "the CVLAN's range {range} overlaps this machine's network {network}: a machine there that has \
-                 the address of a CVLAN's machine cannot be reached; give the CVLAN another range"
+                "the CVLAN's range {range} overlaps this machine's local network {network}: a \
+                 local host with the same address as a CVLAN machine is unreachable; give the \
+                 CVLAN another range"
             ),
             Conflict::Peer(address) => write!(
                 f,
-                "{address} is the address of a CVLAN's machine, and also of a router, name server or controller \
-                 that this machine needs: the CVLAN's machine cannot be reached there"
+                "{address} is the address of both a CVLAN machine and a router, name server or \
+                 controller that this machine needs: the CVLAN machine is unreachable at that \
+                 address"
             ),
             Conflict::Own(address) => write!(
                 f,
-                "{address} is this machine's address in the CVLAN, and also that of a router, name server or \
-                 controller that it needs: programs on this machine cannot use it for themselves"
+                "{address} is both this machine's CVLAN address and the address of a router, \
+                 name server or controller that it needs: local programs cannot use it as their \
+                 own address"
             ),
             Conflict::Network { network, own } => write!(
                 f,
-                "the network {network} is behind a machine of the CVLAN, and this machine is on the network {own} \
-                 itself: packets for {own} stay there, and do not go through the CVLAN"
+                "the subnet {network} is routed through a CVLAN machine, but overlaps this \
+                 machine's local network {own}: packets for {own} stay local and bypass the CVLAN"
             ),
             Conflict::Needed { network, address } => write!(
                 f,
-                "the network {network} is behind a machine of the CVLAN, but {address} is also a router, name \
-                 server or controller that this machine needs: packets for it do not go through the CVLAN"
+                "the subnet {network} is routed through a CVLAN machine, but contains {address}, \
+                 a router, name server or controller that this machine needs: packets for that \
+                 address bypass the CVLAN"
             ),
         }
     }
 }
 
 impl AddressPlan {
-    /// For a device with the addresses `own`, and peers with the addresses `peers`. `networks` are
-    /// behind peers.
+    /// `own` are the addresses of the TUN device, `peers` those of the peers, and `networks` the
+    /// subnets behind peers.
     pub fn new(
         own: &[IpNet],
         peers: &BTreeSet<IpAddr>,
@@ -127,7 +131,7 @@ impl AddressPlan {
         for network in &routed {
             plan.network_add(network, own, host);
         }
-        // An overlap with a rejected prefix costs the machine nothing, so it is no conflict.
+        // An overlap with a rejected prefix costs the machine nothing, so it is not a conflict.
         let conflicts = plan.conflicts.len();
         for network in prefixes.with_action(PrefixAction::Reject) {
             plan.network_add(&network, own, host);
@@ -142,16 +146,16 @@ impl AddressPlan {
         plan
     }
 
-    /// True where some peers have routes of their own: another peer needs another plan.
+    /// Returns true if some peers have host routes, so that a new peer requires a new plan.
     pub fn is_by_peer(&self) -> bool {
         self.conflicts.iter().any(|conflict| matches!(conflict, Conflict::Range { .. }))
             || self.routing.routes.values().any(|target| *target == RouteTarget::Outside)
     }
 
-    /// Networks in which no endpoint of a peer is: packets for it would go through a tunnel.
+    /// Networks that cannot contain a peer's endpoint, because packets for it would enter a tunnel.
     pub fn inside(&self, host: &HostNetwork) -> Vec<IpNet> {
         let own = self.routing.addresses.iter().map(|own| IpNet::from(own.addr()));
-        // A network inside a tunnel's goes before it.
+        // A local network inside a tunnel's network takes precedence.
         let apart = |tunnel: &IpNet| !host.networks.iter().any(|net| tunnel.contains(net));
         let tunnels = host.tunnels.iter().map(IpNet::trunc).filter(apart);
         self.routing.ranges.iter().copied().chain(own).chain(tunnels).collect()
@@ -168,7 +172,8 @@ impl AddressPlan {
             self.routing.routes.insert(range, RouteTarget::Tunnel);
             return;
         }
-        // An IPv6 address is one whatever its prefix; one of IPv4 brings a broadcast address.
+        // An IPv6 address is a single address regardless of its prefix. An IPv4 prefix also adds a
+        // broadcast address.
         let alone = if own.addr().is_ipv4() { IpNet::from(own.addr()) } else { *own };
         self.routing.addresses.push(alone);
         if !covered {
@@ -191,8 +196,8 @@ impl AddressPlan {
         }
     }
 
-    /// The main table does not have the network: the tunnel's own UDP packets look there, and a peer
-    /// may be in it.
+    /// The subnet stays out of the main table: the tunnel's own UDP packets use that table, and a
+    /// peer's endpoint may be in the subnet.
     fn network_add(&mut self, network: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let own = overlapping(network, host);
         let widest = own.iter().filter(|net| !is_in_wider(net, &own));
@@ -215,7 +220,7 @@ impl AddressPlan {
         }
     }
 
-    /// Keeps the machine's own networks out of the tunnel, including the subnets that it is a router of.
+    /// Keeps the machine's own networks out of the tunnel, including the subnets that it routes.
     fn local_add(&mut self, prefixes: &PrefixTable, host: &HostNetwork) {
         let routing = &mut self.routing;
         let connected = || host.networks.iter().chain(&host.tunnels);
@@ -231,15 +236,16 @@ impl AddressPlan {
                 routing.routes.iter().filter(|(_, target)| **target == RouteTarget::Outside);
             routing.fallback.extend(outside);
         }
-        // If another interface has the same address, the source says nothing about a packet.
+        // If another interface has the same address, the source address does not identify a packet
+        // as tunnel traffic.
         let is_unique = |own: &IpAddr| {
             !routing.yielded.contains(own) && connected().all(|other| other.addr() != *own)
         };
         routing.sources = routing.addresses.iter().map(IpNet::addr).filter(is_unique).collect();
     }
 
-    /// The halves of the internet lead into the tunnel, and the kernel removes them with its device. Then
-    /// the whole counts, so that nothing leaves by another way.
+    /// The two /1 routes lead into the tunnel, and the kernel removes them with the TUN device. The
+    /// default route then applies and drops packets, so nothing leaks.
     fn internet_add(&mut self, networks: &BTreeSet<IpNet>, host: &HostNetwork) {
         for whole in [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())] {
             self.routing.internet.insert(whole, RouteTarget::Nowhere);
@@ -247,8 +253,8 @@ impl AddressPlan {
                 whole.subnets(1).into_iter().flatten().filter(|_| networks.contains(&whole));
             self.routing.internet.extend(halves.map(|half| (half, RouteTarget::Tunnel)));
         }
-        // The way to the controllers is also the one to a relay, and to a proxy before them. The exit does not reach
-        // a name server of this machine's site.
+        // The route to the controllers also leads to a relay, and to a proxy in front of them. The
+        // exit node cannot reach a name server at this machine's site.
         let near = host.name_servers.iter().filter(|server| !is_on_internet(**server));
         let needed = host.required.iter().chain(near).map(|address| IpNet::from(*address));
         let outside = needed.chain(around_machine()).map(|range| (range, RouteTarget::Outside));
@@ -256,14 +262,14 @@ impl AddressPlan {
     }
 }
 
-/// True where a range has nothing beside these networks, as far as is known.
+/// Returns true if these networks cover the whole range, as far as is known.
 fn is_covered(range: &IpNet, networks: &BTreeSet<IpNet>) -> bool {
     networks.iter().any(|network| {
         network.contains(range) || is_host(network) && !is_in_wider(network, networks)
     })
 }
 
-/// The machine's own networks that share addresses with this range.
+/// The machine's local networks that overlap this range.
 fn overlapping(range: &IpNet, host: &HostNetwork) -> BTreeSet<IpNet> {
     let all = host.networks.iter().chain(&host.tunnels).map(IpNet::trunc);
     all.filter(|network| network.contains(range) || range.contains(network)).collect()
@@ -277,8 +283,8 @@ fn is_in_wider(network: &IpNet, networks: &BTreeSet<IpNet>) -> bool {
     networks.iter().any(|wider| wider != network && wider.contains(network))
 }
 
-/// Addresses in the range that the machine needs outside of the CVLAN. A name server may be one of
-/// the CVLAN's machines: it is, unless the machine's own networks have that address.
+/// Addresses in the range that the machine needs outside the CVLAN. A name server with a peer's
+/// address is that peer, unless a local network contains the address.
 fn needed(
     range: &IpNet,
     networks: &BTreeSet<IpNet>,
@@ -303,7 +309,7 @@ mod tests {
         text.split_whitespace().map(|word| word.parse().unwrap()).collect()
     }
 
-    /// The longest prefix that has the address.
+    /// The target of the longest matching prefix.
     fn target(routes: &BTreeMap<IpNet, RouteTarget>, address: &str) -> RouteTarget {
         let address: IpAddr = address.parse().unwrap();
         let found = routes.iter().filter(|(range, _)| range.contains(&address));
@@ -528,7 +534,7 @@ mod tests {
     fn a_network_behind_a_peer_is_reached_but_for_what_the_machine_has_itself() {
         for (network, own, needed, inside, outside, conflicts) in [
             ("192.168.1.0/24", "10.1.0.7/24", "10.1.0.1", "192.168.1.1 192.168.1.9", "", ""),
-            // At home it has the same range, or the machine is in that very network.
+            // The remote LAN has the same range, or the machine is on that very network.
             (
                 "192.168.1.0/24",
                 "192.168.1.7/24",
@@ -554,7 +560,7 @@ mod tests {
                 "192.168.1.53",
                 "network_address_needed",
             ),
-            // A name server that is a machine of the CVLAN stays that.
+            // A name server that is a CVLAN machine is still reached through the tunnel.
             ("10.0.0.0/8", "192.168.1.7/24", "10.20.0.3", "10.20.0.3 10.1.1.1", "", ""),
             ("fd01::/64", "fd02::7/64", "", "fd01::9", "fd02::9", ""),
         ] {

@@ -1,8 +1,8 @@
-//! Which of this machine's addresses its peers call: answers leave from there. Routers and firewalls
-//! before a peer let in answers of the address that it called, and no others.
+//! Source address selection: replies leave from the local address that the peer sent to. NATs and
+//! firewalls in front of the peer accept replies only from that address.
 //!
-//! A machine that is on two networks answers by the better one, whichever was called: so its peers learn
-//! where to call. That is what WireGuard in the kernel does.
+//! A multihomed machine replies over its preferred network, whichever address was contacted, so
+//! that its peers learn the better endpoint. Kernel WireGuard does the same.
 
 use crate::clock::clock;
 use cvlan_system::routing::{interface_to, source_to};
@@ -12,58 +12,59 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Callers that are known at a time.
+/// Maximum number of tracked senders.
 const CALLERS_MAX: usize = 1 << 16;
-/// Addresses for which the choice of a source is known at a time.
+/// Maximum number of destinations with a cached source address.
 const CHOSEN_MAX: usize = 4_096;
-/// How long the way to a caller is taken to be the same.
+/// How long a route lookup is cached.
 const ROUTE_AGE: Duration = Duration::from_secs(10);
-/// First byte of WireGuard's last kind of message (whitepaper, 5.4.6).
+/// The highest WireGuard message type (whitepaper, 5.4.6).
 const WIREGUARD_LAST: u8 = 4;
 
-/// First byte of a handshake initiation, and the length of a packet without content (5.4.2, 5.4.6).
+/// The message type of a handshake initiation, and the length of a keepalive (5.4.2, 5.4.6).
 const INITIATION: u8 = 1;
 const EMPTY_BYTES: usize = 32;
 
-/// Who calls: a peer's search for paths (`peer_path`) calls all addresses, and does not change where
-/// WireGuard's answers leave from.
+/// A remote endpoint, and whether the packet is WireGuard's. Path discovery (`peer_path`) probes
+/// all addresses, and must not change the source of WireGuard's replies.
 type Caller = (SocketAddr, bool);
 
-/// The addresses that were called. Clones share them.
+/// The local address that each peer last sent to. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct CalledAddresses(Arc<Mutex<Calls>>);
 
 #[derive(Default)]
 pub(crate) struct Calls {
     by: BTreeMap<Caller, Call>,
-    /// Where calls of this machine leave from to peers that have not called it.
+    /// Supplies the source address for peers that have not contacted this machine.
     place: HubPlace,
-    /// IPv6 addresses of this machine that its peers know.
+    /// This machine's IPv6 addresses that were announced to peers.
     announced: Vec<IpNet>,
-    /// The one of them that packets for an address leave from, and when that was found out.
+    /// The announced address chosen as the source for each destination, with the time of the
+    /// lookup.
     chosen: BTreeMap<IpAddr, (Option<IpAddr>, Instant)>,
 }
 
-/// The last call from somewhere.
+/// The last packet received from a sender.
 struct Call {
     to: IpAddr,
-    /// Through which it came.
+    /// The ingress interface.
     interface: u32,
-    /// There was a packet since the place was last set.
+    /// A packet has arrived since the hub's endpoints were last set.
     is_new: bool,
     is_answered: bool,
-    /// Whether packets from there leave through that interface, and when that was found out.
+    /// Whether replies leave through the ingress interface, with the time of the lookup.
     way_back: Option<(bool, Instant)>,
 }
 
-/// Where a hub is.
+/// The addresses and failover state of a hub.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HubPlace {
-    /// Addresses at which peers call it. Its own calls leave from there, if this machine has the address:
-    /// routers before a peer let in nothing else.
+    /// Addresses at which peers reach the hub. It also initiates from them, if they are local: a
+    /// peer's NAT or firewall accepts no other source.
     pub addresses: Vec<IpAddr>,
-    /// Another hub may have taken over. WireGuard itself then says nothing to peers that have gone there: they
-    /// would come back.
+    /// Another hub may have taken over. WireGuard then sends nothing of its own to peers that may
+    /// have failed over, or they would roam back.
     pub is_doubtful: bool,
 }
 
@@ -72,7 +73,7 @@ impl CalledAddresses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This machine has other addresses than before.
+    /// Resets the state after this machine's addresses have changed.
     pub fn host_network_changed(&self, addresses: &[IpNet]) {
         let mut calls = self.calls();
         calls.by.clear();
@@ -80,7 +81,7 @@ impl CalledAddresses {
         calls.announced = addresses.iter().filter(|own| own.addr().is_ipv6()).copied().collect();
     }
 
-    /// Where this hub is.
+    /// Sets the hub's addresses and failover state.
     pub fn place_set(&self, place: &HubPlace) {
         let mut calls = self.calls();
         if calls.place != *place {
@@ -93,7 +94,7 @@ impl CalledAddresses {
 }
 
 impl Calls {
-    /// A packet came from `from` to this address.
+    /// Records a packet from `from` to the local address `to`.
     pub fn add(&mut self, from: SocketAddr, packet: &[u8], to: IpAddr, interface: u32) {
         let caller = caller(packet, from);
         let known = self.by.get_mut(&caller);
@@ -103,7 +104,7 @@ impl Calls {
             return;
         }
         if !is_known && self.by.len() >= CALLERS_MAX {
-            // Strangers, who get no answer, go first.
+            // Evict unknown senders first: they never got a reply.
             self.by.retain(|_, call| call.is_answered);
             if self.by.len() >= CALLERS_MAX {
                 self.by.clear();
@@ -115,8 +116,8 @@ impl Calls {
         );
     }
 
-    /// The address that this packet is to leave from; `None`: the kernel chooses. Sockets of machines have a
-    /// mark.
+    /// The source address for this packet; `None` lets the kernel choose. Only the sockets of
+    /// machines have a mark.
     pub fn source(&mut self, packet: &[u8], to: SocketAddr, mark: Option<u32>) -> Option<IpAddr> {
         let ip = to.ip();
         let Some(call) = self.by.get_mut(&caller(packet, to)) else {
@@ -133,8 +134,8 @@ impl Calls {
         if is_way_back { Some(call.to) } else { self.announced_to(ip, mark) }
     }
 
-    /// The kernel lets packets leave from a temporary IPv6 address (RFC 8981). The firewall before a peer lets in
-    /// only what comes from the address that this machine has announced: that of the same network.
+    /// The kernel prefers a temporary IPv6 source address (RFC 8981), but a peer's firewall accepts
+    /// only the announced one. Returns the announced address in the same network.
     fn announced_to(&mut self, to: IpAddr, mark: u32) -> Option<IpAddr> {
         if self.announced.is_empty() || to.is_ipv4() {
             return None;
@@ -154,15 +155,15 @@ impl Calls {
         source
     }
 
-    /// True for what WireGuard itself says to a peer that may have gone to another hub. A peer that still
-    /// sends packets is here.
+    /// Returns true for an initiation or keepalive to a peer that may have failed over to another
+    /// hub. A peer that still sends packets has not.
     pub fn holds_back(&self, packet: &[u8], to: SocketAddr) -> bool {
         let is_own = packet.first() == Some(&INITIATION) || packet.len() == EMPTY_BYTES;
         let is_here = |call: &Call| call.is_new;
         self.place.is_doubtful && is_own && !self.by.get(&caller(packet, to)).is_some_and(is_here)
     }
 
-    /// Packets cannot leave from the address that was called, or announced.
+    /// Forgets a contacted or announced address that turned out to be unusable as a source.
     pub fn forget_address(&mut self, packet: &[u8], to: SocketAddr) {
         self.by.remove(&caller(packet, to));
         self.chosen.remove(&to.ip());
@@ -194,13 +195,13 @@ mod tests {
             // The machine has moved to another network.
             ("127.0.0.2", LOOPBACK + 1, Some(0), false),
             ("192.0.2.1", LOOPBACK, Some(0), false),
-            // A gateway stays where it is.
+            // A gateway does not roam.
             ("127.0.0.2", LOOPBACK + 1, None, true),
         ] {
             let mut calls = Calls::default();
             calls.add(peer, &[1], ip(called), interface);
             let source = answers.then(|| ip(called));
-            // The third is a message about paths, which did not come there.
+            // The third is a path discovery message, and none arrived at that address.
             for (kind, expected) in [(1, source), (4, source), (9, None)] {
                 let found = calls.source(&[kind], peer, mark);
                 assert_eq!(found, expected, "{called} {interface} {mark:?} {kind}");

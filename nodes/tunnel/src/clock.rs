@@ -1,4 +1,4 @@
-//! The time, for threads and sockets: nobody calls them who could say what time it is.
+//! The clock for threads and sockets, which have no caller to pass in the time.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -8,7 +8,7 @@ pub(crate) fn clock() -> Instant {
     Instant::now()
 }
 
-/// The zero of [`uptime_ms`].
+/// The origin of [`uptime_ms`].
 pub(crate) fn epoch() -> Instant {
     static EPOCH: LazyLock<Instant> = LazyLock::new(clock);
     *EPOCH

@@ -1,4 +1,4 @@
-//! Where datagrams come from, where they go, and what they carry. No I/O.
+//! The source, destination and kind of a datagram. No I/O.
 
 use crate::PublicKey;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatagramSource {
     Address(SocketAddr),
-    /// The relay says that it is this peer's.
+    /// The relay attributes it to this peer.
     Relay(PublicKey),
 }
 
@@ -33,12 +33,11 @@ impl DatagramKind {
 /// Where datagrams to a peer go, until that changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// Nothing says where the peer is.
+    /// The peer has no known endpoint.
     #[default]
     Nowhere,
-    /// To this address.
     Address(SocketAddr),
-    /// As `peer_path` says for each datagram: see [`SendVia`].
+    /// `peer_path` decides for each datagram: see [`SendVia`].
     Routed,
 }
 
@@ -51,7 +50,7 @@ pub(crate) enum SendVia {
     Nowhere,
 }
 
-/// Where a message about paths goes.
+/// The destination of a path discovery message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageTarget {
     Address(SocketAddr),
@@ -59,5 +58,5 @@ pub(crate) enum MessageTarget {
     Relay(PublicKey),
 }
 
-/// A message about paths, and where it goes.
+/// A path discovery message and its destination.
 pub(crate) type OutgoingMessage = (MessageTarget, Vec<u8>);

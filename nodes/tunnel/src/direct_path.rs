@@ -1,28 +1,28 @@
-//! A direct path to a peer: when it is asked whether it still works, and when it is doubted. No I/O,
-//! no clock.
+//! Liveness of a direct path to a peer: when to probe it, and when to suspect it. No I/O, no clock.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Nothing heard for so long after sending: does the path still work?
+/// The path is probed if nothing is received for this long after sending.
 pub(crate) const QUIET: Duration = Duration::from_millis(500);
-/// On a path on which only one side sends, a question follows an answer no sooner.
+/// Minimum time from a pong to the next probe, on a path with one-way traffic.
 const ONE_SIDED: Duration = Duration::from_secs(3);
-/// Routers may have forgotten a path on which nothing was heard for so long.
+/// NAT mappings may have expired after this long without receiving anything.
 const STALE: Duration = Duration::from_secs(10);
-/// Routers forget a silent path. A ping as often as this keeps it open: the relay may go, too, and
-/// then nothing else would find the peer.
+/// NAT mappings expire on an idle path. A ping at this interval keeps it open: if the relay also
+/// fails, nothing else could reach the peer.
 const KEEP_OPEN: Duration = Duration::from_secs(20);
-/// Such pings of many peers leave together, up to so much early: each step looks at all peers.
+/// Keepalive pings are sent up to this much early so that they coalesce, because each step visits
+/// all peers.
 const TOGETHER: Duration = Duration::from_secs(2);
-/// The least time for an answer.
+/// Minimum timeout for a pong.
 pub(crate) const ANSWER_LEAST: Duration = Duration::from_millis(200);
-/// Pings in vain after which a path is lost.
+/// Number of unanswered pings after which a path is lost.
 pub(crate) const LOST: u32 = 3;
-/// WireGuard's packets have so much time to arrive on a new path.
+/// Time allowed for WireGuard packets to arrive on a new path.
 const PROOF: Duration = Duration::from_secs(2);
 
-/// True until `limit` after `at`.
+/// Returns true if less than `limit` has passed since `at`.
 pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
     now.saturating_duration_since(at) < limit
 }
@@ -33,27 +33,27 @@ pub(crate) struct DirectPath {
     pub at: SocketAddr,
     pub round_trip: Duration,
     pub heard: Instant,
-    /// Packets take both ways until something is heard.
+    /// Packets are sent both directly and through the relay until something is received.
     pub doubted: bool,
-    /// When to ask whether it still works, and when that was asked last without an answer yet.
+    /// When to probe next, and when the outstanding probe was sent.
     ask: Option<Instant>,
     asked: Option<Instant>,
     in_vain: u32,
-    /// When the last question was answered.
+    /// When the last probe was answered.
     answered: Option<Instant>,
-    /// The first packet on it, and whether one is known to have arrived.
+    /// When the first packet was sent, and whether any is known to have arrived.
     sent: Option<Instant>,
     proven: bool,
 }
 
-/// What a path needs.
+/// The action that a path needs.
 #[derive(Debug, PartialEq)]
 pub(crate) enum PathNeed {
     Nothing,
     Ping,
-    /// The last ping had no answer in time; another one is due.
+    /// The last ping timed out; another one is due.
     Doubt,
-    /// It no longer works.
+    /// The path is lost.
     End,
 }
 
@@ -73,19 +73,19 @@ impl DirectPath {
         }
     }
 
-    /// True where packets are to take the relay as well.
+    /// Returns true if packets should also go through the relay.
     pub fn is_doubtful(&self, now: Instant) -> bool {
         self.doubted || !self.proven || !within(now, self.heard, STALE)
     }
 
-    /// A ping of the peer came, and is answered. That keeps the path open for both sides.
+    /// Records a ping from the peer. The ping and its pong keep the path open for both sides.
     pub fn record_ping(&mut self, now: Instant) {
         if !self.doubted {
             self.heard = now;
         }
     }
 
-    /// A packet was sent that the peer will answer, most likely.
+    /// Records a sent packet to which the peer is likely to reply.
     pub fn record_sent(&mut self, now: Instant) {
         self.sent.get_or_insert(now);
         if self.ask.is_none() && self.asked.is_none() {
@@ -95,14 +95,14 @@ impl DirectPath {
         }
     }
 
-    /// A packet of WireGuard's came.
+    /// Records a received WireGuard packet.
     pub fn record_packet(&mut self, now: Instant) {
         self.confirm(now);
         self.proven = true;
     }
 
-    /// A ping was answered; the peer has had so many of WireGuard's packets. False where the network
-    /// lets only pings through.
+    /// Records a pong; `packets` is the number of WireGuard packets that the peer has received.
+    /// Returns false if the network passes only pings.
     pub fn record_pong(&mut self, round_trip: Duration, packets: u32, now: Instant) -> bool {
         self.answered = self.asked.map(|_| now).or(self.answered);
         self.confirm(now);
@@ -116,14 +116,14 @@ impl DirectPath {
         (self.doubted, self.in_vain) = (false, 0);
     }
 
-    /// Asks at once, and takes both ways until the answer.
+    /// Probes immediately, and also uses the relay until the pong arrives.
     pub fn doubt(&mut self, now: Instant) {
         if !self.doubted {
             (self.doubted, self.ask, self.asked) = (true, Some(now), None);
         }
     }
 
-    /// Doubts a path that nothing needs now: its next packet asks.
+    /// Marks an idle path as suspect: its next packet triggers a probe.
     pub fn doubt_later(&mut self) {
         (self.doubted, self.ask, self.asked) = (true, None, None);
     }
@@ -137,7 +137,7 @@ impl DirectPath {
         self.ask.map_or(open, |ask| ask.min(open))
     }
 
-    /// What the path needs now. The caller sends a ping where one is due.
+    /// Returns the action that is due now. The caller sends any ping.
     pub fn step(&mut self, now: Instant) -> PathNeed {
         let rests = self.ask.is_none() && self.asked.is_none();
         if now + (if rests { TOGETHER } else { Duration::ZERO }) < self.due() {

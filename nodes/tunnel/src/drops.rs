@@ -45,16 +45,16 @@ drop_reasons! {
     UnknownSession = "unknown_session": "The session is unknown or has expired, as after a restart.",
     InvalidTag = "invalid_tag": "A transport message failed authentication.",
     Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window.",
-    InvalidPacket = "invalid_packet": "The inner packet is no valid IP packet.",
+    InvalidPacket = "invalid_packet": "The inner packet is not a valid IP packet.",
     SourceNotAllowed = "source_not_allowed": "The inner source address is not in the peer's allowed IPs.",
-    Filtered = "filtered": "The access rules refused the packet.",
+    Filtered = "filtered": "The access rules denied the packet.",
     NoRoute = "no_route": "No peer has the destination address.",
     NoSession = "no_session": "The packet waited too long for a session, or too many packets waited.",
     HandshakeTimeout = "handshake_timeout": "A peer did not respond for 90 seconds. This counts attempts.",
     TooBig = "too_big": "The packet exceeds the path MTU. Its sender got an ICMP error.",
     NoEndpoint = "no_endpoint": "No path to the peer is known.",
-    SendFailed = "send_failed": "The kernel refused the packet, at the UDP socket or the TUN device.",
-    Internal = "internal": "The system gave no random numbers, or a cryptographic library failed.",
+    SendFailed = "send_failed": "The kernel rejected the packet, at the UDP socket or the TUN device.",
+    Internal = "internal": "The system's random number generator or a cryptographic library failed.",
 }
 
 /// The counters of one data plane.

@@ -1,4 +1,5 @@
-//! Everything that reads bytes of peers, of the network or of the kernel, for fuzzers. Nothing here may panic.
+//! Fuzz targets for every parser of bytes from peers, the network or the kernel. Nothing here may
+//! panic.
 
 use crate::datagram::DatagramSource;
 use crate::message::{Message, OwnKey};
@@ -11,10 +12,9 @@ use std::time::Duration;
 const KEY: [u8; 32] = [1; 32];
 const PEER: [u8; 32] = [2; 32];
 
-/// A reader of bytes.
 pub type Target = fn(&[u8]);
 
-/// All targets with their names, which are those of the files in `fuzz/fuzz_targets`.
+/// All targets, named after their files in `fuzz/fuzz_targets`.
 pub const TARGETS: [(&str, Target); 4] = [
     ("device_frame", device_frame),
     ("peer_packets", peer_packets),
@@ -22,7 +22,7 @@ pub const TARGETS: [(&str, Target); 4] = [
     ("path_message", path_message),
 ];
 
-/// A frame of the TUN device is cut into packets.
+/// Segments a GSO packet from the TUN device.
 pub fn device_frame(bytes: &[u8]) {
     let mut frame = bytes.to_vec();
     let Some(mut frame) = Frame::new(&mut frame) else { return };
@@ -37,7 +37,7 @@ pub fn device_frame(bytes: &[u8]) {
     }
 }
 
-/// Packets of a peer are merged, and taken apart again. The first byte is the length of each.
+/// Coalesces a peer's packets and splits them again. The first byte is the segment size.
 pub fn peer_packets(bytes: &[u8]) {
     let Some((each, packets)) = bytes.split_first() else { return };
     let (mut buffer, mut run) = (packets.to_vec(), Run::default());
@@ -66,8 +66,8 @@ pub fn peer_packets(bytes: &[u8]) {
     );
 }
 
-/// A stranger's datagram: as it is, with a valid `mac1`, under load, and addressed to a pending handshake.
-/// None of them may authenticate. The same bytes also go to a session.
+/// Feeds an unauthenticated datagram as is, with a valid `mac1`, under load, and addressed to a
+/// pending handshake. None of these may authenticate. The same bytes also go to a session.
 pub fn handshake(bytes: &[u8]) {
     let (mut handshakes, channel) = (Handshakes::new(KEY), Arc::new(Channel::default()));
     handshakes.add(1, PEER, channel.clone());
@@ -87,15 +87,14 @@ pub fn handshake(bytes: &[u8]) {
         [(bytes, 0), (&addressed, 0), (&with_mac1, 0), (&with_mac1, usize::MAX)]
     {
         let result = handshakes.receive(Incoming { datagram, source, queue_length }, 2);
-        assert!(result.is_err() && channel.current(2).is_none(), "a stranger was accepted");
+        assert!(result.is_err() && channel.current(2).is_none(), "an unauthenticated sender was accepted");
     }
     if let Ok(session) = Session::looped() {
         let _ = session.open(&mut bytes.to_vec());
     }
 }
 
-/// A message about paths: sealed as it comes, its text, and the answer of a server that says how others see this
-/// machine.
+/// Parses the bytes as a sealed path message, as its plaintext, and as a STUN response and request.
 pub fn path_message(bytes: &[u8]) {
     static KEYS: OnceLock<OwnKey> = OnceLock::new();
     let own = KEYS.get_or_init(|| OwnKey::new(KEY));

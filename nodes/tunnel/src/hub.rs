@@ -4,11 +4,11 @@
 //!  peer ─► UDP ─► WireGuard: is the source this peer's address? ─► Switch ─┐
 //!  peer ◄─ UDP ◄─ WireGuard: whose address is the destination?  ◄──────────┘
 //! ```
-//! WireGuard itself checks both addresses against its peers (whitepaper, section 2). The [`Switch`]
-//! decides about everything else, and answers what is for the gateway.
+//! WireGuard checks both addresses against its peers (whitepaper, section 2). The [`Switch`]
+//! decides everything else, and responds to packets addressed to the gateway.
 //!
-//! The endpoint of a gateway is reachable, so its peers call it. It searches no paths, and follows
-//! each peer to where its packets come from.
+//! A gateway has a reachable endpoint, so its peers initiate the handshakes. It does no path
+//! discovery and follows each peer's source address (roaming).
 
 use crate::called_address::{CalledAddresses, HubPlace};
 use crate::clock::clock;
@@ -20,24 +20,25 @@ use crate::{
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-/// Decides about packets. The source address of each is one of the peer that sent it.
+/// Decides how to forward packets. Each packet's source address has been verified against the
+/// sending peer.
 pub trait Switch: Clone + Send + Sync + 'static {
-    /// Decides about an IP packet. It is called for every packet, and must not wait.
+    /// Returns the verdict for an IP packet. Called for every packet; must not block.
     fn pass(&self, packet: &[u8]) -> Verdict;
 
-    /// The hub is up. Until it is down, answers that take longer than [`Switch::pass`] may go out
-    /// here.
+    /// Called when the hub comes up. Until it goes down, responses too slow for [`Switch::pass`]
+    /// can be sent through the outlet.
     fn connect(&self, outlet: Outlet) {
         drop(outlet);
     }
 }
 
-/// Takes packets of the gateway itself.
+/// Injects packets that the gateway itself originates.
 #[derive(Clone)]
 pub struct Outlet(Weak<Plane>);
 
 impl Outlet {
-    /// Sends an IP packet to the peer that has its destination address.
+    /// Sends an IP packet to the peer that owns its destination address.
     pub fn send(&self, packet: &[u8]) {
         if let Some(plane) = self.0.upgrade() {
             plane.inject(packet, None);
@@ -45,7 +46,7 @@ impl Outlet {
     }
 }
 
-/// WireGuard between the peers of one network.
+/// Forwards WireGuard traffic between the peers of one CVLAN.
 pub struct Hub<S: Switch> {
     private_key: [u8; 32],
     listen_port: u16,
@@ -62,7 +63,7 @@ struct Running {
 }
 
 impl<S: Switch> Hub<S> {
-    /// A hub that is down.
+    /// Creates a hub, initially down.
     pub fn new(private_key: [u8; 32], listen_port: u16, switch: S) -> Self {
         let (place, prefixes) = Default::default();
         Self { private_key, listen_port, switch, place, prefixes, running: None }
@@ -76,7 +77,8 @@ impl<S: Switch> Hub<S> {
         self.prefixes = prefixes;
     }
 
-    /// The hub is there. To be called every few seconds while that is doubtful.
+    /// Sets the hub's addresses, and whether another hub may have taken over. Call it every few
+    /// seconds while a takeover is possible.
     pub fn place_set(&mut self, place: HubPlace) {
         if let Some(running) = &self.running {
             running.called.place_set(&place);
@@ -84,8 +86,8 @@ impl<S: Switch> Hub<S> {
         self.place = place;
     }
 
-    /// Brings the hub to the peers of `config`, touching only those that differ; opens its socket
-    /// where it is down.
+    /// Reconciles the hub's peers with `config`, touching only those that differ. Opens the socket
+    /// if the hub is down.
     pub async fn configure(&mut self, config: &Config) -> Result<(), TunnelError> {
         let running = self.up()?;
         let wanted: BTreeMap<&PublicKey, &Peer> =
@@ -104,8 +106,8 @@ impl<S: Switch> Hub<S> {
         Ok(())
     }
 
-    /// Sends each of these peers a handshake, unless it has a session here: after a restart they hear at once
-    /// that their sessions are over.
+    /// Initiates a handshake with each of these peers that has no session, so that they learn of a
+    /// restart immediately.
     pub async fn call(&self, peers: &[PublicKey]) {
         let Some(Running { plane, .. }) = &self.running else { return };
         let connected: Vec<PublicKey> = (plane.plane.views().into_iter())
@@ -116,26 +118,27 @@ impl<S: Switch> Hub<S> {
         plane.plane.initiate(others.copied());
     }
 
-    /// The same for peers that have a session here: they may have a newer one with another hub.
+    /// Initiates a handshake even with peers that have a session, because they may have a newer one
+    /// with another hub.
     pub async fn call_again(&self, peers: &[PublicKey]) {
         if let Some(Running { plane, .. }) = &self.running {
             plane.plane.initiate(peers.iter().copied());
         }
     }
 
-    /// How the peers are doing, ordered by key.
+    /// Per-peer statistics, ordered by key.
     pub async fn stats(&self) -> Vec<PeerStats> {
         let now = clock();
         let views = self.running.as_ref().map(|running| running.plane.plane.views());
         views.unwrap_or_default().iter().map(|view| view.stats(now)).collect()
     }
 
-    /// The packets discarded since the hub came up, by reason.
+    /// The packets dropped since the hub came up, by reason.
     pub fn drops(&self) -> Vec<(DropReason, u64)> {
         self.running.as_ref().map(|running| running.plane.plane.drops.read()).unwrap_or_default()
     }
 
-    /// Returns once WireGuard has failed for good, after an error of its socket for example.
+    /// Returns once WireGuard has failed permanently, for example after a socket error.
     pub async fn failed(&mut self) {
         match &self.running {
             Some(running) => running.plane.plane.failed().await,
@@ -143,7 +146,7 @@ impl<S: Switch> Hub<S> {
         }
     }
 
-    /// Closes the socket and forgets the peers.
+    /// Closes the socket and removes all peers.
     pub async fn down(&mut self) {
         if let Some(running) = self.running.take() {
             running.plane.stop().await;
@@ -180,8 +183,9 @@ impl Running {
             self.peers.get(&peer.public_key).is_none_or(|known| !known.same_allowed(peer))
         });
         let changed = changed.map(|peer| (peer.public_key, peer.allowed()));
-        // Where a known peer's packets come from counts for more than where it says it is. A new one is not
-        // called, and has no keepalive: peers behind address translators keep their ways open.
+        // A known peer's observed source address takes precedence over its advertised endpoint. A
+        // new peer gets no handshake and no keepalive: peers behind NAT keep their own mappings
+        // open.
         let new = self.plane.plane.patch(&patch.removed, changed);
         patch.removed.iter().for_each(|key| _ = self.peers.remove(key));
         self.peers.extend(patch.upserts.iter().map(|peer| (peer.public_key, peer.clone())));

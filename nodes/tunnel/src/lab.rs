@@ -1,7 +1,7 @@
-//! A small internet on virtual time, to test the choice of paths: two machines behind routers, and a
-//! relay that says how it sees them.
+//! A simulated internet on virtual time for testing path selection: two machines behind NAT
+//! routers, and a relay with STUN.
 //!
-//! The first machine sends a packet at each interval, and the second one answers it.
+//! The first machine sends a packet at each interval, and the second one replies.
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
@@ -13,33 +13,33 @@ use std::time::{Duration, Instant};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const S: Duration = Duration::from_secs(1);
-/// From any machine to any other, and to the relay.
+/// One-way latency between any two machines, and to the relay.
 pub const ONE_WAY: Duration = Duration::from_millis(30);
-/// Between machines of one local network.
+/// Latency between machines on the same LAN.
 const LAN: Duration = Duration::from_micros(200);
 const PORT: u16 = 51820;
-/// How long a router remembers a flow in one direction, and in both.
+/// A router's timeouts for unreplied and replied flows.
 const ONE_SIDED: Duration = Duration::from_secs(30);
 const REPLIED: Duration = Duration::from_secs(120);
 
-/// What is between a machine and the internet.
+/// The kind of NAT or firewall between a machine and the internet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Router {
     None,
-    /// Lets in answers, and translates no address.
+    /// Stateful firewall without NAT.
     Firewall,
-    /// Lets in everything.
+    /// Accepts packets from any source.
     FullCone,
-    /// Lets in whatever comes from an address that was sent to.
+    /// Accepts packets from any address that the machine has sent to.
     AddressRestricted,
-    /// Lets in answers, as at home.
+    /// Accepts only replies, like a typical home router.
     PortRestricted,
-    /// Chooses a port for each destination.
+    /// Maps a different port for each destination.
     Symmetric,
     NoUdp,
 }
 
-/// A flow that a router remembers.
+/// A router's connection tracking entry.
 struct Flow {
     port: u16,
     last: Instant,
@@ -49,8 +49,8 @@ struct Flow {
 pub struct Machine {
     pub paths: PeerPaths,
     pub router: Router,
-    /// The router takes packets that nobody asked for as its own, as Linux does without a firewall.
-    /// Packets to their sender then leave from another port.
+    /// The router tracks unsolicited packets as addressed to itself, as Linux does without a
+    /// firewall. Packets to their sender are then mapped to another port.
     pub open: bool,
     pub local: SocketAddr,
     wan: IpAddr,
@@ -58,12 +58,13 @@ pub struct Machine {
     intruders: BTreeMap<SocketAddr, Instant>,
     port: u16,
     next: Option<Instant>,
-    /// WireGuard answers to where a packet came from, if nothing else is known.
+    /// WireGuard's roaming endpoint, used if no path is known.
     roamed: Option<SocketAddr>,
 }
 
 impl Machine {
-    /// The address under which `to` sees a packet; None where it is dropped.
+    /// Translates an outgoing packet and returns the source address that `to` sees; `None` if it is
+    /// dropped.
     fn leave(&mut self, to: SocketAddr, now: Instant) -> Option<SocketAddr> {
         if self.router == Router::NoUdp {
             return None;
@@ -105,10 +106,10 @@ enum Event {
     Relay { to: usize, packet: Vec<u8> },
 }
 
-/// A message about paths on its way.
+/// A path message that was sent.
 #[derive(Debug, PartialEq)]
 pub struct SentMessage {
-    /// Since the beginning.
+    /// Milliseconds since the start.
     pub ms: u64,
     pub from: usize,
     /// None = through the relay.
@@ -121,19 +122,19 @@ pub struct Lab {
     start: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     count: u64,
-    /// Nothing goes from machine to machine directly.
+    /// All direct traffic between the machines is dropped.
     pub cut: bool,
-    /// Only pings do.
+    /// Only pings pass directly; WireGuard packets are dropped.
     pub drops_wireguard: bool,
-    /// Longer datagrams between the machines are lost.
+    /// Larger datagrams between the machines are dropped.
     pub longest: usize,
-    /// The relay works.
+    /// The relay is up.
     pub relay: bool,
     pub interval: Option<Duration>,
     due: Instant,
-    /// The second machine has answered these: WireGuard drops copies.
+    /// Packets that the second machine has replied to. WireGuard drops duplicates.
     arrived: BTreeSet<usize>,
-    /// When packets were sent, and answered.
+    /// When each packet was sent, and when its reply arrived.
     pub sent: Vec<(Instant, Option<Instant>)>,
     pub messages: Vec<SentMessage>,
 }
@@ -188,7 +189,7 @@ impl Lab {
         lab
     }
 
-    /// Each machine learns the other's interfaces, as from the controller.
+    /// Each machine learns the other's local endpoints, as it would from the controller.
     pub fn exchange_endpoints(&mut self) {
         let locals = [self.machines[0].local, self.machines[1].local];
         for n in [0, 1] {
@@ -204,7 +205,7 @@ impl Lab {
         }
     }
 
-    /// The machine goes to another network, with a router of the same kind.
+    /// Moves the machine to another network, behind the same kind of router.
     pub fn move_to(&mut self, n: usize, wan: [u8; 4]) {
         let machine = &mut self.machines[n];
         let translated = machine.local.ip() != machine.wan;
@@ -216,7 +217,7 @@ impl Lab {
         machine.paths.host_network_changed(self.now);
     }
 
-    /// Lets time pass. Returns how both machines send then.
+    /// Advances time and returns the resulting path of each machine.
     pub fn run(&mut self, time: Duration) -> [SendVia; 2] {
         let until = self.now + time;
         loop {
@@ -242,7 +243,7 @@ impl Lab {
                 if machine.paths.is_early() || machine.next.is_some_and(|at| at <= next) {
                     let (out, after) = machine.paths.poll(next);
                     machine.next = after;
-                    assert!(after.is_none_or(|after| after > next), "it would never end");
+                    assert!(after.is_none_or(|after| after > next), "the timer did not advance");
                     self.send_messages(n, out);
                 }
             }
@@ -251,7 +252,7 @@ impl Lab {
         [0, 1].map(|n| self.send_via(n))
     }
 
-    /// Where a packet of this machine would go.
+    /// The path that this machine's next packet would take.
     pub fn send_via(&mut self, n: usize) -> SendVia {
         self.machines[n].paths.send_via(&key(1 - n), DatagramKind::Handshake, self.now)
     }
@@ -260,7 +261,7 @@ impl Lab {
         [0, 1].iter().all(|n| self.machines[*n].paths.direct_of(&key(1 - n)).is_some())
     }
 
-    /// Packets without an answer, of those that had a second for it.
+    /// Counts the packets that got no reply within a second.
     pub fn lost(&self) -> usize {
         let old = |sent: Instant| self.now - sent > S;
         self.sent.iter().filter(|(sent, answer)| answer.is_none() && old(*sent)).count()

@@ -15,22 +15,24 @@
 //!          relay ◄── RelayPort ──► PeerTransport ── PeerPaths: direct or relayed (no I/O)
 //! ```
 //!
-//! [`Tunnel`] is all that a machine's daemon knows of a data plane; [`WireGuard`] is the one there is. On a machine
-//! without a TUN device, packets go to a [`UserStack`] of the same process. [`Hub`]
-//! is that of a gateway: it has no TUN device, and passes packets from peer to peer.
+//! [`Tunnel`] is the daemon's only interface to the data plane, and [`WireGuard`] implements it. In
+//! userspace mode, packets go to an in-process [`UserStack`] instead of a TUN device. [`Hub`] is a
+//! gateway's data plane: it has no TUN device and forwards packets between peers.
 //!
 //! Invariants:
-//! - A peer may send from, and is reached at, its own addresses only (/32 and /128), and those of the
-//!   networks behind it.
-//! - What did not change is not touched: a session outlives every configuration in which its peer
-//!   stays as it is.
-//! - An endpoint inside a tunnel's network is never used: it would carry one tunnel through another,
-//!   or through itself.
-//! - Packets for a peer go into the tunnel or nowhere, whatever networks the machine is on.
-//! - The longest prefix of the CVLAN decides, also if no peer is its router. A wider route never takes its packets.
-//! - While the machine uses an exit, so do packets for the internet, but for the tunnel's own.
-//! - A [`Filter`] tracks each flow with a peer, and enforces the access rules at both of its ends.
-//! - Path choice does no I/O and reads no clock.
+//! - A peer may send from, and is reached at, only its own addresses (/32 and /128) and its
+//!   subnets.
+//! - Unchanged peers are not touched: a session survives every configuration that leaves its peer
+//!   unchanged.
+//! - An endpoint inside a tunnel's network is never used: it would nest one tunnel in another, or
+//!   in itself.
+//! - Packets for a peer enter the tunnel or are dropped, whichever networks the machine is on.
+//! - The CVLAN's longest matching prefix wins, even if no peer routes it. A less specific route
+//!   never takes its packets.
+//! - While the machine uses an exit node, internet traffic also enters the tunnel or is dropped,
+//!   except for the tunnel's own packets.
+//! - A [`Filter`] tracks each flow with a peer, and enforces the access rules at both ends.
+//! - Path selection does no I/O and reads no clock.
 //!
 //! Start reading at [`Tunnel`], then `plain_peer.rs` for peers of any version, and `peer_path/mod.rs` for
 //! those that are connected to the relay.
@@ -96,22 +98,22 @@ pub use plane::{PacketPort, UserStack, Verdict};
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use wireguard::WireGuard;
 
-/// MTU of the TUN device, usually: 1500 less IPv6, UDP and WireGuard's own 80 bytes.
+/// Default MTU of the TUN device: 1500 minus 80 bytes of IPv6, UDP and WireGuard overhead.
 pub const MTU: u16 = 1420;
-/// IPv6 takes no less (RFC 8200, section 5).
+/// The IPv6 minimum (RFC 8200, section 5).
 pub const MTU_MIN: u16 = 1280;
-/// For links that take 9000 bytes.
+/// For links with 9000-byte jumbo frames.
 pub const MTU_MAX: u16 = 9000 - 80;
-/// How often an idle peer is sent an empty packet, so that address translators between keep the way
-/// open, in seconds. Peers at the relay need none.
+/// Keepalive interval in seconds, which keeps NAT mappings to an idle peer open. Peers connected to
+/// the relay need none.
 pub const KEEPALIVE_S: u16 = 25;
-/// Endpoint candidates of one peer that are looked at.
+/// Maximum number of candidate endpoints used per peer.
 pub const ENDPOINTS_MAX: usize = 16;
 
-/// An X25519 public key (RFC 7748): who a peer is.
+/// An X25519 public key (RFC 7748), which identifies a peer.
 pub type PublicKey = [u8; 32];
 
-/// What stays the same while a data plane runs.
+/// Settings that are fixed while a data plane runs.
 #[derive(Clone)]
 pub struct Device {
     /// Name of the TUN device, at most 15 bytes.
@@ -120,21 +122,21 @@ pub struct Device {
     pub private_key: [u8; 32],
     /// UDP port of the WireGuard socket.
     pub listen_port: u16,
-    /// Longest packet inside the tunnel, bytes; outside it is up to 80 longer.
+    /// Maximum packet size inside the tunnel, in bytes. Encapsulation adds up to 80.
     pub mtu: u16,
-    /// What the kernel does with many packets at a time.
+    /// The enabled kernel offloads.
     pub offloads: Offloads,
 }
 
-/// Many packets of one connection pass between kernel and tunnel in one piece, which is several times as fast.
-/// Some kernels and drivers damage such pieces, so each kind can be switched off.
+/// GSO and GRO offloads, which pass many packets of a connection at once and are several times
+/// faster. Some kernels and drivers corrupt such packets, so each can be disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offloads {
-    /// The kernel cuts datagrams that leave for a peer (UDP_SEGMENT).
+    /// The kernel segments outgoing datagrams (UDP_SEGMENT).
     pub udp_send: bool,
-    /// The kernel joins datagrams that come from a peer (UDP_GRO).
+    /// The kernel coalesces incoming datagrams (UDP_GRO).
     pub udp_receive: bool,
-    /// The kernel takes TCP packets in one piece from the tunnel.
+    /// The kernel accepts coalesced TCP packets from the tunnel.
     pub tun_tcp: bool,
     /// The same for UDP packets.
     pub tun_udp: bool,
@@ -147,7 +149,7 @@ impl Default for Offloads {
 }
 
 impl Offloads {
-    /// Those that both allow.
+    /// The offloads enabled in both.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
             udp_send: self.udp_send && other.udp_send,
@@ -157,10 +159,10 @@ impl Offloads {
         }
     }
 
-    /// Names of all of them.
+    /// The names of all offloads.
     pub const NAMES: [&str; 4] = ["udp-send", "udp-receive", "tun-tcp", "tun-udp"];
 
-    /// All but those of `names`. An error has the first name that is none.
+    /// Enables all offloads except `names`. The error is the first unknown name.
     pub fn without<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, &'a str> {
         let mut offloads = Self::default();
         for name in names {
@@ -186,114 +188,111 @@ impl fmt::Debug for Device {
     }
 }
 
-/// Everything that a data plane is told.
+/// The full configuration of a data plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
     /// The machine's own addresses, with the network's prefix length: that prefix is routed into
     /// the tunnel.
     pub addresses: Vec<IpNet>,
-    /// The other machines; at most one of a key.
+    /// The peers, each with a unique key.
     pub peers: Vec<Peer>,
 }
 
-/// The networks that a machine is on without the tunnel, and what it needs there.
+/// The machine's networks outside the tunnel, and the hosts that it needs there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostNetwork {
-    /// Addresses of its interfaces, each with its network.
+    /// Its interface addresses, with their prefixes.
     pub networks: Vec<IpNet>,
-    /// The same for other tunnels.
+    /// The addresses of other tunnels.
     pub tunnels: Vec<IpNet>,
     /// Routers and controllers.
     pub required: Vec<IpAddr>,
     /// Name servers; they may be in the CVLAN.
     pub name_servers: Vec<IpAddr>,
-    /// The machine uses an exit: packets that none of its networks has go into the tunnel or nowhere.
+    /// The machine uses an exit node: packets outside its own networks enter the tunnel or are
+    /// dropped.
     pub exit: bool,
 }
 
-/// Another machine.
+/// A WireGuard peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// By which the peer is known.
     pub public_key: PublicKey,
-    /// Its addresses in the network.
+    /// Its CVLAN addresses.
     pub addresses: Vec<IpAddr>,
-    /// Other networks, which it forwards packets into. A network is behind one peer at a time. An exit
-    /// that this machine uses has 0.0.0.0/0, ::/0 or both.
+    /// The subnets that it routes. A subnet belongs to one peer at a time. The selected exit node
+    /// has 0.0.0.0/0, ::/0 or both.
     pub networks: Vec<IpNet>,
-    /// Where its WireGuard socket may be, best first; the first [`ENDPOINTS_MAX`] count.
+    /// Candidate endpoints, best first. Only the first [`ENDPOINTS_MAX`] are used.
     pub endpoints: Vec<SocketAddr>,
 }
 
 impl Peer {
-    /// All that packets to and from it may have as its side's address: WireGuard's AllowedIPs.
+    /// The peer's AllowedIPs: its addresses and subnets.
     pub(crate) fn allowed(&self) -> Vec<IpNet> {
         let own = self.addresses.iter().map(|address| IpNet::from(*address));
         own.chain(self.networks.iter().map(IpNet::trunc)).collect()
     }
 
-    /// True where that is the same for `other`.
+    /// Returns true if `other` has the same AllowedIPs.
     pub(crate) fn same_allowed(&self, other: &Self) -> bool {
         self.addresses == other.addresses && self.networks == other.networks
     }
 }
 
-/// A change of a [`Config`]. Removals come before upserts: an address may go from one peer to
-/// another.
+/// A change to a [`Config`]. Removals are applied before upserts, so that an address can move
+/// between peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Patch {
-    /// Present where they changed.
+    /// Set only if they changed.
     pub addresses: Option<Vec<IpNet>>,
-    /// New peers, and all of a changed one.
+    /// New peers, and changed peers in full.
     pub upserts: Vec<Peer>,
-    /// Peers that are gone.
+    /// Peers to remove.
     pub removed: Vec<PublicKey>,
 }
 
-/// How a peer is doing.
+/// A peer's status and counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
-    /// By which the peer is known.
     pub public_key: PublicKey,
-    /// Where packets to it go now.
+    /// The current endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// Age of the session; None where there is none.
+    /// Age of the session; `None` if there is none.
     pub last_handshake: Option<Duration>,
     /// Bytes received from it.
     pub rx_bytes: u64,
     /// Bytes sent to it.
     pub tx_bytes: u64,
-    /// By which way it is reached.
+    /// The current kind of path.
     pub reach: Reach,
-    /// For how long that has been so.
+    /// How long the path has been of this kind.
     pub reach_for: Duration,
 }
 
-/// By which way a peer is reached.
+/// The kind of path to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// Packets go straight to it.
+    /// A direct path.
     Direct,
-    /// They go through a relay.
+    /// A relayed path.
     Relayed,
-    /// It is connected to the relay, and yet does not answer.
+    /// The peer is connected to the relay but does not respond.
     Unanswered,
-    /// Not at all, and nothing says that it is on.
+    /// No path, and no sign that the peer is online.
     #[default]
     Absent,
 }
 
-/// Why a data plane does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// The TUN device cannot be made.
+    /// The TUN device cannot be created.
     #[error(
-        "cannot make the TUN device {ifname}: {source}; it needs /dev/net/tun, CAP_NET_ADMIN and a free name"
+        "cannot create the TUN device {ifname}: {source}; this requires /dev/net/tun, \
+         CAP_NET_ADMIN and an unused name"
     )]
     Tun {
-        /// Its name.
         ifname: String,
-        /// What the kernel said.
         source: io::Error,
     },
     /// An address cannot be set on the TUN device.
@@ -301,24 +300,23 @@ pub enum TunnelError {
     Address(#[from] AddressRefused),
     /// The UDP port cannot be bound.
     #[error(
-        "cannot listen on UDP port {port}: {source}; another WireGuard may hold it: choose another port, for cvland with CVLAN_LISTEN_PORT"
+        "cannot listen on UDP port {port}: {source}; another WireGuard instance may be using it; \
+         choose another port (for cvland, set CVLAN_LISTEN_PORT)"
     )]
     Port {
-        /// The port.
         port: u16,
-        /// What the kernel said.
         source: io::Error,
     },
-    /// WireGuard itself refused.
+    /// An error in WireGuard itself.
     #[error("WireGuard: {0}")]
     WireGuard(String),
-    /// A patch without a configuration before it.
-    #[error("the tunnel is down: a change needs a whole configuration first")]
+    /// A patch arrived before any configuration.
+    #[error("the tunnel is down; a patch requires a full configuration first")]
     Down,
 }
 
 impl TunnelError {
-    /// Stable name of the kind of error.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             TunnelError::Tun { .. } => "tun_unavailable",
@@ -332,8 +330,8 @@ impl TunnelError {
 
 /// A data plane.
 pub trait Tunnel: Send {
-    /// Brings the tunnel to `config`, touching only what differs; brings it up where it is down. On
-    /// an error it may be partly there: the next call goes on from where it is.
+    /// Reconciles the tunnel with `config`, touching only what differs, and brings it up if it is
+    /// down. An error may leave it partly applied; the next call continues from there.
     fn configure(
         &mut self,
         config: &Config,
@@ -347,38 +345,38 @@ pub trait Tunnel: Send {
         now: Instant,
     ) -> impl Future<Output = Result<(), TunnelError>> + Send;
 
-    /// Takes the tunnel down: no device, no socket, no peer.
+    /// Takes the tunnel down, removing the device, the socket and all peers.
     fn down(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Takes the tunnel down until another process brings it up. Packets for subnets and for the exit are
-    /// rejected meanwhile.
+    /// Takes the tunnel down until another process brings it up. Packets for subnets and for the
+    /// exit node are rejected meanwhile.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send {
         self.down()
     }
 
-    /// Begins every session anew, each peer where it is. A handshake carries the time, and peers
-    /// take none from before the last one that they took: to be called once the machine's clock was
-    /// put right.
+    /// Restarts every session, keeping the peers' endpoints. Call it after the machine's clock was
+    /// corrected: peers reject a handshake whose timestamp is older than the last one accepted.
     fn restart(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// The machine has slept: peers may have ended their sessions, and routers forgotten paths. The next tick asks.
+    /// Signals a resume from sleep: peers may have expired their sessions, and NAT mappings may be
+    /// gone. The next tick probes them.
     fn slept(&mut self) {}
 
-    /// How the peers are doing, ordered by key.
+    /// Per-peer statistics, ordered by key.
     fn stats(&self) -> impl Future<Output = Vec<PeerStats>> + Send;
 
-    /// How one peer is doing; `None` where the tunnel has no such peer.
+    /// One peer's statistics; `None` if the peer is unknown.
     fn peer_stats(&self, key: &PublicKey) -> impl Future<Output = Option<PeerStats>> + Send;
 
-    /// Addresses that the CVLAN and the machine's own networks both have.
+    /// Addresses in which the CVLAN overlaps the machine's own networks.
     fn conflicts(&self) -> Vec<Conflict>;
 
-    /// Which packets the kernel may pass on in one piece from now on, of those that the device's settings allow.
+    /// Sets the active offloads, within those that the device's settings allow.
     fn offloads_set(&mut self, offloads: Offloads) {
         let _ = offloads;
     }
 
-    /// By what packets are judged, beginning with the next one; `None`: all pass.
+    /// Sets the packet filter, starting with the next packet. `None` allows everything.
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) {
         let _ = filter;
     }
@@ -388,20 +386,20 @@ pub trait Tunnel: Send {
         let _ = prefixes;
     }
 
-    /// What the filter has done so far.
+    /// The filter's statistics.
     fn filter_report(&self) -> FilterReport {
         FilterReport::default()
     }
 
-    /// The packets discarded since the tunnel came up, by reason.
+    /// The packets dropped since the tunnel came up, by reason.
     fn drops(&self) -> Vec<(DropReason, u64)> {
         Vec::new()
     }
 
-    /// Something about the machine's network has changed, perhaps what the tunnel has there: the
-    /// next tick puts that back. A tunnel that is down remembers the network for when it comes up.
+    /// Signals a change in the host's network, which may have removed the tunnel's routes; the next
+    /// tick restores them. A tunnel that is down keeps the value until it comes up.
     fn host_network_set(&mut self, host_network: HostNetwork);
 
-    /// Looks after the paths. Returns after how long it wants to be called again.
+    /// Runs path maintenance. Returns the delay until the next call.
     fn tick(&mut self, now: Instant) -> impl Future<Output = Duration> + Send;
 }

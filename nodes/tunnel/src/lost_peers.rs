@@ -1,11 +1,11 @@
-//! Which peers are to be called again, because nothing calls them any more.
+//! Decides when to retry handshakes with peers for which nothing else would start one.
 //!
-//! A handshake is tried for 90 s. Then it takes packets for the peer, or a call of the peer's, to begin one.
-//! Calls do not reach a machine behind an address translator: without packets to send it would be out of
-//! reach after an outage. So a peer without a session to which no handshake went for a keepalive's time is
-//! called, and tried for 90 s again.
+//! A handshake is attempted for 90 s. After that, only outgoing packets or the peer's own
+//! initiation start another. The peer's initiations cannot reach a machine behind NAT, so an idle
+//! machine would stay unreachable after an outage. A peer with no session and no initiation for one
+//! keepalive interval therefore gets a new 90 s attempt.
 //!
-//! Of many absent peers [`CALLED_MAX`] are called at a time, those first that were called least
+//! At most [`CALLED_MAX`] absent peers are retried at a time, starting with those retried least
 //! since they were lost.
 
 use crate::datagram::Destination;
@@ -15,20 +15,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const KEEPALIVE: Duration = Duration::from_secs(KEEPALIVE_S as u64);
-/// Peers that handshakes go to at a time, without end where they stay away: about 50 packets a
-/// second.
+/// Maximum number of peers with concurrent retries. If they stay absent, this sends about 50
+/// packets per second indefinitely.
 const CALLED_MAX: usize = 256;
-/// Peers called in one step; the rest comes in the next.
+/// Maximum number of retries started in one step; the rest follow in the next.
 const STEP_MAX: usize = 64;
-/// After so many calls a lost peer waits in one line with all others that are absent.
+/// After this many retries, a lost peer has the same priority as all other absent peers.
 const CALLS_FIRST: u8 = 3;
 
 /// A peer without a session.
 #[derive(Clone, Copy)]
 struct LostPeer {
-    /// Where handshakes go, and how many went there.
+    /// The destination of initiations, and how many were sent.
     sent: (Destination, u64),
-    /// When that was last seen to change.
+    /// When `sent` last changed.
     since: Instant,
     calls: u8,
 }
@@ -38,8 +38,8 @@ struct LostPeer {
 pub(crate) struct LostPeers(BTreeMap<PublicKey, LostPeer>);
 
 impl LostPeers {
-    /// Whom to call now, from what was seen of every peer; `moved` = this machine is on other
-    /// networks than before, so that what did not work may work now.
+    /// Returns the peers to retry now, given a sample of every peer. `moved` is true if this
+    /// machine's networks have changed, so that a failed path may now work.
     pub fn step(&mut self, samples: &[PeerSample], moved: bool, now: Instant) -> Vec<PublicKey> {
         let before = std::mem::take(&mut self.0);
         let (mut called, mut silent) = (0, Vec::new());
@@ -55,7 +55,7 @@ impl LostPeers {
             if moved || now.saturating_duration_since(lost.since) >= KEEPALIVE {
                 silent.push((lost.calls, lost.since, sample.key));
             } else if lost.calls > 0 {
-                // Others have only let an idle session lapse, until the next keepalive.
+                // The others have only let an idle session expire until the next keepalive.
                 called += 1;
             }
             self.0.insert(sample.key, lost);
@@ -75,11 +75,11 @@ impl LostPeers {
 mod tests {
     use super::*;
 
-    /// Peers that nobody answers for; a call leads to 18 handshakes, 5 s apart.
+    /// Peers that never respond. An attempt sends 18 initiations, 5 s apart.
     struct World {
         lost_peers: LostPeers,
         now: Instant,
-        /// Each with the handshakes that are still to come.
+        /// Each with its number of remaining initiations.
         peers: Vec<(PeerSample, u32)>,
     }
 
@@ -113,7 +113,8 @@ mod tests {
             called
         }
 
-        /// Steps of 5 s; how many peers were called, and the most handshakes in one step.
+        /// Runs steps of 5 s. Returns the number of attempts started, and the most initiations in
+        /// one step.
         fn run(&mut self, seconds: u64) -> (usize, usize) {
             let (mut calls, mut most) = (0, 0);
             for _ in 0..seconds / 5 {

@@ -1,5 +1,4 @@
-//! What machines tell each other about the paths between them: on WireGuard's socket, and through
-//! the relay.
+//! Path discovery messages, which machines exchange on the WireGuard socket and through the relay.
 //!
 //! ```text
 //! "CVP1" ‖ 8 bytes of SHA-256(sender's key) ‖ 12 random bytes ‖ ChaCha20-Poly1305(kind u8 ‖ body)
@@ -9,10 +8,10 @@
 //! Invite, by the relay  id u64 ‖ relay_ms u16 ‖ count u8 ‖ count × (IPv6 address ‖ port u16)
 //! Answer                the same
 //! ```
-//! The key comes from both machines' WireGuard keys, one for each direction (RFC 7748, RFC 5869):
-//! an answer proves that the peer itself is there. WireGuard's packets begin with 1 to 4 and three
-//! zeros, so the first bytes tell the two apart. A reader ignores bytes after a body, so that later
-//! versions can add fields.
+//! One key per direction is derived from both machines' WireGuard keys (RFC 7748, RFC 5869), so a
+//! reply authenticates the peer. WireGuard packets start with 1 to 4 and three zeros, so the first
+//! bytes distinguish the two. Readers ignore bytes after a body, so that later versions can add
+//! fields.
 
 use crate::{MTU, PublicKey};
 use chacha20poly1305::aead::{Aead, KeyInit};
@@ -25,45 +24,46 @@ const SENDER_BYTES: usize = 8;
 const NONCE_BYTES: usize = 12;
 const HEAD_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
 const TAG_BYTES: usize = 16;
-/// The longest message: as long as a datagram of WireGuard's with a whole packet. Released versions read 1,232 bytes.
+/// Maximum message size: that of a WireGuard datagram with a full-MTU packet. Released versions
+/// read 1,232 bytes.
 const MESSAGE_MAX: usize = MTU as usize + 32;
-/// Addresses that are read of a [`HolePunch`].
+/// Maximum number of addresses in a [`HolePunch`].
 const SEEN_MAX: usize = 4;
 
-/// The sender, as a message names it.
+/// The sender id in a message's header.
 pub(crate) type Sender = [u8; SENDER_BYTES];
 
-/// A message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// Asks whether a path works.
+    /// Probes a path.
     Ping(u64),
-    /// The same, with a datagram as long as WireGuard's longest. It is read as a [`Message::Ping`].
+    /// A ping padded to WireGuard's largest datagram, to probe the path MTU. It is decoded as a
+    /// [`Message::Ping`].
     LongPing(u64),
-    /// Answers a ping, to where it came from.
+    /// The reply to a ping, sent to its source address.
     Pong {
-        /// The ping's.
+        /// The ping's id.
         id: u64,
-        /// WireGuard packets that have come from that address: some networks let pings through and
+        /// Number of WireGuard packets received from that address. Some networks pass pings but
         /// drop WireGuard.
         packets: u32,
-        /// The sender reads a [`Message::LongPing`].
+        /// The sender supports [`Message::LongPing`].
         reads_long: bool,
     },
     /// Asks a peer, through the relay, to ping this machine.
     Invite(HolePunch),
-    /// Answers an invitation; both sides begin to ping when it arrives.
+    /// The reply to an invitation. Both sides start to ping when it arrives.
     Answer(HolePunch),
 }
 
-/// Where and when two machines ping each other.
+/// The parameters of a hole punching attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HolePunch {
-    /// The invitation's; its answer has the same.
+    /// Shared by an invitation and its reply.
     pub id: u64,
-    /// Round trip between the sender and the relay, milliseconds.
+    /// Round-trip time between the sender and the relay, in milliseconds.
     pub relay_ms: u16,
-    /// The addresses under which others see the sender's socket.
+    /// The sender's public (server-reflexive) addresses.
     pub seen: Vec<SocketAddr>,
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn sender_of(key: &PublicKey) -> Sender {
     Sha256::digest(key).first_chunk().copied().unwrap_or_default()
 }
 
-/// The sender that a message names; None where the packet is no message.
+/// The sender id of a message; `None` if the packet is not a path message.
 pub(crate) fn sender(packet: &[u8]) -> Option<Sender> {
     packet.strip_prefix(MAGIC)?.first_chunk().copied()
 }
@@ -152,7 +152,7 @@ impl OwnKey {
 }
 
 impl PeerKeys {
-    /// The bytes of a message; None where the system has no random numbers.
+    /// Encrypts a message; `None` if the system's random source fails.
     pub fn seal(&self, message: &Message) -> Option<Vec<u8>> {
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).ok()?;
@@ -177,7 +177,7 @@ impl PeerKeys {
         Some(packet)
     }
 
-    /// A message of the peer's; None where it is not, or of a kind that a later version has.
+    /// Decrypts a message from the peer; `None` if it is not authentic or its kind is unknown.
     pub fn open(&self, packet: &[u8]) -> Option<Message> {
         if packet.len() > MESSAGE_MAX || !self.is_secret {
             return None;
@@ -189,7 +189,7 @@ impl PeerKeys {
 }
 
 impl Message {
-    /// Reads a message whose sender is proven; `None` for a kind that a later version has.
+    /// Decodes an authenticated message; `None` for a kind added by a later version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (kind, body) = bytes.split_first()?;
         let id = || Some(u64::from_be_bytes(*body.first_chunk()?));
@@ -246,7 +246,7 @@ mod tests {
             for at in [4, 12, 24, packet.len() - 1] {
                 let mut altered = packet.clone();
                 altered[at] ^= 1;
-                // The key that opens a message tells its sender.
+                // The key that decrypts a message identifies its sender.
                 check(&b, &a, &altered, (at == 4).then_some(&message));
             }
             check(&b, &a, &packet[..packet.len() - 1], None);
@@ -260,7 +260,7 @@ mod tests {
         let packet = a.peer_keys(&b.public).seal(&Message::LongPing(7)).unwrap();
         assert_eq!(packet.len(), 1_452);
         assert_eq!(b.peer_keys(&a.public).open(&packet), Some(Message::Ping(7)));
-        // Released versions do not say that they read it.
+        // Released versions do not advertise support for it.
         let pong = [&[2][..], &[0; 12]].concat();
         let expected = Message::Pong { id: 0, packets: 0, reads_long: false };
         assert_eq!(Message::decode(&pong), Some(expected));
@@ -271,7 +271,7 @@ mod tests {
         let many = hole_punch(&["192.0.2.1:1"; SEEN_MAX + 1]);
         let read = HolePunch::decode(&many.encode()).unwrap();
         assert_eq!(read, hole_punch(&["192.0.2.1:1"; SEEN_MAX]));
-        // A later version may send more, and fields behind them.
+        // A later version may send more addresses, and further fields after them.
         let mut more = many.encode();
         more[10] = 200;
         more.extend_from_slice(&[0; 200]);

@@ -1,5 +1,5 @@
-//! Whether a direct path takes the longest packets of the tunnel. Some networks drop long datagrams without a word:
-//! pings pass, and every large transfer hangs. No I/O, no clock.
+//! Detects MTU black holes on a direct path. Some networks silently drop large datagrams: pings
+//! pass, but every large transfer hangs. No I/O, no clock.
 //!
 //! ```text
 //!  Unknown ─ long ping ─┬─ answered ───────────────────────────► Wide ───┐
@@ -10,31 +10,32 @@
 use crate::direct_path::{ANSWER_LEAST, LOST};
 use std::time::{Duration, Instant};
 
-/// A path is asked again after this: networks change.
+/// Interval between probes of a path, because networks change.
 const AGAIN: Duration = Duration::from_secs(60);
-/// And after this, once packets have no answer: they may have been too long.
+/// The shorter interval that applies once packets go unanswered, because they may have been too
+/// large.
 const DOUBTED: Duration = Duration::from_secs(2);
 
-/// Whether one path takes long datagrams.
+/// Tracks whether one path carries full-size datagrams.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathWidth {
     /// When the next step is due.
     next: Option<Instant>,
-    /// When the last long ping went that has no answer yet.
+    /// When the outstanding MTU probe was sent.
     asked: Option<Instant>,
     in_vain: u32,
-    /// When the last verdict was made.
+    /// When the last verdict was reached.
     judged: Option<Instant>,
     pub is_narrow: bool,
 }
 
 impl PathWidth {
-    /// The peer answers on this path, and would answer long pings.
+    /// Starts probing: the peer responds on this path and supports MTU probes.
     pub fn begin(&mut self, now: Instant) {
         self.next.get_or_insert(now);
     }
 
-    /// Nothing came after packets were sent.
+    /// Brings the next probe forward, because sent packets got no reply.
     pub fn doubt(&mut self, now: Instant) {
         if let (None, Some(next), Some(judged)) = (self.asked, self.next, self.judged) {
             self.next = Some(next.min(now.max(judged + DOUBTED)));
@@ -46,8 +47,8 @@ impl PathWidth {
         self.next
     }
 
-    /// True if the caller is to send a long ping now. `heard`: when the last packet came on the path; `None` while the
-    /// peer is idle or the path is in doubt.
+    /// Returns true if the caller should send an MTU probe now. `last_received` is the time of the
+    /// last packet on the path; `None` while the peer is idle or the path is suspect.
     pub fn step(&mut self, heard: Option<Instant>, round_trip: Duration, now: Instant) -> bool {
         if self.next.is_none_or(|at| now < at) {
             return false;
@@ -59,7 +60,7 @@ impl PathWidth {
         };
         (self.next, self.judged) = (Some(now + AGAIN), Some(now));
         if let Some(asked) = asked {
-            // A silent path is not for this module to judge.
+            // A completely silent path is no evidence of an MTU problem.
             self.in_vain = if heard > asked { self.in_vain + 1 } else { 0 };
             if self.in_vain == LOST {
                 (self.is_narrow, self.in_vain) = (true, 0);
@@ -72,7 +73,7 @@ impl PathWidth {
         true
     }
 
-    /// A long ping was answered.
+    /// Records the reply to an MTU probe.
     pub fn answered(&mut self, now: Instant) {
         *self = Self { next: Some(now + AGAIN), judged: Some(now), ..Self::default() };
     }
@@ -89,7 +90,7 @@ mod tests {
         let (mut width, round_trip) = (PathWidth::default(), Duration::from_millis(20));
         assert!(!width.step(Some(start), round_trip, start), "the peer may know no long pings");
         width.begin(start);
-        // A path that is cut loses short pings, too.
+        // A broken path loses small pings too.
         assert!(width.step(Some(start), round_trip, at(1)));
         assert!(!width.step(Some(start), round_trip, at(201)) && !width.is_narrow);
         for ms in [60_201, 60_401, 60_601] {

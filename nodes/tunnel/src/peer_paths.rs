@@ -1,6 +1,7 @@
-//! The paths to all peers, and whose packets come from where. No I/O, no clock.
+//! The paths to all peers, and the mapping of source addresses to peers. Does no I/O and reads no
+//! clock.
 //!
-//! A change of path does not touch a session.
+//! A path change does not affect a session.
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, OutgoingMessage, SendVia};
@@ -11,31 +12,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// A relay that went may be back soon: until then its peers stay with it.
+/// Grace period after the relay connection is lost, during which its peers stay relayed.
 const RELAY_BACK: Duration = Duration::from_secs(10);
-/// Addresses that one peer's packets may come from at a time.
+/// Maximum number of source addresses tracked per peer.
 const SOURCES_MAX: usize = 4;
 
-/// An address that a peer's messages came from.
+/// An address from which a peer's path messages arrived.
 struct PeerAddress {
     key: PublicKey,
     last_message: Instant,
-    /// WireGuard packets from there.
+    /// Number of WireGuard packets received from this address.
     packets: u32,
 }
 
-/// Peers for which something is due, and when.
+/// Tracks which peers have pending timers, and the next deadline.
 #[derive(Default)]
 struct Schedule {
-    /// Peers for which something will be due.
+    /// Peers with a pending timer.
     active: BTreeSet<PublicKey>,
-    /// When [`PeerPaths::poll`] will be called, and whether it has to be called earlier.
+    /// When [`PeerPaths::poll`] will be called, and whether it must be called earlier.
     next: Option<Instant>,
     early: bool,
 }
 
 impl Schedule {
-    /// Looks what is due for a peer after a change. Most packets change nothing.
+    /// Schedules a peer after a change. Most packets change nothing.
     fn add(&mut self, key: &PublicKey, path: &mut PeerPath) {
         let Some(due) = path.due() else { return };
         if !std::mem::replace(&mut path.is_active, true) {
@@ -45,18 +46,17 @@ impl Schedule {
     }
 }
 
-/// The paths to all peers.
 pub(crate) struct PeerPaths {
     own: OwnKey,
     public_address: PublicAddress,
-    /// There is a connection to a relay; else since when there is none.
+    /// `Ok` while connected to a relay; otherwise the time at which the connection was lost.
     relay: Result<(), Option<Instant>>,
     peers: BTreeMap<PublicKey, PeerPath>,
     senders: BTreeMap<Sender, PublicKey>,
     sources: BTreeMap<SocketAddr, PeerAddress>,
     schedule: Schedule,
     next_id: u64,
-    /// A direct path was lost, and nobody has asked for it yet.
+    /// A direct path was lost, and the caller has not taken this flag yet.
     has_lost_path: bool,
 }
 
@@ -75,7 +75,7 @@ impl PeerPaths {
         }
     }
 
-    /// A new peer, or other endpoints of one.
+    /// Adds a peer or updates its endpoints.
     pub fn upsert(&mut self, key: PublicKey, endpoints: Vec<SocketAddr>, now: Instant) {
         self.senders.insert(sender_of(&key), key);
         let relay = self.relay.is_ok();
@@ -91,7 +91,7 @@ impl PeerPaths {
         self.sources.retain(|_, source| source.key != *key);
     }
 
-    /// All peers are gone.
+    /// Removes all peers.
     pub fn clear(&mut self) {
         self.peers.clear();
         self.senders.clear();
@@ -99,7 +99,7 @@ impl PeerPaths {
         self.schedule.active.clear();
     }
 
-    /// The connection to the relay is there, or is gone.
+    /// Records whether the relay is connected.
     pub fn relay_set(&mut self, connected: bool, now: Instant) {
         self.relay = match (connected, self.relay) {
             (true, _) => Ok(()),
@@ -109,12 +109,12 @@ impl PeerPaths {
         self.each(|path| path.relay_set(connected, now));
     }
 
-    /// The servers that say under which addresses others see this machine, at most one of each family.
+    /// Sets the STUN servers, at most one per address family.
     pub fn servers_set(&mut self, servers: &[SocketAddr]) {
         self.public_address.servers_set(servers);
     }
 
-    /// This machine is on other networks than before.
+    /// Handles a change of this machine's networks.
     pub fn host_network_changed(&mut self, now: Instant) {
         self.public_address.forget();
         self.each(|path| path.host_network_changed(now));
@@ -127,39 +127,39 @@ impl PeerPaths {
         }
     }
 
-    /// The relay does not know this peer: it is off, or a version without a relay.
+    /// The relay does not know this peer: it is offline, or its version has no relay support.
     pub fn mark_absent(&mut self, key: &PublicKey, now: Instant) {
         if let Some(path) = self.peers.get_mut(key) {
             path.mark_absent(now);
         }
     }
 
-    /// The relay knows a peer that it did not know before.
+    /// The peer has connected to the relay.
     pub fn mark_present(&mut self, key: &PublicKey) {
         if let Some(path) = self.peers.get_mut(key) {
             path.mark_present();
         }
     }
 
-    /// True where a peer has answered within `limit`, or was asked nothing.
+    /// Returns true if the peer has responded within `limit`, or has nothing to respond to.
     pub fn answers(&self, key: &PublicKey, limit: Duration, now: Instant) -> bool {
         self.peers.get(key).is_some_and(|path| path.answers(limit, now))
     }
 
-    /// True where packets have a way to a peer.
+    /// Returns true if a usable path to the peer exists.
     pub fn carries(&self, key: &PublicKey, now: Instant) -> bool {
         let has_relay = self.has_relay(now);
         self.peers.get(key).is_some_and(|path| path.carries(has_relay, now))
     }
 
-    /// True where there is a relay, or will soon be one again.
+    /// Returns true if the relay is connected or within its grace period.
     fn has_relay(&self, now: Instant) -> bool {
         let is_back_soon = |lost| now.saturating_duration_since(lost) < RELAY_BACK;
         self.relay.is_ok() || self.relay.err().flatten().is_some_and(is_back_soon)
     }
 
-    /// WireGuard has a session with this peer at an address of its own finding. Asks there, once,
-    /// whether the peer knows messages about paths.
+    /// Probes once whether the peer supports path messages, at the endpoint where WireGuard
+    /// established a session on its own.
     pub fn probe(&mut self, key: &PublicKey, at: SocketAddr, now: Instant) {
         if let Some(path) = self.peers.get_mut(key) {
             path.probe(at, now);
@@ -167,27 +167,27 @@ impl PeerPaths {
         }
     }
 
-    /// Where a peer's packets go to directly, if they do.
+    /// The peer's direct endpoint, if the path is direct.
     pub fn direct_of(&self, key: &PublicKey) -> Option<SocketAddr> {
         self.peers.get(key)?.direct_address()
     }
 
-    /// True once after a direct path was lost: UDP may be blocked from now on.
+    /// Returns true once after a direct path was lost, which may mean that UDP is now blocked.
     pub fn take_lost_path(&mut self) -> bool {
         std::mem::take(&mut self.has_lost_path)
     }
 
-    /// True where the direct path to a peer loses long packets.
+    /// Returns true if the direct path to the peer is an MTU black hole.
     pub fn is_narrow(&self, key: &PublicKey) -> bool {
         self.peers.get(key).is_some_and(PeerPath::is_narrow)
     }
 
-    /// Since when the relay has taken packets to a peer that does not answer directly.
+    /// Since when traffic has been relayed to a peer that does not respond directly.
     pub fn relayed_since(&self, key: &PublicKey) -> Option<Instant> {
         self.relay.ok().and_then(|()| self.peers.get(key)?.relayed_since())
     }
 
-    /// How a packet to a peer is to be sent.
+    /// Selects the path for a packet to a peer.
     pub fn send_via(&mut self, key: &PublicKey, kind: DatagramKind, now: Instant) -> SendVia {
         let Some(path) = self.peers.get_mut(key) else { return SendVia::Nowhere };
         let via = path.send_via(kind, now);
@@ -195,8 +195,8 @@ impl PeerPaths {
         via
     }
 
-    /// So many packets of a peer came from this address. False where only the packets say where it is: no message of
-    /// the peer has come from there, or neither the relay nor a direct path carries packets to it yet.
+    /// Records packets from a peer at this address. Returns false if WireGuard must roam to the
+    /// address instead: no path message came from there, or no path to the peer is usable yet.
     pub fn record_direct_packets(
         &mut self,
         key: &PublicKey,
@@ -219,7 +219,7 @@ impl PeerPaths {
         })
     }
 
-    /// A packet of this peer came through the relay; false where there is no such peer.
+    /// Records a relayed packet from this peer. Returns false if the peer is unknown.
     pub fn record_relayed_packet(
         &mut self,
         key: &PublicKey,
@@ -232,7 +232,8 @@ impl PeerPaths {
         true
     }
 
-    /// Takes a message that came by UDP. None where the packet is none; else the answers.
+    /// Handles a path message or STUN response received over UDP and returns the replies; `None` if
+    /// the packet is neither.
     pub fn receive_message(
         &mut self,
         packet: &[u8],
@@ -262,7 +263,7 @@ impl PeerPaths {
         Some(out)
     }
 
-    /// Packets from there are this peer's. Returns how many there were.
+    /// Attributes this source address to the peer. Returns the number of packets received from it.
     fn source_add(&mut self, key: &PublicKey, from: SocketAddr, now: Instant) -> u32 {
         if let Some(source) = self.sources.get_mut(&from).filter(|source| source.key == *key) {
             source.last_message = now;
@@ -279,7 +280,7 @@ impl PeerPaths {
         0
     }
 
-    /// Takes a message that a peer sent through the relay; false where the packet is none.
+    /// Handles a path message received through the relay. Returns false if the packet is not one.
     pub fn receive_relayed_message(
         &mut self,
         packet: &[u8],
@@ -298,12 +299,12 @@ impl PeerPaths {
         true
     }
 
-    /// True where [`PeerPaths::poll`] is to be called earlier than it said.
+    /// Returns true if [`PeerPaths::poll`] must be called before the deadline that it returned.
     pub fn is_early(&mut self) -> bool {
         std::mem::take(&mut self.schedule.early)
     }
 
-    /// The messages that are due, and when to ask again.
+    /// Returns the messages that are due, and the next deadline.
     pub fn poll(&mut self, now: Instant) -> (Vec<OutgoingMessage>, Option<Instant>) {
         let (mut out, mut next) = (Vec::new(), None::<Instant>);
         let (peers, own) = (&mut self.peers, &self.own);
@@ -348,12 +349,12 @@ mod tests {
         assert!(paths.record_relayed_packet(&b, DatagramKind::Data, now));
         check(&paths, 0, true);
         assert_eq!(paths.send_via(&b, DatagramKind::Data, now), SendVia::Relay);
-        // It may be changing networks.
+        // The peer may be changing networks.
         paths.mark_absent(&b, now);
         check(&paths, 5, true);
         check(&paths, 11, false);
         paths.record_relayed_packet(&b, DatagramKind::Data, now);
-        // A relay that restarts is waited for.
+        // A restarting relay gets a grace period.
         paths.relay_set(false, now);
         check(&paths, 5, true);
         check(&paths, 11, false);
@@ -375,7 +376,7 @@ mod tests {
         assert!(paths.answers(&b, limit, later));
     }
 
-    /// Without a relay, a packet that went by a path which is not there yet would be lost.
+    /// Without a relay, a packet sent over a path that is not established yet would be lost.
     #[test]
     fn a_peer_that_asks_first_is_answered_at_its_address_until_there_is_a_path() {
         let (now, [at_a, at_b]) = (Instant::now(), [1, 2].map(|n| ([192, 0, 2, n], 51820).into()));

@@ -1,5 +1,6 @@
-//! Carries datagrams to peers and from them, as the paths of `peer_path` say. The data plane asks here how a
-//! datagram is to be sent, and says whom one came from. [`RelayPort`] is the end that the daemon connects to a relay.
+//! Carries datagrams to and from peers over the paths that `peer_path` selects. The data plane asks
+//! it for each datagram's path and reports each source. [`RelayPort`] is the end that the daemon
+//! connects to a relay.
 //!
 //! ```text
 //!  Plane ─► PeerTransport::send_via ─► UDP, or RelayPort ─► relay
@@ -20,38 +21,38 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Instant;
 use tokio::sync::mpsc;
 
-/// Packets that wait for the relay; more are dropped.
+/// Maximum number of packets queued for the relay; more are dropped.
 const QUEUE_MAX: usize = 512;
-/// Peers that change hands in one step; the rest comes in the next.
+/// Maximum number of peers handed over in one step; the rest follow in the next.
 const MOVES_MAX: usize = 64;
 
-/// What both ends share.
+/// The state shared by the data plane and the relay port.
 pub(crate) struct PeerTransport {
     pub called: CalledAddresses,
     paths: Mutex<PeerPaths>,
     outgoing: mpsc::Sender<(PublicKey, Bytes)>,
-    /// The data plane that runs.
+    /// The running data plane.
     plane: RwLock<Weak<Plane>>,
 }
 
-/// The daemon's end: it has the connection to the relay.
+/// The daemon's end, which owns the relay connection.
 pub struct RelayPort {
     transport: Arc<PeerTransport>,
     outgoing: mpsc::Receiver<(PublicKey, Bytes)>,
     inbox: RelayInbox,
 }
 
-/// The half of a [`RelayPort`] that takes what comes from the relay.
+/// The receiving half of a [`RelayPort`].
 #[derive(Clone)]
 pub struct RelayInbox(Arc<PeerTransport>);
 
 impl RelayPort {
-    /// The inbox, and the packets that are for the relay, each with its receiver.
+    /// Returns the inbox and the queue of packets for the relay, each with its recipient.
     pub fn split(&mut self) -> (&RelayInbox, &mut mpsc::Receiver<(PublicKey, Bytes)>) {
         (&self.inbox, &mut self.outgoing)
     }
 
-    /// There is a connection to a relay, or there is none any more.
+    /// Records whether the relay is connected.
     pub fn connected_set(&self, connected: bool) {
         let mut paths = self.transport.paths();
         paths.relay_set(connected, clock());
@@ -60,13 +61,12 @@ impl RelayPort {
 }
 
 impl RelayInbox {
-    /// The servers that say by STUN under which addresses others see this machine, at most one of each
-    /// family.
+    /// Sets the STUN servers, at most one per address family.
     pub fn servers_set(&self, servers: &[SocketAddr]) {
         self.0.paths().servers_set(servers);
     }
 
-    /// A packet of this peer came.
+    /// Delivers a relayed packet from this peer.
     pub fn receive_packet(&self, from: PublicKey, packet: Bytes) {
         if let Some(plane) = self.0.plane() {
             plane.relayed_add(from, packet);
@@ -78,7 +78,7 @@ impl RelayInbox {
         self.0.paths().mark_absent(peer, clock());
     }
 
-    /// The relay did not know this peer when a packet was for it, and knows it now.
+    /// A peer that the relay had reported absent has connected.
     pub fn mark_present(&self, peer: &PublicKey) {
         self.0.paths().mark_present(peer);
     }
@@ -99,7 +99,7 @@ impl PeerTransport {
         self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This data plane runs from now on.
+    /// Sets the running data plane.
     pub fn plane_set(&self, plane: &Arc<Plane>) {
         *self.plane.write().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(plane);
     }
@@ -108,7 +108,7 @@ impl PeerTransport {
         self.plane.read().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
-    /// How datagrams to a peer are to be sent, and whether long ones would be lost.
+    /// Returns the path to a peer, and whether it is an MTU black hole.
     pub fn send_via(&self, key: &PublicKey, kind: DatagramKind) -> (SendVia, bool) {
         let mut paths = self.paths();
         let via = paths.send_via(key, kind, clock());
@@ -126,7 +126,8 @@ impl PeerTransport {
         }
     }
 
-    /// Takes a message that came by UDP, and returns the answers. `None` where it is WireGuard's.
+    /// Handles a path message received over UDP and returns the replies; `None` for a WireGuard
+    /// packet.
     pub fn receive_message(
         &self,
         message: &[u8],
@@ -138,12 +139,14 @@ impl PeerTransport {
         answers
     }
 
-    /// So many datagrams of a peer came from this address. False where only they say where it is.
+    /// Records datagrams from a peer at this address. Returns false if WireGuard must roam to the
+    /// address instead.
     pub fn record_direct_packets(&self, key: &PublicKey, from: SocketAddr, datagrams: u32) -> bool {
         self.paths().record_direct_packets(key, from, datagrams, clock())
     }
 
-    /// A packet of this peer came from the relay. True where it was a message, which is dealt with.
+    /// Records a relayed packet from this peer. Returns true if it was a path message, which is
+    /// then consumed.
     pub fn receive_relayed(&self, packet: &[u8], key: &PublicKey) -> bool {
         let (mut paths, now) = (self.paths(), clock());
         let is_message = paths.receive_relayed_message(packet, key, now);
@@ -154,7 +157,7 @@ impl PeerTransport {
         is_message
     }
 
-    /// Has the next step done earlier than was planned, where a change asks for that.
+    /// Wakes the control thread if a change has moved the next deadline earlier.
     fn wake_plane(&self, mut paths: MutexGuard<'_, PeerPaths>) {
         let is_early = paths.is_early();
         drop(paths);
@@ -163,7 +166,8 @@ impl PeerTransport {
         }
     }
 
-    /// A peer is new or has other endpoints. True where its packets are to go by these paths.
+    /// Adds a peer or updates its endpoints. Returns true if path selection should carry its
+    /// packets.
     pub fn upsert(&self, key: PublicKey, endpoints: Vec<SocketAddr>, now: Instant) -> bool {
         let mut paths = self.paths();
         paths.upsert(key, endpoints, now);
@@ -172,7 +176,7 @@ impl PeerTransport {
         carries
     }
 
-    /// This machine is on other networks than before.
+    /// Handles a change of this machine's networks.
     pub fn host_network_changed(&self, networks: &[IpNet], now: Instant) {
         self.called.host_network_changed(networks);
         let mut paths = self.paths();
@@ -180,8 +184,8 @@ impl PeerTransport {
         self.wake_plane(paths);
     }
 
-    /// Hands peers over between the search that works with any version (`plain_peer.rs`), which has done
-    /// its step, and the paths of this module, for those that the relay knows.
+    /// Moves peers between the endpoint search (`plain_peer.rs`), which works with any version, and
+    /// path selection for peers known to the relay. Call it after the search's step.
     pub fn hand_over(
         &self,
         searches: &mut EndpointSearches,

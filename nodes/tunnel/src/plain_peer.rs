@@ -1,5 +1,5 @@
-//! Which endpoint of a peer packets go to, if the peer may be of any version: this needs no messages but
-//! WireGuard's own.
+//! Selects a peer's endpoint using only WireGuard's own messages, so it works with peers of any
+//! version.
 //!
 //! ```text
 //!              handshake completes
@@ -11,17 +11,16 @@
 //!       └─────────────────────────────┘
 //! ```
 //!
-//! A candidate on a network that this machine is on goes first, one that is this machine's own
-//! address last (every host of Docker has 172.17.0.1), the sender's order decides otherwise. While
-//! a session stands nothing is moved, unless the peer says that it is no longer there: its own
-//! packets do that (WireGuard's roaming). Whether a path works is read from handshakes alone:
-//! counters of bytes say nothing about a quiet peer, and a one-way flow is answered with empty
-//! packets. Nothing sent means nothing tried; who is called without anything to send is for
-//! `lost_peers.rs` to say.
+//! Candidates on a local network come first, and this machine's own addresses last (every Docker
+//! host has 172.17.0.1). Otherwise the peer's order applies. While a session is up, the endpoint
+//! changes only by WireGuard roaming, or if the peer withdraws it. Only handshakes prove a path:
+//! byte counters say nothing about an idle peer, and a one-way flow is answered with keepalives. A
+//! candidate counts as tried only if something was sent; `lost_peers.rs` decides when to initiate
+//! without traffic.
 //!
-//! A peer is searched fast (short retransmission) for two rounds over its candidates, then at
-//! WireGuard's own pace; at most [`FAST_MAX`] peers are searched fast at a time, so that a big
-//! network of absent machines stays quiet.
+//! The search is fast (short retransmission timeout) for two rounds over the candidates, then
+//! continues at WireGuard's pace. At most [`FAST_MAX`] peers are searched fast at a time, so that a
+//! large network of absent machines stays quiet.
 
 use crate::datagram::Destination;
 use crate::{ENDPOINTS_MAX, PublicKey};
@@ -36,35 +35,35 @@ const DWELL_FAST: Duration = Duration::from_millis(1_500);
 const DWELL_SLOW: Duration = Duration::from_secs(6);
 /// Rounds over the candidates before the search slows down.
 const FAST_ROUNDS: usize = 2;
-/// Peers searched fast at a time.
+/// Maximum number of peers in a fast search at a time.
 const FAST_MAX: usize = 64;
-/// Moves in one step; the rest comes in the next.
+/// Maximum number of endpoint changes in one step; the rest follow in the next.
 const MOVES_MAX: usize = 64;
-/// Handshakes in vain after which a standing path counts as lost. WireGuard sends the first 15 s
-/// after data went unanswered, the others 5 s apart; fewer would take two lost packets for a lost
-/// path.
+/// Number of unanswered initiations after which an established path counts as lost. WireGuard sends
+/// the first 15 s after unanswered data, and the others 5 s apart. A lower value would mistake two
+/// lost packets for a lost path.
 const LOST: u64 = 3;
 /// Two readings of one handshake's time differ by less than this, two handshakes by more.
 const AGE_ERROR: Duration = Duration::from_secs(1);
 
-/// What was seen of a peer.
+/// A snapshot of a peer's WireGuard state.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerSample {
     pub key: PublicKey,
-    /// Where packets go now, by roaming perhaps.
+    /// The current destination, possibly set by roaming.
     pub destination: Destination,
     /// When its session began.
     pub handshake_at: Option<Instant>,
-    /// Since when data that went to it has had no answer.
+    /// When the oldest unanswered data was sent.
     pub unanswered_at: Option<Instant>,
-    /// Since when handshakes have had no answer.
+    /// When the oldest unanswered initiation was sent.
     pub called_at: Option<Instant>,
-    /// Handshake initiations that were sent to it so far.
+    /// Number of handshake initiations sent so far.
     pub initiations: u64,
 }
 
 impl PeerSample {
-    /// The one address that packets go to.
+    /// The peer's fixed endpoint, if it has one.
     pub fn endpoint(&self) -> Option<SocketAddr> {
         match self.destination {
             Destination::Address(at) => Some(at),
@@ -73,21 +72,21 @@ impl PeerSample {
     }
 }
 
-/// What to change on a peer.
+/// A change to apply to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerMove {
     pub key: PublicKey,
-    /// Where packets shall go; None = leave it.
+    /// The new destination; `None` = unchanged.
     pub destination: Option<Destination>,
-    /// Retransmit handshakes fast, or as WireGuard does.
+    /// Retransmit handshakes fast instead of at WireGuard's pace.
     pub fast: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SearchState {
-    /// `before` = the handshake that was known when the search began; a newer one ends it. (Not the
-    /// time at which it began: ages are read with an error, and a handshake may complete in the
-    /// same instant.)
+    /// `before` is the last handshake known when the search began; a newer one ends the search. The
+    /// start time would not do: ages are imprecise, and a handshake may complete in the same
+    /// instant.
     Searching {
         before: Option<Instant>,
         moved: Instant,
@@ -101,7 +100,7 @@ enum SearchState {
     },
 }
 
-/// Handshakes that were sent so far, the last ones to this address.
+/// The number of initiations sent so far, and the destination of the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HandshakeCount {
     to: Option<SocketAddr>,
@@ -109,7 +108,7 @@ struct HandshakeCount {
 }
 
 impl HandshakeCount {
-    /// How many since; `None` where they go to another address by now.
+    /// Number of initiations since `then`; `None` if the destination has changed.
     fn since(self, then: Self) -> Option<u64> {
         if self.to == then.to { self.sent.checked_sub(then.sent) } else { None }
     }
@@ -120,43 +119,43 @@ struct EndpointSearch {
     order: Vec<SocketAddr>,
     at: usize,
     state: SearchState,
-    /// Candidates that are none any more.
+    /// Candidates that the peer has withdrawn.
     dropped: Vec<SocketAddr>,
-    /// Its packets go as `peer_path` says: it is not searched meanwhile.
+    /// `peer_path` selects this peer's path, so the search is paused.
     carried: bool,
 }
 
 /// The searches for all peers.
 #[derive(Default)]
 pub(crate) struct EndpointSearches {
-    /// Networks of tunnels.
+    /// The networks of all tunnels.
     tunnels: Vec<IpNet>,
     locals: Vec<IpNet>,
     peers: BTreeMap<PublicKey, EndpointSearch>,
-    /// Peers searched fast, as counted by the last step and added to from then on.
+    /// Number of peers in a fast search, counted by the last step and incremented since.
     fast: usize,
-    /// Peers that had a session and are somewhere else now.
+    /// Peers that had a session and have moved.
     left: Vec<PublicKey>,
 }
 
 impl EndpointSearches {
-    /// Networks of tunnels, this one's too: no endpoint is ever inside them.
+    /// Sets the networks of all tunnels, including this one. Endpoints inside them are never used.
     pub fn tunnels_set(&mut self, tunnels: Vec<IpNet>) {
         self.tunnels = tunnels;
     }
 
-    /// This machine's addresses and their networks, as last told.
+    /// This machine's addresses with their prefixes, as last set.
     pub fn locals(&self) -> &[IpNet] {
         &self.locals
     }
 
-    /// Peers whose session goes nowhere since they moved: a handshake finds them, and nothing else
-    /// would send one for a while.
+    /// Takes the peers that have moved away from their session's endpoint. They need a handshake,
+    /// which nothing else would start for a while.
     pub fn take_left_peers(&mut self) -> Vec<PublicKey> {
         std::mem::take(&mut self.left)
     }
 
-    /// A new peer, or other candidates of one.
+    /// Adds a peer or updates its candidates.
     pub fn upsert(
         &mut self,
         key: PublicKey,
@@ -195,21 +194,21 @@ impl EndpointSearches {
         self.peers.get(key).map(|search| search.order.clone()).unwrap_or_default()
     }
 
-    /// Its packets go as `peer_path` says, or do not.
+    /// Sets whether `peer_path` selects this peer's path.
     pub fn carried_set(&mut self, key: &PublicKey, carried: bool) {
         if let Some(search) = self.peers.get_mut(key) {
             search.carried = carried;
         }
     }
 
-    /// True where no path to a peer is known that works.
+    /// Returns true if no working path to the peer is known.
     pub fn is_searching(&self, key: &PublicKey) -> bool {
         self.peers
             .get(key)
             .is_some_and(|search| matches!(search.state, SearchState::Searching { .. }))
     }
 
-    /// Begins to search a peer whose packets went as `peer_path` said.
+    /// Starts a search for a peer whose path `peer_path` selected until now.
     pub fn search(&mut self, sample: &PeerSample, now: Instant) -> Option<PeerMove> {
         let search = self.peers.get_mut(&sample.key)?;
         search.order = order(&search.given, &self.tunnels, &self.locals);
@@ -224,14 +223,13 @@ impl EndpointSearches {
         Some(PeerMove { key: sample.key, destination: Some(destination), fast })
     }
 
-    /// A peer is gone.
     pub fn remove(&mut self, key: &PublicKey) {
         self.peers.remove(key);
     }
 
-    /// The networks that this machine is on. Candidates are ordered anew, and a path over a network
-    /// that is gone is searched anew. Comes after [`EndpointSearches::step`], which sees what has connected by
-    /// now.
+    /// Sets this machine's networks. Reorders the candidates, and restarts the search for paths
+    /// over a lost network. Call it after [`EndpointSearches::step`], which detects newly connected
+    /// peers.
     pub fn locals_set(
         &mut self,
         locals: &[IpNet],
@@ -270,7 +268,7 @@ impl EndpointSearches {
         moves
     }
 
-    /// One step, from what was seen of every peer.
+    /// Runs one step, given a sample of every peer.
     pub fn step(&mut self, samples: &[PeerSample], now: Instant) -> Vec<PeerMove> {
         let mut moves = Vec::new();
         for sample in samples {
@@ -293,7 +291,7 @@ impl EndpointSearches {
         moves
     }
 
-    /// After how long the next step is due.
+    /// The delay until the next step.
     pub fn step_after(&self) -> Duration {
         let wait = |search: &EndpointSearch| match search.state {
             SearchState::Searching { .. } if search.is_fast() => Duration::from_millis(250),
@@ -324,7 +322,7 @@ impl SearchState {
 }
 
 impl EndpointSearch {
-    /// One that is nowhere is not searched.
+    /// A peer without candidates is not searched.
     fn is_fast(&self) -> bool {
         let fast = matches!(self.state, SearchState::Searching { fast: true, .. });
         fast && !self.order.is_empty() && !self.carried
@@ -367,7 +365,7 @@ impl EndpointSearch {
             SearchState::Connected { handshake_at, sent: sent_then } => {
                 let again = newer(Some(handshake_at));
                 let in_vain = sent_now.since(sent_then);
-                // Its own packets came from elsewhere.
+                // The peer has roamed, or completed a new handshake.
                 if again.is_some() || in_vain.is_none() {
                     self.dropped.clear();
                     self.state = SearchState::Connected {
@@ -377,7 +375,7 @@ impl EndpointSearch {
                     return None;
                 }
                 if self.has_left_endpoint(sample) {
-                    // With the first one.
+                    // Restart at the first candidate.
                     self.at = self.order.len() - 1;
                 } else if in_vain < Some(LOST) {
                     return None;
@@ -400,13 +398,13 @@ impl EndpointSearch {
         }
     }
 
-    /// It is talked to where it says that it is no more, and is somewhere else.
+    /// Returns true if the peer has withdrawn its current endpoint and advertises others.
     fn has_left_endpoint(&self, sample: &PeerSample) -> bool {
         let there = sample.endpoint().is_some_and(|at| self.dropped.contains(&at));
         there && !self.order.is_empty() && matches!(self.state, SearchState::Connected { .. })
     }
 
-    /// The candidate after the one in use; None where there is no other.
+    /// The candidate after the current one; `None` if there is no other.
     fn next_candidate(&mut self, current: Option<SocketAddr>) -> Option<SocketAddr> {
         for _ in 0..self.order.len() {
             self.at = (self.at + 1) % self.order.len();
@@ -482,8 +480,8 @@ mod tests {
         check(&["1.1.1.1:1", "[fd01::1]:1"], &[], &["fd01::/64"], &["[fd01::1]:1", "1.1.1.1:1"]);
     }
 
-    /// A peer whose working address is `alive`; one handshake a second goes to wherever the path
-    /// points.
+    /// A peer whose working address is `alive`. One initiation per second goes to the current
+    /// endpoint.
     struct World {
         searches: EndpointSearches,
         sent: u64,
@@ -574,7 +572,7 @@ mod tests {
     fn a_handshake_in_the_instant_of_the_search_ends_it() {
         let mut world = World::new(&["1.1.1.1:1", "2.2.2.2:1"], None);
         world.talking = false;
-        // Read a little early: the age of a session has an error.
+        // Read slightly early, because a session's age is imprecise.
         world.handshake_at = Some(world.start - Duration::from_millis(3));
         world.run(5);
         assert!(world.connected());
@@ -629,8 +627,8 @@ mod tests {
         let more = [at("3.3.3.3:1"), at("2.2.2.2:1")];
         assert_eq!(world.searches.upsert(KEY, &more, world.sent, world.now).destination, None);
         assert!(world.connected() && world.searches.take_left_peers().is_empty());
-        // It has gone elsewhere, and says so: it is called there at once, though nothing was sent
-        // in vain.
+        // The peer advertises a new endpoint, which is tried at once, although no initiation has
+        // failed.
         world.searches.upsert(KEY, &[more[0], at("4.4.4.4:1")], world.sent, world.now);
         let sample = world.sample();
         let moves = world.searches.step(std::slice::from_ref(&sample), world.now);
@@ -638,7 +636,7 @@ mod tests {
         (world.endpoint, world.alive) = (Some(more[0]), Some(more[0]));
         world.run(3);
         assert!(world.connected());
-        // That it is nowhere helps nobody.
+        // An empty endpoint list changes nothing.
         world.searches.upsert(KEY, &[], world.sent, world.now);
         let sample = world.sample();
         assert!(
@@ -694,7 +692,7 @@ mod tests {
         assert!(world.connected());
         world.sent += 5;
         world.talking = false;
-        // Its own packets come from there now.
+        // The peer's packets now arrive from there.
         (world.endpoint, world.alive) = (Some(at("3.3.3.3:1")), Some(at("3.3.3.3:1")));
         world.run(3);
         assert_eq!((world.endpoint, world.connected()), (Some(at("3.3.3.3:1")), true));

@@ -1,4 +1,4 @@
-//! The prefixes of a CVLAN's routes, and their longest match. No I/O.
+//! The prefixes of a CVLAN's routes, with longest-prefix matching. No I/O.
 
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,9 +9,9 @@ use std::net::IpAddr;
 pub enum PrefixAction {
     /// Sends them to the peer that is its router.
     Route,
-    /// Returns an error to the sender. No wider route takes them.
+    /// Returns an error to the sender. They never fall back to a less specific route.
     Reject,
-    /// Sends them by its own network, because it is a router of the prefix.
+    /// Sends them on its local network, because it is a router of the prefix.
     Local,
 }
 
@@ -57,7 +57,7 @@ impl Extend<(IpNet, PrefixAction)> for PrefixTable {
     }
 }
 
-/// Of two entries for one prefix, the later one counts.
+/// If two entries have the same prefix, the later one wins.
 impl FromIterator<(IpNet, PrefixAction)> for PrefixTable {
     fn from_iter<I: IntoIterator<Item = (IpNet, PrefixAction)>>(entries: I) -> Self {
         let mut table = Self::default();

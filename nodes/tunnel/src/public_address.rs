@@ -1,58 +1,58 @@
-//! The addresses under which others see this machine's WireGuard socket: a router that translates
-//! addresses gives it one that no interface shows. No I/O, no clock.
+//! Discovers the public endpoints of this machine's WireGuard socket: a NAT gives it an address
+//! that no interface shows. No I/O, no clock.
 //!
-//! Controllers are asked (STUN) shortly before the addresses are told to a peer, as routers forget a
-//! mapping after half a minute of silence. One is asked by IPv4 and one by IPv6, where this machine has
-//! both: the peer may have only one of them.
+//! Controllers are queried with STUN just before the endpoints are sent to a peer, because NAT
+//! mappings expire after 30 idle seconds. A dual-stack machine queries one over IPv4 and one over
+//! IPv6, because the peer may have only one of the two.
 
 use crate::datagram::{MessageTarget, OutgoingMessage};
 use cvlan_core::stun::{Transaction, answer_read, request};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// An answer is good for so long.
+/// How long a result is cached.
 const FRESH: Duration = Duration::from_secs(25);
-/// A question without an answer is repeated after this time.
+/// An unanswered request is retransmitted after this time.
 const REPEAT: Duration = Duration::from_millis(300);
-/// Questions before UDP counts as blocked. A later answer still counts.
+/// Number of requests after which UDP is considered blocked. A late response is still accepted.
 const TRIES: usize = 3;
-/// Once one server has answered, the other one is waited for no longer.
+/// How long to wait for the other server once one has responded.
 const OTHER: Duration = Duration::from_millis(100);
 
-/// What to do before the addresses are told.
+/// What to do before the endpoints can be sent to a peer.
 #[derive(Debug, PartialEq)]
 pub(crate) enum LookupStep {
-    /// They are known, or there is no way to learn them.
+    /// The endpoints are known, or cannot be discovered.
     Known,
-    /// Send these, and ask again at that time.
+    /// Send these requests, and step again at this time.
     Ask(Vec<OutgoingMessage>, Instant),
-    /// Ask again at that time.
+    /// Step again at this time.
     Wait(Instant),
 }
 
-/// What is known of them.
+/// The state of public endpoint discovery.
 #[derive(Default)]
 pub(crate) struct PublicAddress {
     servers: Vec<Server>,
 }
 
 impl PublicAddress {
-    /// The servers that are asked from now on, the relay's first.
+    /// Sets the STUN servers to query, starting with the relay's.
     pub fn servers_set(&mut self, servers: &[SocketAddr]) {
         self.servers = servers.iter().map(|at| Server::new(*at)).collect();
     }
 
-    /// This machine may have other addresses than before.
+    /// Discards the results, because this machine's addresses may have changed.
     pub fn forget(&mut self) {
         self.servers.iter_mut().for_each(|server| *server = Server::new(server.at));
     }
 
-    /// The socket's addresses, as the servers see it.
+    /// The socket's public endpoints, as the servers see them.
     pub fn seen(&self) -> Vec<SocketAddr> {
         self.servers.iter().filter_map(|server| server.seen).collect()
     }
 
-    /// To the relay's controller and back.
+    /// The round-trip time to the relay's controller.
     pub fn round_trip(&self) -> Duration {
         let answered = self.servers.iter().find(|server| server.seen.is_some());
         answered.map(|server| server.round_trip).unwrap_or_default()
@@ -81,7 +81,7 @@ impl PublicAddress {
         }
     }
 
-    /// True where the packet is an answer of a server.
+    /// Returns true if the packet is a response from one of the servers.
     pub fn receive_answer(&mut self, packet: &[u8], now: Instant) -> bool {
         self.servers.iter_mut().any(|server| server.receive_answer(packet, now))
     }
@@ -91,12 +91,12 @@ fn is_fresh(at: Instant, now: Instant) -> bool {
     now.saturating_duration_since(at) < FRESH
 }
 
-/// One server, and the address that it sees.
+/// One STUN server, and the address that it reported.
 struct Server {
     at: SocketAddr,
-    /// Questions without an answer, at most [`TRIES`].
+    /// Outstanding requests, at most [`TRIES`].
     asked: Vec<(Transaction, Instant)>,
-    /// When the address was last learned, or given up.
+    /// When the last lookup succeeded or was abandoned.
     known: Option<Instant>,
     seen: Option<SocketAddr>,
     round_trip: Duration,
@@ -108,13 +108,14 @@ impl Server {
         Self { at, asked, known, seen, round_trip }
     }
 
-    /// A question that is due, and when to ask again; neither where the address is known.
+    /// Returns the request that is due and the time of the next step; neither if the address is
+    /// known.
     fn step(&mut self, now: Instant) -> (Option<OutgoingMessage>, Option<Instant>) {
         if self.known.is_some_and(|at| is_fresh(at, now)) {
             return (None, None);
         }
         if self.known.take().is_some() {
-            // Answers to questions of an earlier time would say what was then.
+            // Responses to earlier requests would report an outdated address.
             self.asked.clear();
         }
         let again = self.asked.last().map(|(_, at)| *at + REPEAT);
@@ -165,7 +166,7 @@ mod tests {
         address
     }
 
-    /// What is asked now, and when to go on.
+    /// The requests that are due now, and the time of the next step.
     fn ask(address: &mut PublicAddress, now: Instant) -> (Vec<OutgoingMessage>, Instant) {
         match address.step(now) {
             LookupStep::Ask(questions, again) => (questions, again),
@@ -189,7 +190,7 @@ mod tests {
             (MessageTarget::Address(at(SERVER)), LookupStep::Wait(again))
         );
         let (second, _) = ask(&mut address, again);
-        // The first answer is late, and tells the round trip all the same.
+        // The first response is late, but still measures the round trip.
         let late = again + REPEAT / 3;
         assert!(answered(&mut address, &first[0], late));
         assert!(!answered(&mut address, &second[0], late));
@@ -228,7 +229,7 @@ mod tests {
         let (asked, _) = ask(&mut silent, now);
         assert!(answered(&mut silent, &asked[1], soon));
         assert_eq!((silent.step(soon + OTHER), silent.seen()), (LookupStep::Known, vec![at(SEEN)]));
-        // Another peer is told at once.
+        // Another peer gets the result immediately.
         assert_eq!(silent.step(soon + FRESH / 2), LookupStep::Known);
     }
 }

@@ -1,4 +1,4 @@
-//! Which peers are reached, by which way, and since when.
+//! Tracks which peers are reachable, on which path, and since when.
 
 use crate::datagram::Destination;
 use crate::peer_transport::PeerTransport;
@@ -7,16 +7,18 @@ use crate::{PeerStats, PublicKey, Reach};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// WireGuard uses a session for no longer (whitepaper, 6.1).
+/// Maximum lifetime of a WireGuard session (whitepaper, 6.1).
 const SESSION: Duration = Duration::from_secs(180);
-/// A peer at the relay that does not answer for so long is not reached.
+/// A relayed peer that does not respond for this long is unreachable.
 const ANSWER: Duration = Duration::from_secs(10);
-/// WireGuard answers data within 10 s. So a peer is off, or out of reach, that leaves it unanswered for longer.
+/// WireGuard acknowledges data within 10 s, so a peer that stays silent for longer is offline or
+/// unreachable.
 const SILENT: Duration = Duration::from_secs(15);
-/// A peer with a plain endpoint answers handshakes at once. They are repeated several times meanwhile.
+/// A peer with a plain endpoint responds to handshakes immediately. This leaves time for several
+/// retransmissions.
 const CALLED: Duration = Duration::from_secs(4);
 
-/// What was last known of all peers.
+/// The last known reachability of all peers.
 #[derive(Default)]
 pub(crate) struct Reachability(BTreeMap<PublicKey, KnownReach>);
 
@@ -33,7 +35,7 @@ impl KnownReach {
 }
 
 impl Reachability {
-    /// Says of a peer by which way it is reached, and where.
+    /// Fills in the path and the endpoint on which the peer is reached.
     pub fn show(
         &self,
         peer: &mut PeerStats,
@@ -59,16 +61,16 @@ impl Reachability {
         }
     }
 
-    /// True where packets reach it, or did when the last ones went.
+    /// Returns true if the peer is reachable, or was when packets were last sent.
     pub fn is_reached(&self, key: &PublicKey) -> bool {
         self.0.get(key).is_some_and(KnownReach::is_reached)
     }
 
-    /// Compares what was seen of every peer with what was known. Returns those that are reached by
-    /// a path of `peer_path` just now: their handshakes need no hurry any more.
+    /// Updates every peer's state from its sample. Returns the peers that have just become
+    /// reachable through `peer_path`: their handshakes no longer need fast retries.
     ///
-    /// Nothing goes to a peer at rest, so its session ends after a while. It counts as reached until
-    /// a packet has no answer.
+    /// Nothing is sent to an idle peer, so its session eventually expires. It counts as reachable
+    /// until a packet goes unanswered.
     pub fn step(
         &mut self,
         transport: &PeerTransport,
@@ -88,7 +90,8 @@ impl Reachability {
             let has_session = sample.handshake_at.is_some_and(|at| age(at) < SESSION) && !is_silent;
             let reached = rests || has_session;
             let relayed = here && paths.direct_of(&sample.key).is_none();
-            // Its session has ended, or the relay has lost it. Soon a handshake tells whether it is there.
+            // Its session has expired, or the relay has lost it. A handshake will soon show whether
+            // it is still online.
             let is_callable = matches!(sample.destination, Destination::Address(_));
             let waits = known.filter(|_| is_callable && was && !is_silent);
             let reach = match (reached, relayed, waits) {
@@ -116,8 +119,8 @@ mod tests {
     use super::*;
     use crate::clock::clock;
 
-    /// Says in which seconds a peer with a plain endpoint is reached: second, its session's birth, and since when
-    /// handshakes have had no answer.
+    /// Checks when a peer with a plain endpoint is reachable. A step has the second, the session's
+    /// creation time, and the time since which handshakes went unanswered.
     fn check(steps: &[(u64, Option<u64>, Option<u64>, bool)]) {
         let (transport, _port) = PeerTransport::new([1; 32]);
         let (mut reachability, start, key) = (Reachability::default(), clock(), [7; 32]);
@@ -142,7 +145,7 @@ mod tests {
             (0, None, None, false),
             (1, Some(1), None, true),
             (179, Some(1), None, true),
-            // WireGuard calls the peer with the next keepalive.
+            // WireGuard initiates a handshake with the next keepalive.
             (185, None, None, true),
             (205, Some(204), None, true),
             (383, Some(204), None, true),

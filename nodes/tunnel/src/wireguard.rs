@@ -1,4 +1,4 @@
-//! [`Tunnel`] by the data plane of `plane`: WireGuard in user space, in this process.
+//! Implements [`Tunnel`] with the userspace WireGuard data plane of `plane`.
 
 use crate::address_plan::AddressPlan;
 use crate::clock::clock;
@@ -25,37 +25,39 @@ use std::time::{Duration, Instant};
 
 const KEEPALIVE_MS: u64 = KEEPALIVE_S as u64 * 1_000;
 
-/// How long until a device that was taken away is made again, once that failed: doubled with each
-/// failure, up to [`AGAIN_MOST`]. What held the port before may hold it for a moment longer.
+/// Initial delay before another attempt to recreate a removed device. It doubles with each failure,
+/// up to [`AGAIN_MOST`]. The port's previous owner may hold it a moment longer.
 const AGAIN_FIRST: Duration = Duration::from_millis(100);
 const AGAIN_MOST: Duration = Duration::from_secs(5);
 
-/// Peers that are told at once when this machine has other addresses; the others hear from it
-/// within a keepalive's time.
+/// Maximum number of peers that are notified immediately of an address change. The others learn it
+/// from the next keepalive.
 const TOLD_MAX: usize = 256;
 
-/// How soon it is looked whether a peer answers that was reached until now.
+/// Poll interval while a handshake with a previously reachable peer is pending.
 const CALL_ANSWER: Duration = Duration::from_secs(1);
-/// Peers with a plain endpoint that are called together once a direct path was lost. There is one as a rule, the gateway.
+/// Maximum number of peers with a plain endpoint that are checked with a handshake after a direct
+/// path was lost. Usually there is one, the gateway.
 const CHECKED_MAX: usize = 8;
-/// A peer whose session is younger is not called then: paths are lost each time that a machine is switched off.
+/// Peers with a younger session are not checked, because a path is lost whenever a machine shuts
+/// down.
 const CHECKED_AGE: Duration = Duration::from_secs(30);
 
-/// How soon it is looked what the relay said of a peer that was called there.
+/// Poll interval while the relay's response to a handshake is pending.
 const RELAY_ANSWER: Duration = Duration::from_millis(250);
 
-/// WireGuard on a TUN device, or with a stack of this process.
+/// WireGuard on a TUN device, or with a userspace network stack.
 pub struct WireGuard {
     device: Device,
-    /// `None`: the kernel has the packets, by a TUN device.
+    /// `None` if the kernel handles the packets through a TUN device.
     stack: Option<Arc<dyn UserStack>>,
     running: Option<Running>,
-    /// What is to be there again since the device was taken away from outside.
+    /// The configuration to restore after the device was removed externally.
     lost: Option<LostDevice>,
     transport: Arc<PeerTransport>,
     port: Option<RelayPort>,
     host_network: HostNetwork,
-    /// As a controller says.
+    /// As configured by the controller.
     offloads: Offloads,
     filter: Option<Arc<Filter>>,
     prefixes: PrefixTable,
@@ -66,13 +68,13 @@ struct LostDevice {
     again: Duration,
 }
 
-/// What has the connections of this machine's programs.
+/// The network stack that holds the connections of local programs.
 enum HostStack {
     Kernel(Tun),
     User(Arc<dyn UserStack>),
 }
 
-/// What decides which packets of this machine go into the tunnel.
+/// The routing layer that decides which local packets enter the tunnel.
 enum HostRouting {
     Kernel(Box<DeviceRouting>),
     User(Arc<dyn UserStack>),
@@ -82,16 +84,16 @@ struct Running {
     plane: RunningPlane,
     host: HostStack,
     routing: HostRouting,
-    /// As they were given.
+    /// As configured.
     addresses: Vec<IpNet>,
     conflicts: Vec<Conflict>,
-    /// Some peers have routes of their own: another peer needs another plan.
+    /// Some peers have host routes, so a new peer requires a new plan.
     is_by_peer: bool,
     host_network: HostNetwork,
     prefixes: PrefixTable,
-    /// Something in the kernel may be missing.
+    /// Routes or addresses may be missing in the kernel.
     repair: bool,
-    /// The machine has slept since the last step.
+    /// The machine was suspended since the last step.
     has_slept: bool,
     peers: BTreeMap<PublicKey, Peer>,
     searches: EndpointSearches,
@@ -101,7 +103,7 @@ struct Running {
 }
 
 impl WireGuard {
-    /// A tunnel that is down.
+    /// Creates a tunnel that is down.
     pub fn new(device: Device) -> Self {
         let (transport, port) = PeerTransport::new(device.private_key);
         let (stack, running, lost, host_network, offloads, filter) = Default::default();
@@ -120,12 +122,14 @@ impl WireGuard {
         }
     }
 
-    /// The same without a TUN device: it needs no privilege, and changes nothing in the system.
+    /// Creates a tunnel in userspace mode: it has no TUN device, needs no privileges, and changes
+    /// nothing in the system.
     pub fn with_user_stack(device: Device, stack: Arc<dyn UserStack>) -> Self {
         Self { stack: Some(stack), ..Self::new(device) }
     }
 
-    /// Where packets for a relay come out, and those from it go in; there is one.
+    /// Takes the port through which packets are exchanged with the relay. Only the first call
+    /// returns it.
     pub fn relay_port(&mut self) -> Option<RelayPort> {
         self.port.take()
     }
@@ -151,7 +155,7 @@ impl WireGuard {
                 offloads: self.device.offloads.and(self.offloads),
                 name: self.device.ifname.clone(),
             })?;
-            // It has no peers yet, so that no packet passes before.
+            // The plane has no peers yet, so no packet passes before the filter is set.
             plane.plane.filter_set(self.filter.clone());
             let routing = host.connect(&plane.plane, ifname, port).map_err(failed)?;
             let (mut searches, host_network) =
@@ -187,7 +191,7 @@ impl WireGuard {
         }
     }
 
-    /// Takes down what no longer works; the next tick makes it again.
+    /// Tears down a broken device. The next tick recreates it.
     async fn lose(&mut self) {
         let Some(running) = &self.running else { return };
         let config = Config {
@@ -229,7 +233,7 @@ impl Tunnel for WireGuard {
 
     async fn down(&mut self) {
         if let Some(stack) = &self.stack {
-            // Before the tunnel ends: peers hear that their connections are over.
+            // Close the connections while the tunnel is still up, so that peers are notified.
             stack.routing_set(RoutingPlan::default(), &[]);
             return self.stop().await;
         }
@@ -310,17 +314,18 @@ impl Tunnel for WireGuard {
 
     async fn tick(&mut self, now: Instant) -> Duration {
         if self.running.as_ref().is_some_and(Running::is_gone) {
-            tracing::error!("the device {} is gone; making it again", self.device.ifname);
+            tracing::error!("device {} has disappeared; recreating it", self.device.ifname);
             self.lose().await;
         }
         if let Some(LostDevice { config, again }) = self.lost.take()
             && let Err(error) = self.configure(&config, now).await
         {
             tracing::warn!(
-                "{error}; the device {} is tried again in {again:?}",
+                "{error}; retrying device {} in {again:?}",
                 self.device.ifname
             );
-            // Nothing half made: what is changed meanwhile would be lost with it.
+            // Leave no partly configured device: changes made in the meantime would be lost with
+            // it.
             self.stop().await;
             self.lost = Some(LostDevice { config, again: (again * 2).min(AGAIN_MOST) });
             return again;
@@ -329,7 +334,7 @@ impl Tunnel for WireGuard {
         match running.paths_step(now) {
             Ok(after) => after,
             Err(error) => {
-                tracing::warn!("{error}; making the device {} again", self.device.ifname);
+                tracing::warn!("{error}; recreating device {}", self.device.ifname);
                 self.lose().await;
                 AGAIN_FIRST
             }
@@ -338,7 +343,7 @@ impl Tunnel for WireGuard {
 }
 
 impl HostStack {
-    /// Packets with this mark are routed past the tunnel. Without a TUN device no route leads into it.
+    /// Packets with this mark bypass the tunnel. Without a TUN device no route leads into it.
     fn mark(&self) -> Option<u32> {
         matches!(self, Self::Kernel(_)).then_some(MARK)
     }
@@ -426,7 +431,7 @@ impl Running {
         self.plane.plane.initiate(new.iter().map(|peer| peer.key));
     }
 
-    /// Tells the system which addresses the tunnel has, or tells it again.
+    /// Installs or reinstalls the tunnel's addresses and routes in the system.
     fn routing_set(&mut self) -> Result<(), TunnelError> {
         let peers = self.peers.values().flat_map(|peer| &peer.addresses).copied().collect();
         let networks = self.peers.values().flat_map(|peer| &peer.networks).copied().collect();
@@ -465,7 +470,8 @@ impl Running {
 
     fn paths_step(&mut self, now: Instant) -> Result<Duration, TunnelError> {
         if self.repair {
-            // Before candidates are ordered: those inside the tunnel's own ranges are none.
+            // Before candidates are ordered: endpoints inside the tunnel's own ranges are not
+            // candidates.
             self.routing_set()?;
         }
         let plane = self.plane.plane.clone();
@@ -498,7 +504,7 @@ impl Running {
                 move_peer(&peer, moved);
             }
         }
-        // `peer_path` keeps a direct path open, and the relay finds the peer where there is none.
+        // `peer_path` keeps a direct path open, and the relay finds the peer if there is none.
         let rests =
             |sample: &PeerSample| is_routed(sample) && self.reachability.is_reached(&sample.key);
         for (sample, view) in samples.iter().zip(&views).filter(|(s, v)| rests(s) == v.is_kept_open)
@@ -510,18 +516,19 @@ impl Running {
         }
         let awake = samples.iter().filter(|s| s.handshake_at.is_some() || !rests(s));
         let awake: Vec<PeerSample> = awake.cloned().collect();
-        // After the moves, which say where to.
+        // After the moves, which set the destinations.
         let mut lost = self.lost_peers.step(&awake, moved, now);
         lost.extend(self.searches.take_left_peers());
         let has_lost_path = self.transport.paths().take_lost_path();
         if has_lost_path || has_slept {
-            // UDP may be blocked now, or the peer may have ended the session. Nothing else would say so for minutes of a
-            // peer at rest.
+            // UDP may be blocked now, or the peer may have ended the session. For an idle peer,
+            // nothing else would reveal that for minutes.
             let is_due = |sample: &&PeerSample| {
                 let is_old = |at| has_slept || now.saturating_duration_since(at) >= CHECKED_AGE;
                 !is_routed(sample) && sample.handshake_at.is_some_and(is_old)
             };
-            // After a sleep, sessions with other peers may be over, too. The gateway is called before them.
+            // After a suspend, sessions with other peers may have expired too. The handshake with
+            // the gateway comes first.
             let is_other = |sample: &&PeerSample| {
                 let was_called = sample.handshake_at.is_some() || sample.initiations > 0;
                 has_slept && is_routed(sample) && was_called
@@ -531,12 +538,12 @@ impl Running {
         }
         plane.initiate(lost.into_iter());
         if moved {
-            // `peer_path` tells the others.
+            // `peer_path` notifies the other peers.
             let connected =
                 samples.iter().filter(|sample| sample.handshake_at.is_some() && !is_routed(sample));
             plane.greet(connected.map(|sample| sample.key).take(TOLD_MAX));
         }
-        // The relay says within a round trip that it does not know a peer.
+        // The relay reports an unknown peer within one round trip.
         let asked = awake.iter().any(|sample| is_routed(sample) && sample.handshake_at.is_none());
         let is_called = |sample: &PeerSample| {
             let is_reached = self.reachability.is_reached(&sample.key);
@@ -550,8 +557,8 @@ impl Running {
         })
     }
 
-    /// True once the TUN device was taken away from outside, whether or not what reads it has
-    /// noticed.
+    /// Returns true once the TUN device was removed externally, even if its reader has not noticed
+    /// yet.
     fn is_gone(&self) -> bool {
         self.plane.plane.is_failed() || self.host.is_gone()
     }

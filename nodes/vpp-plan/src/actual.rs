@@ -1,4 +1,4 @@
-//! The state that VPP is in.
+//! Reads VPP's actual state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,59 +20,57 @@ use vpp_api_client::{Client, Code, Error, Prefix, Secret};
 
 use crate::{FIRST_NUMBER, Identity, Interface, NextHop, Number, Peer, PublicKey, State, site};
 
-/// The name of our source of routes in VPP's main table.
+/// The name of our FIB source in VPP's main table.
 pub(crate) const SOURCE: &str = "cvlan";
 
-/// VPP's answers about its state.
+/// VPP's state, as returned by its dump requests.
 #[derive(Clone, Debug, Default)]
 pub struct Dumps {
-    /// The tables of both families.
+    /// The tables of both address families.
     pub tables: Vec<IpTable>,
-    /// The routes in our tables that came by the API.
+    /// The routes in our tables that were added through the API.
     pub routes: Vec<IpRoute>,
-    /// All interfaces.
     pub interfaces: Vec<SwInterfaceDetails>,
-    /// The WireGuard interfaces,
+    /// The WireGuard interfaces.
     pub wireguard: Vec<WireguardInterface>,
-    /// their tables for IPv4 and IPv6, in the same order,
+    /// The IPv4 and IPv6 tables of the WireGuard interfaces, in the same order.
     pub interface_tables: Vec<[u32; 2]>,
-    /// and their addresses by interface.
+    /// The addresses of the WireGuard interfaces, by interface index.
     pub addresses: Vec<(u32, Prefix)>,
     /// The peers of all interfaces.
     pub peers: Vec<WireguardPeer>,
-    /// Limits of TCP's segment size.
+    /// TCP MSS clamps.
     pub clamps: Vec<MssClampDetails>,
-    /// IP-in-IP tunnels,
+    /// IP-in-IP tunnels.
     pub tunnels: Vec<IpipTunnel>,
-    /// and what IKE knows of their other ends.
+    /// The IKE profiles of the tunnels' remote ends.
     pub profiles: Vec<Ikev2Profile>,
-    /// Our source of routes in the main table,
+    /// Our FIB source in the main table.
     pub source: Option<u8>,
-    /// and those routes.
+    /// The main table's routes from that source.
     pub main_routes: Vec<IpRoute>,
 }
 
-/// VPP's numbers of the parts that it has.
+/// The indexes that VPP assigned to its objects.
 #[derive(Clone, Debug, Default)]
 pub struct Indexes {
-    /// Of each CVLAN's interface.
+    /// The index of each CVLAN's interface.
     pub interfaces: BTreeMap<Number, u32>,
-    /// Of each peer.
+    /// The index of each peer.
     pub peers: BTreeMap<PublicKey, u32>,
-    /// The place of each route's counter in `/net/route/to`.
+    /// The index of each route's counter in `/net/route/to`.
     pub routes: BTreeMap<(Number, Prefix), u32>,
-    /// Of each tunnel to a site: the number in its name, and that of the interface.
+    /// The instance number and interface index of each site tunnel.
     pub tunnels: BTreeMap<(Number, Ipv4Addr), (u32, u32)>,
-    /// Of our source of routes in the main table.
+    /// The id of our FIB source in the main table.
     pub source: Option<u8>,
-    /// Sites that IKE knows.
+    /// Sites that have an IKE profile.
     pub profiles: BTreeSet<(Number, Ipv4Addr)>,
-    /// Why VPP refused the tunnels to some sites, which holds up nothing else.
+    /// Why VPP rejected some site tunnels. These failures block nothing else.
     pub refused: BTreeMap<(Number, Ipv4Addr), Code>,
 }
 
 impl Dumps {
-    /// Asks VPP.
     pub async fn read(vpp: &Client) -> Result<Self, Error> {
         let mut dumps = Self::default();
         let tables = vpp.dump(IpTableDump {}).await?;
@@ -118,7 +116,7 @@ impl Dumps {
 }
 
 impl Indexes {
-    /// The site that this interface leads to.
+    /// Returns the site that this interface leads to.
     fn site(&self, number: Number, sw_if_index: u32) -> Option<NextHop> {
         let mut tunnels = self.tunnels.iter();
         let found = tunnels.find(|((of, _), (_, index))| (*of, *index) == (number, sw_if_index));
@@ -126,7 +124,7 @@ impl Indexes {
     }
 }
 
-/// The parts of VPP that are ours, and VPP's numbers of them.
+/// Returns the VPP objects that we own, and their indexes.
 pub fn actual(dumps: &Dumps) -> (State, Indexes) {
     let (mut state, mut indexes) = (State::new(), Indexes::default());
     for table in &dumps.tables {
@@ -209,7 +207,7 @@ fn peers(dumps: &Dumps, sw_if_index: u32, indexes: &mut Indexes) -> BTreeMap<Pub
     peers
 }
 
-/// The name of a CVLAN's table.
+/// Returns the name of a CVLAN's table.
 pub(crate) fn name_of(number: Number) -> String {
     format!("cvlan:{number}")
 }

@@ -1,4 +1,4 @@
-//! The state that the CVLANs need.
+//! Computes the desired VPP state for a set of CVLANs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,25 +12,25 @@ use crate::{Identity, Interface, NextHop, Number, Parts, Peer, PublicKey, Site, 
 pub struct Cvlan {
     /// The gateway's private key in this CVLAN.
     pub private_key: Secret<[u8; 32]>,
-    /// The public key that belongs to it.
+    /// The matching public key.
     pub public_key: PublicKey,
     /// The uplink's address.
     pub source: IpAddr,
-    /// The UDP port, this CVLAN's alone.
+    /// The UDP port, unique to this CVLAN.
     pub port: u16,
-    /// The gateway's addresses, with the lengths of the CVLAN's ranges.
+    /// The gateway's addresses, with the prefix lengths of the CVLAN's ranges.
     pub addresses: Vec<Prefix>,
-    /// The largest packet, in bytes.
+    /// The MTU in bytes.
     pub mtu: u32,
-    /// The largest segment of TCP, in bytes; 0 for no limit.
+    /// The TCP MSS clamp in bytes; 0 disables it.
     pub mss: u16,
     /// Whether this gateway is the active one.
     pub is_active: bool,
     /// Machines and devices.
     pub members: Vec<Member>,
-    /// Networks that VPP itself reaches.
+    /// Networks that VPP reaches through its main table.
     pub networks: Vec<Prefix>,
-    /// The CVLAN's ranges that those networks find their way back to.
+    /// The CVLAN ranges that need a return route from those networks.
     pub ranges: Vec<Prefix>,
     /// Sites, by the public address of each site's router.
     pub sites: BTreeMap<Ipv4Addr, Site>,
@@ -39,17 +39,16 @@ pub struct Cvlan {
 /// A machine or device of a CVLAN.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its key.
     pub public_key: PublicKey,
-    /// Its own address, then the networks behind it.
+    /// The member's own address, followed by its subnets.
     pub prefixes: Vec<Prefix>,
-    /// Where it was last, if that is known.
+    /// The last known endpoint, if any.
     pub endpoint: Option<SocketAddr>,
-    /// In seconds; 0 for none.
+    /// Persistent keepalive in seconds; 0 disables it.
     pub keepalive: u16,
 }
 
-/// The state of VPP that these CVLANs need.
+/// Returns the VPP state that these CVLANs need.
 pub fn desired(map: &BTreeMap<Number, Cvlan>) -> State {
     map.iter().map(|(number, cvlan)| (*number, parts(cvlan))).collect()
 }
@@ -81,7 +80,7 @@ fn parts(cvlan: &Cvlan) -> Parts {
         parts.routes.insert(site.network, Some(NextHop::Site(*remote)));
     }
     for member in &cvlan.members {
-        // VPP finds the peer by the next hop, which must be an address of the peer's own.
+        // VPP finds the peer by the next hop, which must be one of the peer's own addresses.
         for prefix in &member.prefixes {
             let is_same_family =
                 |other: &&Prefix| other.address.is_ipv4() == prefix.address.is_ipv4();

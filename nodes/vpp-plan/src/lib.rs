@@ -7,15 +7,15 @@
 //! ```
 //!
 //! [`desired`], [`actual`] and [`plan`] are pure functions. [`Dumps::read`] and [`run`] use VPP.
-//! There is one way for every occasion: a start, a change of the map, a restart of VPP, and a
-//! regular check.
+//! The same reconciliation runs at startup, on a network map change, after a VPP restart and
+//! periodically.
 //!
-//! A part of VPP is ours if the call that makes it says so. A crash between two calls therefore
-//! leaves nothing that the next plan does not find:
-//! - tables by their name, `cvlan:7`, and all routes in them that came by the API;
-//! - WireGuard interfaces by their number, 1,000 and the CVLAN's, and all their peers;
+//! The call that creates a VPP object also marks it as ours. A crash between two calls therefore
+//! leaves nothing that the next plan cannot find:
+//! - tables by their name, `cvlan:7`, and all routes in them that were added through the API;
+//! - WireGuard interfaces by their instance number, 1,000 plus the CVLAN's, and all their peers;
 //! - routes in VPP's main table by their source, `cvlan`;
-//! - tunnels to sites by their number, from 1,000,000 on, and their IKE profiles by name,
+//! - site tunnels by their instance number, from 1,000,000 up, and their IKE profiles by name,
 //!   `cvlan:7:203.0.113.9`.
 //!
 //! Everything else belongs to VPP's operator and is never touched.
@@ -46,78 +46,75 @@ pub type Number = u32;
 /// A WireGuard public key.
 pub type PublicKey = [u8; 32];
 
-/// The parts of VPP that belong to each CVLAN, as they are or as they should be.
+/// The actual or desired VPP objects of each CVLAN.
 pub type State = BTreeMap<Number, Parts>;
 
-/// A CVLAN's table and interface have the number 1,000 and the CVLAN's own. VPP's operator must use
-/// other numbers. VPP's own begin at 0, and WireGuard interfaces end at 16,383.
+/// A CVLAN's table and interface are numbered 1,000 plus the CVLAN's number. VPP's operator must
+/// use other numbers. VPP's own start at 0, and WireGuard instances end at 16,383.
 pub const FIRST_NUMBER: u32 = 1000;
 
-/// The parts of VPP that belong to one CVLAN.
+/// The VPP objects that belong to one CVLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// Whether there is a table, for IPv4 and for IPv6.
+    /// Whether the IPv4 and IPv6 tables exist.
     pub tables: [bool; 2],
-    /// The WireGuard interface.
     pub interface: Option<Interface>,
-    /// The peers of the interface.
     pub peers: BTreeMap<PublicKey, Peer>,
     /// The tunnels to sites, by the public address of each site's router.
     pub sites: BTreeMap<Ipv4Addr, Site>,
-    /// Prefixes that VPP's main table leads into the CVLAN's.
+    /// Prefixes that VPP's main table routes into the CVLAN's table.
     pub ranges: BTreeSet<Prefix>,
-    /// Where each prefix of the table leads. `None` is a route that no CVLAN needs.
+    /// The next hop of each prefix in the table. `None` marks a route that no CVLAN needs.
     pub routes: BTreeMap<Prefix, Option<NextHop>>,
 }
 
-/// Where the packets of a route go.
+/// The next hop of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextHop {
-    /// To the peer that has this address.
+    /// The peer with this address.
     Peer(IpAddr),
-    /// To the site whose router has this public address.
+    /// The site whose router has this public address.
     Site(Ipv4Addr),
-    /// Where VPP's main table says.
+    /// A lookup in VPP's main table.
     Main,
 }
 
 /// A CVLAN's WireGuard interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
-    /// The settings that only a new interface can change.
+    /// Settings that can only be changed by recreating the interface.
     pub identity: Identity,
-    /// Only known of an interface that is to be made.
+    /// Only set for an interface that is to be created.
     pub private_key: Secret<[u8; 32]>,
-    /// The largest packet, in bytes.
+    /// The MTU in bytes.
     pub mtu: u32,
-    /// The largest segment of TCP, in bytes; 0 for no limit.
+    /// The TCP MSS clamp in bytes; 0 disables it.
     pub mss: u16,
     /// The gateway's own addresses.
     pub addresses: BTreeSet<Prefix>,
-    /// Whether it works. A standby gateway has everything, switched off.
+    /// Whether the interface is admin up. A standby gateway is fully configured but down.
     pub is_up: bool,
 }
 
-/// The settings that only a new interface can change.
+/// Settings that can only be changed by recreating the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The public key, which follows from the private one.
+    /// The public key, derived from the private key.
     pub public_key: PublicKey,
-    /// The UDP port.
     pub port: u16,
-    /// The address that packets come from.
+    /// The source address of outgoing packets.
     pub source: Option<IpAddr>,
-    /// Whether it is in the CVLAN's tables. VPP can put it there only while it has no address.
+    /// Whether the interface is in the CVLAN's tables. VPP can only move it while it has no
+    /// address.
     pub is_in_tables: bool,
 }
 
-/// A peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The addresses that it may send from and is reached at.
+    /// The peer's WireGuard allowed IPs.
     pub allowed_ips: Vec<Prefix>,
-    /// In seconds; 0 for none.
+    /// Persistent keepalive in seconds; 0 disables it.
     pub keepalive: u16,
-    /// Where it is called first. VPP follows a peer that moves, so this is never compared.
+    /// The initial endpoint. VPP follows a roaming peer, so this is never compared.
     pub endpoint: Option<SocketAddr>,
 }

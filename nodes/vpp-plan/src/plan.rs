@@ -1,4 +1,4 @@
-//! The steps from the actual state to the desired one.
+//! Computes the steps from the actual state to the desired state.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,7 +7,7 @@ use vpp_api_client::Prefix;
 
 use crate::{Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
 
-/// One call to VPP. It names parts by their CVLAN, because VPP's own numbers of new parts are not
+/// One call to VPP. It identifies objects by CVLAN, because VPP's indexes of new objects are not
 /// known yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -35,7 +35,7 @@ pub enum Step {
         number: Number,
         is_ip6: bool,
     },
-    /// The interface is down and has nothing but its identity.
+    /// Creates the interface down, with only its identity.
     CreateInterface {
         number: Number,
         interface: Interface,
@@ -48,7 +48,7 @@ pub enum Step {
         number: Number,
         mtu: u32,
     },
-    /// 0 takes the limit away.
+    /// 0 removes the clamp.
     SetMss {
         number: Number,
         mss: u16,
@@ -67,7 +67,7 @@ pub enum Step {
         prefix: Prefix,
         next_hop: NextHop,
     },
-    /// VPP's main table no longer leads this prefix into the CVLAN's table.
+    /// Removes the main table's route of this prefix into the CVLAN's table.
     RemoveRange {
         number: Number,
         prefix: Prefix,
@@ -88,15 +88,14 @@ pub enum Step {
     SetUp {
         number: Number,
         is_up: bool,
-        /// Where VPP calls peers as soon as the interface is up.
+        /// The hosts to which VPP initiates handshakes as soon as the interface is up.
         hosts: BTreeSet<IpAddr>,
     },
 }
 
-/// The calls that lead from `actual` to `desired`; none if all is right.
+/// Returns the calls that turn `actual` into `desired`, or none if they match.
 ///
-/// All that must go goes first, so that a key, an address or a port can move from one CVLAN to
-/// another.
+/// All removals come first, so that a key, address or port can move from one CVLAN to another.
 pub fn plan(desired: &State, actual: &State) -> Vec<Step> {
     let (mut removing, mut building) = (Vec::new(), Vec::new());
     let nothing = Parts::default();
@@ -110,7 +109,7 @@ pub fn plan(desired: &State, actual: &State) -> Vec<Step> {
     removing
 }
 
-/// Removes all parts that are wrong, and returns the rest.
+/// Removes all objects that differ from the desired state, and returns the rest.
 fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) -> Parts {
     let mut kept = found.clone();
     let identity = |parts: &Parts| parts.interface.as_ref().map(|interface| interface.identity);
@@ -124,7 +123,8 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     });
     // A tunnel borrows the address of the CVLAN's interface.
     kept.sites.retain(|remote, site| keeps_interface && wanted.sites.get(remote) == Some(site));
-    // A route stays only as long as the peer behind it: VPP would go on sending to its old place.
+    // Remove a route together with its peer. Otherwise VPP would keep sending to the peer's old
+    // index.
     let hosts = kept.peers.values().flat_map(|peer| &peer.allowed_ips);
     let hosts: BTreeSet<IpAddr> = hosts.map(|prefix| prefix.address).collect();
     kept.routes.retain(|prefix, next_hop| {
@@ -160,7 +160,7 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
             stays
         });
         if !keeps_interface {
-            // VPP remembers the limit under the interface's number, and gives that to another one.
+            // VPP stores the clamp by interface index, and reuses that index for another interface.
             if interface.mss != 0 {
                 steps.push(Step::SetMss { number, mss: 0 });
             }
@@ -177,7 +177,7 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     kept
 }
 
-/// Adds the missing parts. Traffic begins last.
+/// Adds the missing objects. The interface is brought up last.
 fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>) {
     for (is_ip6, (found, wanted)) in families(&mut kept.tables, &wanted.tables) {
         if wanted && !*found {

@@ -1,4 +1,4 @@
-//! Carries out a plan.
+//! Executes a plan.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -30,29 +30,30 @@ use crate::{FIRST_NUMBER, NextHop, Number, Peer, PublicKey, Step, site};
 pub const APIS: &[Api] =
     &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API, ipip::API, ikev2::API];
 
-/// IPv6's header is 20 bytes longer than IPv4's, so its segments are shorter.
+/// The IPv6 header is 20 bytes longer than IPv4's, so its MSS is smaller.
 const IPV6_MORE_HEADER: u16 = 20;
 
-/// How long hosts on the uplink's own network may take to tell their MAC addresses.
+/// Time allowed for on-link hosts to answer ARP or neighbour discovery.
 const HOSTS_ANSWER: Duration = Duration::from_millis(30);
-/// The place of our source among VPP's: behind the API's and the command line's.
+/// The priority of our FIB source, lower than those of the API and the CLI.
 const SOURCE_RANK: u8 = 0x90;
-/// The most that a route can have.
+/// Maximum number of paths in a route.
 const PATHS_MAX: usize = 255;
 
 pub(crate) type Reply = Pin<Box<dyn Future<Output = Result<Made, Error>> + Send>>;
 
-/// VPP's number of a new part. Other parts have none, or it is known before the next step.
+/// The index that VPP assigned to a new object. Other objects have none, or it is known before the
+/// next step.
 pub(crate) enum Made {
     Nothing,
     Peer(PublicKey, u32),
-    /// The place of the route's counter.
+    /// The index of the route's counter.
     Route(Number, Prefix, u32),
 }
 
-/// Carries out the steps in their order, without waiting for each, and keeps `indexes` up to date.
-/// The first refusal is returned after all replies have come; then read VPP's state again before the
-/// next plan.
+/// Executes the steps in order, pipelined, and keeps `indexes` up to date. The first error is
+/// returned after all replies have arrived. After an error, read VPP's state again before the next
+/// plan.
 pub async fn run(vpp: &Client, indexes: &mut Indexes, steps: Vec<Step>) -> Result<(), Error> {
     let mut run = Run { vpp, indexes, going_up: Vec::new(), searches: Vec::new() };
     let mut replies = Vec::with_capacity(steps.len());
@@ -83,9 +84,9 @@ pub async fn run(vpp: &Client, indexes: &mut Indexes, steps: Vec<Step>) -> Resul
 struct Run<'a> {
     vpp: &'a Client,
     indexes: &'a mut Indexes,
-    /// The interfaces that will be up at the end.
+    /// The interfaces to bring up at the end.
     going_up: Vec<u32>,
-    /// Routes that are only there to make VPP look for hosts.
+    /// Temporary routes that only make VPP resolve neighbours.
     searches: Vec<IpRouteAddDel>,
 }
 
@@ -154,7 +155,7 @@ impl Run<'_> {
                     },
                     generate_key: false,
                 };
-                // The next steps need the number that VPP gives it.
+                // The next steps need the index that VPP assigns.
                 let made = self.vpp.call(create).await?.sw_if_index;
                 self.indexes.interfaces.insert(number, made);
                 nothing()
@@ -187,14 +188,14 @@ impl Run<'_> {
         }
     }
 
-    /// VPP loses what it sends to a host on the uplink's own network before it knows the host's MAC
-    /// address. A peer there would miss its first call, and get the next one 5 s later. A route to the
-    /// hosts makes VPP ask for their MAC addresses.
+    /// Makes VPP resolve the hosts' MAC addresses by adding a route to them. VPP drops packets to
+    /// an unresolved on-link host, so a peer there would miss the first handshake and wait 5 s for
+    /// the next.
     async fn search(&mut self, number: Number, hosts: BTreeSet<IpAddr>) -> Result<Reply, Error> {
         let (ipv4, ipv6): (Vec<_>, Vec<_>) = hosts.into_iter().partition(IpAddr::is_ipv4);
         let mut sent = Vec::new();
         for (place, hosts) in ipv4.chunks(PATHS_MAX).chain(ipv6.chunks(PATHS_MAX)).enumerate() {
-            // No CVLAN has such an address.
+            // No CVLAN uses such an address.
             let unused = u32::try_from(place).unwrap_or_default() + 1;
             let unused = match hosts.first() {
                 Some(IpAddr::V6(_)) => Ipv6Addr::from(u128::from(unused)).into(),
@@ -214,7 +215,7 @@ impl Run<'_> {
         }))
     }
 
-    /// Puts interfaces up whose peers VPP has looked for.
+    /// Brings up the interfaces whose peers VPP has had time to resolve.
     async fn finish(self) -> Result<(), Error> {
         if self.going_up.is_empty() {
             return Ok(());
@@ -227,7 +228,7 @@ impl Run<'_> {
         up.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
-    /// A route in the main table. Its operator's own routes go before it.
+    /// Adds or removes a route in the main table. The operator's own routes take precedence.
     async fn range(
         &mut self,
         number: Number,
@@ -313,9 +314,9 @@ fn route_request(number: Number, route: IpRoute) -> IpRouteAddDel {
     IpRouteAddDel { is_add: true, is_multipath: false, route }
 }
 
-/// A plan for another state than VPP's names parts that VPP does not have.
+/// Fails if the index is unknown, which means that the plan was computed for a different state.
 fn known(index: Option<&u32>) -> Result<u32, Error> {
     let missing =
-        || Error::Refused { message: "a plan for another state", code: Code::NO_SUCH_ENTRY };
+        || Error::Refused { message: "a plan computed for a different state", code: Code::NO_SUCH_ENTRY };
     index.copied().ok_or_else(missing)
 }

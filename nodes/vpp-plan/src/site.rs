@@ -1,8 +1,8 @@
-//! Tunnels to sites: IPsec, whose keys VPP agrees on with the site's router by IKEv2.
+//! Site tunnels: IPsec, with keys that VPP negotiates with the site's router over IKEv2.
 //!
-//! A tunnel is an IP-in-IP interface and an IKE profile. The site's router calls: VPP 24.10 answers
-//! it well, but calls others badly. Any difference makes a new tunnel. The last call that makes one
-//! connects profile and interface, so a crash leaves something that is not whole.
+//! A tunnel is an IP-in-IP interface and an IKE profile. The site's router is the initiator,
+//! because VPP 24.10 is reliable only as the responder. Any change recreates the tunnel. The last
+//! call binds the profile to the interface, so a crash leaves a detectably incomplete tunnel.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -19,36 +19,35 @@ use crate::actual::{Dumps, Indexes};
 use crate::run::{Made, Reply};
 use crate::{FIRST_NUMBER, Number, State};
 
-/// The largest packet in a tunnel, in bytes. IPsec and its way through address translators add up to
-/// 86.
+/// The tunnel MTU in bytes. IPsec with NAT traversal adds up to 86 bytes.
 pub const TUNNEL_MTU: u16 = 1400;
-/// Headers of IPv4 and TCP.
+/// Size of the IPv4 and TCP headers.
 const TCP_HEADERS: u16 = 40;
 
-/// The tunnels of a CVLAN have this number and more. VPP's operator must use other numbers.
+/// The first instance number of CVLAN tunnels. VPP's operator must use other numbers.
 const FIRST_TUNNEL: u32 = 1_000_000;
-/// Tunnels of one CVLAN.
+/// Maximum number of tunnels per CVLAN.
 const TUNNELS_MAX: u32 = 1_000;
 
-/// IKE's number of an identity that is a name.
+/// The IKEv2 identification type of a name.
 const NAME: u8 = 2;
-/// IKE's number of a secret that both ends share.
+/// The IKEv2 authentication method of a pre-shared key.
 const SHARED_SECRET: u8 = 2;
 
 /// A tunnel to a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// The uplink's address, which the site's router calls.
+    /// The uplink's address, which the site's router connects to.
     pub source: IpAddr,
     /// The site's network.
     pub network: Prefix,
     /// The network that the site reaches.
     pub gateway_network: Prefix,
-    /// The name by which the site's router proves itself.
+    /// The IKE identity of the site's router.
     pub identity: String,
-    /// The name by which VPP proves itself.
+    /// VPP's IKE identity.
     pub gateway_identity: String,
-    /// The secret that both know.
+    /// The pre-shared key.
     pub secret: Secret<Vec<u8>>,
 }
 
@@ -56,7 +55,7 @@ pub struct Site {
 type Place = (Number, Ipv4Addr);
 
 impl Site {
-    /// What a crash has left. No CVLAN needs this.
+    /// Represents an incomplete tunnel left by a crash. It matches no desired site.
     fn torn() -> Self {
         let (network, gateway_network, secret) = Default::default();
         let (identity, gateway_identity) = Default::default();
@@ -76,7 +75,7 @@ impl Site {
     }
 }
 
-/// The first and the last address of a network.
+/// Returns the first and last address of a network.
 fn range(network: Prefix) -> (IpAddr, IpAddr) {
     match network.address {
         IpAddr::V4(first) => {
@@ -88,7 +87,7 @@ fn range(network: Prefix) -> (IpAddr, IpAddr) {
     }
 }
 
-/// The network with these addresses.
+/// Returns the network that a traffic selector covers.
 fn network(ts: &Ikev2Ts) -> Prefix {
     let len = match (ts.start_addr, ts.end_addr) {
         (IpAddr::V4(first), IpAddr::V4(last)) => (first.to_bits() ^ last.to_bits()).leading_zeros(),
@@ -106,7 +105,7 @@ fn place_of(name: &str) -> Option<Place> {
     Some((number.parse().ok()?, remote.parse().ok()?))
 }
 
-/// Adds the tunnels that VPP has, whole or not.
+/// Adds VPP's tunnels to the state, including incomplete ones.
 pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
     let mut put = |(number, remote): Place, site| {
         state.entry(number).or_default().sites.insert(remote, site);
@@ -131,7 +130,7 @@ pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
     }
 }
 
-/// Makes a tunnel; `interface` is that of the CVLAN.
+/// Creates a tunnel. `interface` is the CVLAN's interface.
 pub(crate) async fn add(
     vpp: &Client,
     indexes: &mut Indexes,
@@ -150,7 +149,7 @@ pub(crate) async fn add(
         dst: remote.into(),
         ..IpipTunnel::default()
     };
-    // The next calls need the number that VPP gives it.
+    // The next calls need the index that VPP assigns.
     let sw_if_index = vpp.call(IpipAddTunnel { tunnel }).await?.sw_if_index;
     indexes.tunnels.insert(place, (instance, sw_if_index));
     indexes.profiles.insert(place);
@@ -183,7 +182,7 @@ pub(crate) async fn add(
         data: site.secret.clone(),
     };
     let replies = [
-        // VPP lends addresses only within the tables of both families.
+        // An unnumbered interface must be in the same tables as its lender, for both families.
         later(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: false, vrf_id }).await?,
         later(vpp, SwInterfaceSetTable { sw_if_index, is_ipv6: true, vrf_id }).await?,
         later(vpp, unnumbered(interface, sw_if_index, true)).await?,
@@ -200,7 +199,7 @@ pub(crate) async fn add(
     Ok(all(replies))
 }
 
-/// Deletes a tunnel, or what there is of it.
+/// Deletes a tunnel, even an incomplete one.
 pub(crate) async fn remove(
     vpp: &Client,
     indexes: &mut Indexes,
@@ -208,13 +207,13 @@ pub(crate) async fn remove(
 ) -> Result<Reply, Error> {
     indexes.refused.remove(&place);
     let mut replies = Vec::new();
-    // Its session ends with the profile, and needs the interface for that.
+    // Deleting the profile ends its session, which still needs the interface.
     if indexes.profiles.remove(&place) {
         let delete = Ikev2ProfileAddDel { name: name_of(place), is_add: false };
         replies.push(later(vpp, delete).await?);
     }
     if let Some((_, sw_if_index)) = indexes.tunnels.remove(&place) {
-        // VPP remembers both under the interface's number, and gives that to another one.
+        // VPP stores both settings by interface index, and reuses that index for another interface.
         replies.push(later(vpp, mss(sw_if_index, 0)).await?);
         replies.push(later(vpp, unnumbered(0, sw_if_index, false)).await?);
         replies.push(later(vpp, IpipDelTunnel { sw_if_index }).await?);
@@ -245,7 +244,7 @@ async fn later<C: Call<Reply: Send> + 'static>(vpp: &Client, request: C) -> Resu
 fn all(replies: impl IntoIterator<Item = Reply, IntoIter: Send> + Send + 'static) -> Reply {
     let replies = replies.into_iter();
     Box::pin(async {
-        // Each is heard, and the first refusal counts.
+        // Await every reply, and return the first error.
         let mut done = Ok(Made::Nothing);
         for reply in replies {
             done = match (done, reply.await) {

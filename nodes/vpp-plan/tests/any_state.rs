@@ -1,4 +1,5 @@
-//! From any state to any other, and then nothing is left to do: on the fake, and on a real VPP.
+//! Tests that any state converges to any other and leaves an empty plan, on the fake and on a real
+//! VPP.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 #[path = "../../vpp/tests/real/mod.rs"]
@@ -46,7 +47,7 @@ impl Vpp {
         Self { client, fake: Some(fake), _running: None, _folder: folder }
     }
 
-    /// It has no network interface of the host.
+    /// The VPP instance uses none of the host's network interfaces.
     async fn real(program: OsString) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let running = RealVpp::start(Command::new(program), folder.path());
@@ -54,7 +55,7 @@ impl Vpp {
         Self { client, fake: None, _running: Some(running), _folder: folder }
     }
 
-    /// Requests that VPP accepts and that harm it. Only the fake notices them.
+    /// Returns harmful requests that VPP accepts. Only the fake detects them.
     fn mistakes(&self) -> Vec<String> {
         self.fake.as_ref().map(Fake::mistakes).unwrap_or_default()
     }
@@ -63,7 +64,7 @@ impl Vpp {
         Dumps::read(&self.client).await.unwrap()
     }
 
-    /// The calls that lead to this map.
+    /// Returns the steps that lead to this map.
     async fn steps(&self, map: &BTreeMap<Number, Cvlan>) -> (Vec<Step>, Indexes) {
         let (state, indexes) = actual(&self.dumps().await);
         (plan(&desired(map), &state), indexes)
@@ -98,7 +99,7 @@ async fn go_from_state_to_state(vpp: &Vpp, seed: u64) {
         let map = random.map();
         let earlier_mistakes = vpp.mistakes();
 
-        // A first attempt that ends anywhere, as a crash does.
+        // A first attempt that stops at a random step, like a crash.
         if random.below(2) == 0 {
             let (mut steps, mut indexes) = vpp.steps(&map).await;
             steps.truncate(random.below(steps.len() + 1));
@@ -168,7 +169,8 @@ async fn change_one_among_a_thousand(vpp: &Vpp) {
 
     map.get_mut(&0).unwrap().members[7].keepalive = 99;
     let (steps, mut indexes) = vpp.steps(&map).await;
-    // The route is away for as long as the peer is: VPP would send to its old place otherwise.
+    // The route is removed and re-added with the peer. Otherwise VPP would send to the peer's old
+    // index.
     assert!(
         matches!(
             steps.as_slice(),
@@ -181,7 +183,7 @@ async fn change_one_among_a_thousand(vpp: &Vpp) {
         ),
         "{steps:#?}"
     );
-    // VPP follows a peer that moves, so its endpoint alone is no reason to call.
+    // VPP follows a roaming peer, so an endpoint change alone needs no call.
     run(&vpp.client, &mut indexes, steps).await.unwrap();
     map.get_mut(&0).unwrap().members[7].endpoint = Some("198.51.100.7:1".parse().unwrap());
     assert_eq!(vpp.steps(&map).await.0, []);
@@ -198,7 +200,7 @@ fn member_of_many(number: u16) -> Member {
     }
 }
 
-/// The same numbers for the same seed.
+/// A deterministic, seeded random number generator.
 struct Random(u64);
 
 impl Random {
@@ -237,12 +239,12 @@ impl Random {
                     .ranges
                     .push(Prefix { address: [10, 200 + number as u8, 0, 0].into(), len: 16 });
             }
-            // Two CVLANs cannot have one site.
+            // Two CVLANs cannot share a site.
             if self.below(2) == 0 {
                 let remote = [198, 51, 100, 10 + number as u8 * 2 + self.below(2) as u8];
                 cvlan.sites.insert(remote.into(), self.site());
             }
-            // A number that comes twice keeps its first CVLAN; the keys of the second are not used.
+            // A duplicate number keeps its first CVLAN, and the keys of the second stay unused.
             map.entry(number).or_insert(cvlan);
         }
         map
@@ -292,7 +294,7 @@ fn member(number: Number, key: u8) -> Member {
     }
 }
 
-/// Changes that people and other programs make to our parts.
+/// Makes the changes that operators and other programs might make to our objects.
 async fn damage(vpp: &Client, random: &mut Random) {
     let dumps = Dumps::read(vpp).await.unwrap();
     let ours = |found: &&WireguardInterface| found.user_instance.unwrap() >= FIRST_NUMBER;
@@ -342,7 +344,7 @@ async fn damage(vpp: &Client, random: &mut Random) {
     }
 }
 
-/// An operator's own table, interfaces and peer.
+/// Creates an operator's own table, interfaces and peer.
 async fn make_foreign_parts(vpp: &Client) {
     let table = IpTable { table_id: 5, is_ip6: false, name: "operator".to_owned() };
     vpp.call(IpTableAddDel { is_add: true, table }).await.unwrap();
@@ -361,12 +363,12 @@ async fn make_foreign_parts(vpp: &Client) {
     vpp.call(WireguardPeerAdd { peer }).await.unwrap();
 }
 
-/// Interfaces of the operator have low numbers.
+/// The operator's interfaces have low numbers.
 fn is_ours(interface: &str) -> bool {
     interface.starts_with("wg1") || interface.starts_with("ipip1")
 }
 
-/// All that is not ours, as text.
+/// Returns all objects that are not ours, as text.
 fn foreign_parts(dumps: &Dumps) -> String {
     let tables = dumps.tables.iter().filter(|table| !table.name.starts_with("cvlan:"));
     let interfaces = dumps.interfaces.iter().filter(|each| !is_ours(&each.interface_name));

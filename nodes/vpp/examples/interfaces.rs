@@ -1,5 +1,5 @@
-//! Lists VPP's interfaces with their addresses and what passed through them:
-//! `cargo run --example interfaces [API-SOCKET [STATS-SOCKET]]`
+//! Lists VPP's interfaces with their addresses and receive counters: `cargo run --example
+//! interfaces [API-SOCKET [STATS-SOCKET]]`
 
 use std::env::args;
 use std::error::Error;

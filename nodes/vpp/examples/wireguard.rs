@@ -1,8 +1,8 @@
-//! A WireGuard tunnel from VPP to one peer, up until the program ends:
-//! `cargo run --example wireguard -- API-SOCKET PEER-KEY-IN-HEX [PEER-ADDRESS PEER-PORT]`
+//! A WireGuard tunnel from VPP to one peer, up until the program exits: `cargo run --example
+//! wireguard -- API-SOCKET PEER-KEY-IN-HEX [PEER-ADDRESS PEER-PORT]`
 //!
-//! VPP gets 10.9.0.1 and the peer 10.9.0.2. VPP needs another interface, by which it reaches the
-//! peer.
+//! VPP gets 10.9.0.1 and the peer 10.9.0.2. VPP needs another interface through which it reaches
+//! the peer.
 
 use std::env::args;
 use std::error::Error;
@@ -18,8 +18,8 @@ use vpp_api_client::{Client, Prefix, interface, ip, wireguard};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let socket = args().nth(1).ok_or("which API socket? for example /run/vpp/api.sock")?;
-    let public_key = key(&args().nth(2).ok_or("which public key does the peer have?")?)?;
+    let socket = args().nth(1).ok_or("missing argument: the API socket, for example /run/vpp/api.sock")?;
+    let public_key = key(&args().nth(2).ok_or("missing argument: the peer's public key")?)?;
     let endpoint = args().nth(3).map(|address| address.parse()).transpose()?;
     let port = args().nth(4).map_or(Ok(51820), |port| port.parse())?;
 
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         SwInterfaceAddDelAddress { sw_if_index, is_add: true, prefix, ..Default::default() };
     vpp.call(address).await?;
 
-    // The peer, and the route that leads to it.
+    // Add the peer and a route to it.
     let peer_prefix: Prefix = "10.9.0.2/32".parse()?;
     let peer = WireguardPeer {
         public_key,
@@ -61,12 +61,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     loop {
         tokio::select! {
-            event = events.next() => println!("{:?}", event.ok_or("VPP is gone")??.flags),
+            event = events.next() => println!("{:?}", event.ok_or("the connection to VPP was lost")??.flags),
             stop = tokio::signal::ctrl_c() => break stop?,
         }
     }
 
-    // In this order: VPP does not tidy up by itself.
+    // The order matters, because VPP does not clean up dependent objects.
     let route = IpRoute { paths: vec![], ..route };
     vpp.call(IpRouteAddDel { is_add: false, route, ..Default::default() }).await?;
     vpp.call(WireguardPeerRemove { peer_index }).await?;
@@ -79,5 +79,5 @@ fn key(hex: &str) -> Result<[u8; 32], Box<dyn Error>> {
     let bytes = digits
         .map(|pair| Ok(u8::from_str_radix(pair?, 16)?))
         .collect::<Result<Vec<_>, Box<dyn Error>>>()?;
-    bytes.try_into().map_err(|_| "a public key has 64 digits".into())
+    bytes.try_into().map_err(|_| "a public key must have 64 hex digits".into())
 }

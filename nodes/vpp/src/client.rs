@@ -1,4 +1,4 @@
-//! The client: it connects, compares VPP's messages with its own, and sends requests.
+//! The client. It connects, checks VPP's message definitions against its own, and sends requests.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,13 +25,13 @@ use crate::wire::{Malformed, Reader, Wire, get_text, put_text};
 /// How long VPP may take to accept a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The one message whose number is the same in every VPP: it asks for the others' numbers.
+/// The only message whose id is the same in every VPP. It requests the ids of the others.
 const SOCKCLNT_CREATE: u16 = 15;
 
 /// A connection to VPP. Clones share it; it is closed when the last one is dropped.
 ///
-/// A request waits for as long as VPP takes. Wrap it in [`tokio::time::timeout`] where that is too
-/// long; the connection stays usable.
+/// Requests have no timeout. Wrap them in [`tokio::time::timeout`] if needed; the connection stays
+/// usable.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -39,9 +39,9 @@ pub struct Client {
 
 struct Shared {
     link: Arc<Link>,
-    /// VPP's number of this client.
+    /// The client index that VPP assigned.
     index: u32,
-    /// VPP's number of each message, by name and CRC.
+    /// VPP's id of each message, by name and CRC.
     ids: HashMap<String, u16>,
     tasks: [AbortHandle; 2],
 }
@@ -53,11 +53,11 @@ impl Drop for Shared {
 }
 
 impl Client {
-    /// Connects to the API socket, by default `/run/vpp/api.sock`, and checks that VPP has all
-    /// messages of these APIs as this crate knows them.
+    /// Connects to the API socket, by default `/run/vpp/api.sock`, and checks that VPP defines all
+    /// messages of these APIs as this crate does.
     ///
-    /// Name the APIs that the program cannot do without. Others may be used as well; a request that
-    /// VPP does not have fails with [`Error::Incompatible`].
+    /// List the APIs that the program requires. Others may also be used; a request that VPP does
+    /// not support fails with [`Error::Incompatible`].
     pub async fn connect(path: impl AsRef<Path>, apis: &[Api]) -> Result<Self, Error> {
         let path = path.as_ref();
         let connected = timeout(CONNECT_TIMEOUT, introduce(path));
@@ -93,14 +93,14 @@ impl Client {
 
     /// Sends a request and waits for its reply.
     ///
-    /// Requests reach VPP in the order in which their futures are first polled, and VPP works on
+    /// Requests reach VPP in the order in which their futures are first polled, and VPP processes
     /// them in that order.
     pub async fn call<C: Call>(&self, request: C) -> Result<C::Reply, Error> {
         self.send(request).await?.reply().await
     }
 
-    /// Sends a request and returns before the reply comes. In this way requests of different kinds
-    /// are under way at once, and still reach VPP in their order.
+    /// Sends a request without waiting for the reply. This pipelines requests of different types
+    /// while preserving their order.
     pub async fn send<C: Call>(&self, request: C) -> Result<Sent<C>, Error> {
         let expected = Expected { details: None, end: self.id(C::REPLY)? };
         let (id, fields) = self.encode(&request)?;
@@ -109,8 +109,8 @@ impl Client {
         Ok(Sent { client: self.clone(), answer, _call: PhantomData })
     }
 
-    /// Sends many requests without waiting for the replies in between, which is several times
-    /// faster. The replies come in the requests' order; one refusal stops no other request.
+    /// Pipelines many requests, which is several times faster than awaiting each. Replies are in
+    /// request order, and one failure does not stop the others.
     pub async fn call_all<C: Call>(
         &self,
         requests: impl IntoIterator<Item = C>,
@@ -134,7 +134,8 @@ impl Client {
         let message = D::DEFINITION.name();
         let expected =
             Expected { details: Some(self.id(D::Details::DEFINITION)?), end: self.id(D::END)? };
-        // VPP does not say where most dumps end. It answers a ping only after all that came before.
+        // Most dumps have no end marker. VPP answers a ping only after all earlier requests, so its
+        // reply marks the end.
         let ping = match D::END.key == ControlPing::REPLY.key {
             true => Some(self.id(ControlPing::DEFINITION)?),
             false => None,
@@ -159,7 +160,7 @@ impl Client {
             let end: PageEnd = decode(&end, message)?;
             match Code(end.retval) {
                 Code(0) => return Ok(found),
-                // VPP answers this if the list is empty.
+                // VPP returns this for an empty list.
                 Code::INVALID_VALUE if end.cursor == u32::MAX => return Ok(found),
                 // The page is full. The comparison ends the loop if VPP sends the same page again.
                 Code::EAGAIN if cursor != Some(end.cursor) => {
@@ -171,13 +172,13 @@ impl Client {
         }
     }
 
-    /// The events of one kind from now on. Ask VPP to send them with the request that belongs to
-    /// them, such as [`WantInterfaceEvents`](crate::interface::WantInterfaceEvents).
+    /// Subscribes to events of one type. Enable them in VPP with the matching request, such as
+    /// [`WantInterfaceEvents`](crate::interface::WantInterfaceEvents).
     pub fn events<E: Event>(&self) -> Result<Events<E>, Error> {
         Events::new(self.clone(), self.id(E::DEFINITION)?)
     }
 
-    /// Waits until the connection has ended, and returns the reason.
+    /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> Error {
         self.shared.link.closed().await
     }
@@ -208,7 +209,7 @@ impl Client {
         request.put(&mut fields).map_err(|error| invalid(error.to_string()))?;
         if fields.len() >= MAX_FRAME_BYTES {
             return Err(invalid(format!(
-                "it has {} bytes; {MAX_FRAME_BYTES} is the limit",
+                "it is {} bytes long; the limit is {MAX_FRAME_BYTES}",
                 fields.len()
             )));
         }
@@ -221,7 +222,7 @@ impl Client {
     }
 }
 
-/// A request that is on its way. VPP carries it out even if this value is dropped.
+/// An in-flight request. VPP executes it even if this value is dropped.
 pub struct Sent<C> {
     client: Client,
     answer: oneshot::Receiver<Answer>,
@@ -241,7 +242,7 @@ impl<C: Call> Sent<C> {
     }
 }
 
-/// Reads a message from VPP. Its fields follow its id and context; further bytes are an error.
+/// Decodes a message from VPP. Its fields follow its id and context; trailing bytes are an error.
 pub(crate) fn decode<M: Wire>(frame: &[u8], message: &'static str) -> Result<M, Error> {
     let read = || {
         let mut reader = Reader::new(frame);
@@ -253,7 +254,8 @@ pub(crate) fn decode<M: Wire>(frame: &[u8], message: &'static str) -> Result<M, 
     read().map_err(|Malformed(cause)| Error::Malformed { message, cause })
 }
 
-/// The messages of an entry that VPP lacks: only the request if VPP does not have it at all.
+/// Returns the messages of an entry that VPP lacks. If the request is missing entirely, only that
+/// is returned.
 fn missing_of(entry: &[Definition], ids: &HashMap<String, u16>) -> Vec<Missing> {
     let mut all: Vec<_> = entry.iter().filter_map(|message| missing(message, ids)).collect();
     if all.first().is_some_and(|first| first.found.is_none()) {
@@ -262,7 +264,7 @@ fn missing_of(entry: &[Definition], ids: &HashMap<String, u16>) -> Vec<Missing> 
     all
 }
 
-/// The difference between VPP's message of this name and the client's, if there is one.
+/// Returns the mismatch between VPP's message of this name and the client's, if any.
 fn missing(message: &Definition, ids: &HashMap<String, u16>) -> Option<Missing> {
     if ids.contains_key(message.key) {
         return None;
@@ -272,8 +274,8 @@ fn missing(message: &Definition, ids: &HashMap<String, u16>) -> Option<Missing> 
     Some(Missing { wanted: message.key, found: ids.keys().find(same_name).cloned() })
 }
 
-/// Connects and gives the program's name. VPP answers with the client's index and the numbers of
-/// all messages.
+/// Connects and sends the program's name. VPP replies with the client index and the ids of all
+/// messages.
 async fn introduce(path: &Path) -> io::Result<(UnixStream, u32, HashMap<String, u16>)> {
     let mut socket = UnixStream::connect(path).await?;
     let mut name = Vec::new();
@@ -292,7 +294,7 @@ fn read_table(reply: &[u8]) -> Result<(u32, HashMap<String, u16>), Malformed> {
     reader.take(10)?;
     let response = i32::get(&mut reader)?;
     if response != 0 {
-        return Err(Malformed(format!("VPP accepts no client: {}", Code(response))));
+        return Err(Malformed(format!("VPP rejected the client: {}", Code(response))));
     }
     let index = u32::get(&mut reader)?;
     let mut ids = HashMap::new();
@@ -304,7 +306,7 @@ fn read_table(reply: &[u8]) -> Result<(u32, HashMap<String, u16>), Malformed> {
     Ok((index, ids))
 }
 
-/// The program's name, for `show api clients`.
+/// Returns the program's name, for `show api clients`.
 fn program() -> String {
     let path = std::env::current_exe().unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -1,8 +1,8 @@
-//! The numbers of VPP's errors.
+//! VPP's error codes.
 
 use std::fmt::{self, Debug, Display};
 
-/// Why VPP refused a request. Its constants have VPP's own names.
+/// Why VPP rejected a request. The constants use VPP's own names.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Code(pub i32);
 
@@ -12,7 +12,7 @@ macro_rules! codes {
         impl Code {
             $(pub const $NAME: Self = Self($number);)*
 
-            /// VPP's name of the error. Newer versions have errors without a name here.
+            /// Returns VPP's name of the error, or `None` for codes from newer versions.
             pub fn name(self) -> Option<&'static str> {
                 match self.0 {
                     $($number => Some(stringify!($NAME)),)*

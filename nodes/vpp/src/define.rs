@@ -1,13 +1,13 @@
-//! The macros that define messages. An entry of [`api!`] is all that a message needs.
+//! The macros that define messages. A message needs only an entry in [`api!`].
 
 use crate::wire::{Layout, Malformed, Reader, Wire};
 
 /// An API of VPP: the messages of its core or of one plugin.
 #[derive(Clone, Copy, Debug)]
 pub struct Api {
-    /// The name of VPP's file that defines them, without its ending.
+    /// The name of the VPP file that defines the messages, without its extension.
     pub name: &'static str,
-    /// Each entry's messages: the request and its answers, or an event.
+    /// Each entry's messages: a request and its replies, or an event.
     pub entries: &'static [&'static [Definition]],
 }
 
@@ -18,16 +18,15 @@ impl Api {
     }
 }
 
-/// This crate's knowledge of one message.
+/// This crate's definition of one message.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
     /// Name and CRC, as in VPP's own table: `control_ping_51077d14`.
     pub key: &'static str,
-    /// Its sender and its purpose.
     pub kind: Kind,
-    /// Lists the message's fields after its head.
+    /// Lists the message's fields after its header.
     pub layout: fn(&str, &mut Layout),
-    /// Reads the message's fields and writes them again, for tests of all messages.
+    /// Decodes and re-encodes the message's fields, for round-trip tests.
     pub rewrite: fn(&[u8]) -> Result<Vec<u8>, Malformed>,
 }
 
@@ -47,14 +46,14 @@ pub(crate) fn rewrite<M: Wire>(fields: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(bytes)
 }
 
-/// A message's direction. The head before the message's own fields depends on it.
+/// A message's direction, which determines its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// From the client: message id, client index, context.
     Request,
     /// From VPP, with the request's context: message id, context.
     Reply,
-    /// From VPP, unasked: message id, client index.
+    /// From VPP, unsolicited: message id, client index.
     Event,
 }
 
@@ -66,33 +65,32 @@ pub trait Message: Wire {
 
 /// A request with one reply.
 pub trait Call: Message {
-    /// VPP's answer.
     type Reply: Reply;
     /// The reply's name, CRC and layout.
     const REPLY: Definition;
 }
 
-/// A reply; its return value says whether VPP did what it was asked.
+/// A reply, whose return value reports whether the request succeeded.
 pub trait Reply: Wire {
-    /// Zero, or the number of an error: see [`Code`](crate::Code).
+    /// Returns zero or an error code; see [`Code`](crate::Code).
     fn retval(&self) -> i32;
 }
 
-/// A request that is answered by a message for each object.
+/// A request with one reply message per object.
 pub trait Dump: Message {
     /// The message for each object.
     type Details: Message;
     /// The message after the last object.
     const END: Definition;
-    /// Asks for the objects from `cursor` on. Only requests with pages have a cursor.
+    /// Continues from `cursor`. Only paginated requests have a cursor.
     fn resume(&mut self, _cursor: u32) {}
 }
 
-/// A message that VPP sends whenever something happens, once it is asked to.
+/// A notification that VPP sends once it has been enabled.
 pub trait Event: Message {}
 
-/// One field of a structure. `[64]` after its type means text in so many bytes, `[..]` text with
-/// its length before it, `[n: u8]` a list with its length before it, in the field `n`.
+/// One field of a structure. After its type, `[64]` means a fixed-size string, `[..]` a
+/// length-prefixed string, and `[n: u8]` a list prefixed by its length field `n`.
 macro_rules! field {
     (put $value:expr, $name:expr, $to:ident) => {
         $crate::wire::Wire::put(&$value, $to)?
@@ -137,14 +135,14 @@ macro_rules! field {
     }};
 }
 
-/// Defines structures whose fields follow one another on the socket.
+/// Defines structures whose fields are consecutive on the wire.
 macro_rules! structure {
     ($($(#[$meta:meta])* $Type:ident {
         $($(#[$field_meta:meta])* $field:ident: $type:ty $([$($how:tt)*])?),* $(,)?
     })*) => {$(
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq)]
-        // Fields have VPP's own names. Those that need an explanation have one.
+        // Fields use VPP's own names, and are documented only if they need an explanation.
         #[allow(missing_docs)]
         pub struct $Type { $($(#[$field_meta])* pub $field: $type),* }
 
@@ -168,7 +166,7 @@ macro_rules! structure {
     )*};
 }
 
-/// Defines an enumeration, with VPP's numbers. A number that is not in it is an error.
+/// Defines an enumeration with VPP's values. An unknown value is an error.
 macro_rules! enumeration {
     ($($(#[$meta:meta])* $Type:ident: $width:ty {
         $($(#[$value_meta:meta])* $Value:ident = $number:literal),* $(,)?
@@ -186,7 +184,7 @@ macro_rules! enumeration {
                 match <$width>::get(from)? {
                     $($number => Ok(Self::$Value),)*
                     other => Err($crate::wire::Malformed(format!(
-                        "{other} is no value of {}", stringify!($Type)
+                        "{other} is not a valid value of {}", stringify!($Type)
                     ))),
                 }
             }
@@ -198,7 +196,7 @@ macro_rules! enumeration {
     )*};
 }
 
-/// Defines a set of flags, with VPP's numbers.
+/// Defines a set of flags with VPP's values.
 macro_rules! flags {
     ($($(#[$meta:meta])* $Type:ident: $width:ty {
         $($(#[$value_meta:meta])* $VALUE:ident = $number:literal),* $(,)?
@@ -211,7 +209,7 @@ macro_rules! flags {
         impl $Type {
             $($(#[$value_meta])* pub const $VALUE: Self = Self($number);)*
 
-            /// Whether all of `other`'s flags are set.
+            /// Returns true if all of `other`'s flags are set.
             pub fn contains(self, other: Self) -> bool {
                 self.0 & other.0 == other.0
             }
@@ -246,8 +244,8 @@ macro_rules! flags {
 /// KIND Type = vpp_name "crc" { fields } -> ReplyType = vpp_reply_name "crc" { fields }
 /// ```
 ///
-/// `call` has one reply; without `->` it is [`Done`]. `dump` has a reply for each object. So has
-/// `get`, which comes in pages. `event` has none.
+/// `call` has one reply, which is [`Done`] if `->` is omitted. `dump` has a reply per object, as
+/// does `get`, which is paginated. `event` has none.
 macro_rules! api {
     ($(#[$api_meta:meta])* $api:literal
         $($(#[$meta:meta])* $kind:ident $Type:ident = $name:ident $crc:literal { $($fields:tt)* }
@@ -264,7 +262,7 @@ macro_rules! api {
             $crate::define::structure! { $(#[$meta])* $Type { $($fields)* } }
             $crate::define::entry! { $kind $Type $name $crc $($Reply $reply $reply_crc)? }
             $($crate::define::structure! {
-                #[doc = concat!("The answer to [`", stringify!($Type), "`].")]
+                #[doc = concat!("The reply to [`", stringify!($Type), "`].")]
                 $(#[$reply_meta])*
                 $Reply { $($reply_fields)* }
             })?
@@ -360,19 +358,19 @@ macro_rules! entry {
 }
 
 structure! {
-    /// The reply of all requests that return nothing but success.
+    /// The reply to requests that return only a status.
     #[derive(Copy, Default, Eq)]
     Done {
-        /// Zero: a refusal becomes an error.
+        /// Always zero, because a failure is returned as an error.
         retval: i32,
     }
 
-    /// How a page of a dump ends.
+    /// The last message of a page in a paginated dump.
     #[derive(Copy, Default, Eq)]
     PageEnd {
         /// [`Code::EAGAIN`](crate::Code::EAGAIN) if there are more pages.
         retval: i32,
-        /// Where the next page begins.
+        /// The cursor of the next page.
         cursor: u32,
     }
 }

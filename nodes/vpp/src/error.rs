@@ -7,48 +7,44 @@ use std::sync::Arc;
 
 use crate::code::Code;
 
-/// Why a request has no answer.
+/// Why a request failed.
 #[derive(thiserror::Error)]
 pub enum Error {
-    /// There is no VPP at this socket, or it does not speak.
+    /// VPP is not listening on this socket, or does not respond.
     #[error("cannot reach VPP at {}: {cause}; {}", path.display(), hint(cause))]
     Unreachable {
         /// The API socket.
         path: PathBuf,
-        /// The system's error.
         cause: io::Error,
     },
 
-    /// This VPP lacks messages, or has them with other fields. Nothing was sent.
-    #[error("this VPP does not fit this client, which is made for 24.10: {}", list(missing))]
+    /// This VPP lacks messages, or defines them with different fields. Nothing was sent.
+    #[error("this VPP is incompatible with this client, which was built for 24.10: {}", list(missing))]
     Incompatible {
         /// All messages that differ.
         missing: Vec<Missing>,
     },
 
-    /// VPP understood the request and did not do it.
-    #[error("VPP refused {message}: {code}")]
+    /// VPP understood the request and rejected it.
+    #[error("VPP rejected {message}: {code}")]
     Refused {
         /// The request.
         message: &'static str,
-        /// Why.
         code: Code,
     },
 
-    /// The connection has ended; the request may have been carried out or not. After a restart, VPP
-    /// has forgotten all that it was told: connect again and configure it anew.
-    #[error("the connection to VPP has ended ({cause}); connect again")]
+    /// The connection was lost, and the request may or may not have been executed. VPP loses its
+    /// configuration on a restart, so reconnect and configure it again.
+    #[error("the connection to VPP was lost ({cause}); reconnect")]
     Gone {
-        /// The reason.
         cause: Arc<str>,
     },
 
-    /// VPP's answer is not what its definition says.
-    #[error("VPP's answer to {message} is malformed: {cause}")]
+    /// VPP's reply does not match its definition.
+    #[error("VPP's reply to {message} is malformed: {cause}")]
     Malformed {
         /// The request.
         message: &'static str,
-        /// The reason.
         cause: String,
     },
 
@@ -57,26 +53,25 @@ pub enum Error {
     Invalid {
         /// The request.
         message: &'static str,
-        /// The reason.
         cause: String,
     },
 
-    /// Events came faster than the program took them. Ask VPP for the present state.
-    #[error("{count} events were dropped because the program did not take them in time")]
+    /// Events arrived faster than the program consumed them. Query VPP for the current state.
+    #[error("{count} events were dropped because the program did not read them in time")]
     Missed {
-        /// How many events are lost.
+        /// Number of dropped events.
         count: u64,
     },
 }
 
-/// A program whose `main` returns an error prints it in this form, so it is the same text.
+/// Same as `Display`, because a `main` that returns an error prints its `Debug` form.
 impl Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Display::fmt(self, f)
     }
 }
 
-/// A message that this VPP does not have as the client knows it.
+/// A message that this VPP lacks or defines differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
     /// Name and CRC of the client's message.
@@ -89,7 +84,7 @@ impl Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.found {
             None => write!(f, "no {}", self.wanted),
-            Some(found) => write!(f, "{found} in place of {}", self.wanted),
+            Some(found) => write!(f, "{found} instead of {}", self.wanted),
         }
     }
 }
@@ -98,7 +93,7 @@ fn list(missing: &[Missing]) -> String {
     let names: Vec<_> = missing.iter().map(ToString::to_string).collect();
     let mut text = names.join(", ");
     if missing.iter().any(|message| message.found.is_none()) {
-        text.push_str("; `vppctl show plugins` tells whether the plugin is loaded");
+        text.push_str("; check that the plugin is loaded with `vppctl show plugins`");
     }
     text
 }
@@ -109,7 +104,7 @@ fn hint(cause: &io::Error) -> &'static str {
             "is VPP running, and does its startup.conf have `socksvr { default }`?"
         }
         io::ErrorKind::PermissionDenied => "run the program as root or in the group `vpp`",
-        io::ErrorKind::ConnectionRefused => "the socket is there, but VPP no longer runs",
+        io::ErrorKind::ConnectionRefused => "the socket exists, but VPP is no longer running",
         _ => "is this VPP's API socket?",
     }
 }

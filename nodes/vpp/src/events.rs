@@ -13,11 +13,12 @@ use crate::client::{Client, decode};
 use crate::define::Event;
 use crate::error::Error;
 
-/// How many events a stream keeps for a program that is busy. Further ones are dropped and reported
-/// as [`Error::Missed`].
+/// Maximum number of buffered events per stream. Further ones are dropped and reported as
+/// [`Error::Missed`].
 pub const MAX_WAITING_EVENTS: usize = 4096;
 
-/// The events of one kind. It ends with the connection, and keeps it open until it is dropped.
+/// A stream of events of one type. It ends when the connection closes, and keeps the connection
+/// open until it is dropped.
 pub struct Events<E> {
     waiting: mpsc::Receiver<Vec<u8>>,
     missed: Arc<AtomicU64>,
@@ -33,7 +34,7 @@ impl<E: Event> Events<E> {
         Ok(Self { waiting, missed, _client: client, _event: PhantomData })
     }
 
-    /// The next event, or `None` once the connection has ended.
+    /// Returns the next event, or `None` once the connection is closed.
     pub async fn next(&mut self) -> Option<Result<E, Error>> {
         StreamExt::next(self).await
     }

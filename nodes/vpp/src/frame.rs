@@ -1,16 +1,16 @@
-//! Messages on the socket: 16 bytes before each, of which only the length counts.
+//! Message framing on the socket: a 16-byte header, of which only the length is used.
 
 use std::io::{Error, ErrorKind, Result};
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The largest message, either way.
+/// Maximum size of a message in either direction.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// The smallest message has its number and its context.
+/// The smallest message has only its ID and its context.
 const MIN_FRAME_BYTES: usize = 6;
 
-/// A message as it is sent: its head, then its fields.
+/// Frames a message: its head, then its fields.
 pub(crate) fn frame(head: &[&[u8]], fields: &[u8]) -> Vec<u8> {
     let length = head.iter().map(|part| part.len()).sum::<usize>() + fields.len();
     let mut frame = Vec::with_capacity(16 + length);
@@ -22,14 +22,14 @@ pub(crate) fn frame(head: &[&[u8]], fields: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Waits for the next message and gives it without the 16 bytes.
+/// Reads the next message and returns it without the frame header.
 pub(crate) async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
     let mut before = [0; 16];
     socket.read_exact(&mut before).await?;
     let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = before;
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if !(MIN_FRAME_BYTES..=MAX_FRAME_BYTES).contains(&length) {
-        let text = format!("a message of {length} bytes; {MAX_FRAME_BYTES} is the limit");
+        let text = format!("invalid message length of {length} bytes; the maximum is {MAX_FRAME_BYTES}");
         return Err(Error::new(ErrorKind::InvalidData, text));
     }
     let mut frame = vec![0; length];
@@ -37,7 +37,7 @@ pub(crate) async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> Result<
     Ok(frame)
 }
 
-/// The two numbers at the start of every message from VPP: its id, and its context.
+/// The ID and the context at the start of every message from VPP.
 pub(crate) fn head(frame: &[u8]) -> (u16, u32) {
     match frame {
         [a, b, c, d, e, f, ..] => {

@@ -1,6 +1,6 @@
 //! An async client of VPP's binary API, for VPP 24.10.
 //!
-//! It speaks to VPP's API socket itself: no C library, no generated code, no build script.
+//! It talks directly to VPP's API socket: no C library, no generated code, no build script.
 //!
 //! ```no_run
 //! use vpp_api_client::{Client, Error, interface};
@@ -18,17 +18,17 @@
 //! - [`Client::call`] sends a request that has one reply, [`Client::call_all`] many at once,
 //!   [`Client::send`] one whose reply can wait.
 //! - [`Client::dump`] lists objects.
-//! - [`Client::events`] tells of changes.
+//! - [`Client::events`] reports changes.
 //! - [`StatsSegment`] reads counters from VPP's shared memory.
 //!
 //! Each module below has the messages of one of VPP's APIs. Types and fields have the names that
-//! VPP's own `.api` files give them, so that its documentation holds: `wireguard_peer_add` is
-//! [`wireguard::WireguardPeerAdd`]. An index of type `Option<u32>` is "none", "all" or "choose one"
-//! if it is `None`.
+//! VPP's own `.api` files give them, so that its documentation applies: `wireguard_peer_add` is
+//! [`wireguard::WireguardPeerAdd`]. An index of type `Option<u32>` that is `None` means "none",
+//! "all" or "automatic".
 //!
-//! The crate's parts, from the inside out: `wire` (values as bytes), `define` (the macro that makes
-//! a message of an entry), `messages`, `frame` (messages on the socket), `link` (which reply is
-//! whose), `client`.
+//! The crate's parts, from the inside out: `wire` (values as bytes), `define` (the macro that
+//! defines messages), `messages`, `frame` (messages on the socket), `link` (matches replies to
+//! requests), `client`.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

@@ -1,7 +1,7 @@
-//! One connection: it matches answers to requests.
+//! One connection to VPP. It matches replies to requests.
 //!
-//! Two tasks have the socket. One writes the queued requests, many in one piece. The other reads:
-//! an event goes to its subscribers, any other message to the request that has its context.
+//! Two tasks share the socket. One writes the queued requests in batches. The other reads: an event
+//! goes to its subscribers, and any other message to the request with its context.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,29 +14,29 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use crate::error::Error;
 use crate::frame::{frame, head, read_frame};
 
-/// The most requests that wait for answers. The client holds back further ones.
+/// Maximum number of requests in flight. Further ones wait.
 pub const MAX_REQUESTS_UNDER_WAY: usize = 4096;
 
-/// The most bytes of one dump.
+/// Maximum size of one dump.
 pub const MAX_DUMP_BYTES: usize = 256 << 20;
 
-/// Extra room in the queue for answers to keep-alives, which do not count as requests.
+/// Extra queue capacity for keepalive replies, which do not count as requests.
 const KEEPALIVE_ANSWERS: usize = 16;
 
-/// The client writes queued requests in pieces of about this size.
+/// Queued requests are written in batches of about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
-/// All messages that answer one request, in their order.
+/// All messages in the response to one request, in order.
 pub(crate) type Answer = Result<Vec<Vec<u8>>, String>;
 
-/// VPP's numbers of the messages that need no request.
+/// The IDs of the messages that VPP sends without a request.
 pub(crate) struct Unasked {
     pub events: HashSet<u16>,
     pub keepalive: u16,
     pub keepalive_reply: u16,
 }
 
-/// Which messages answer a request.
+/// The messages that make up the response to a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Expected {
     /// Any number of these,
@@ -49,7 +49,7 @@ pub(crate) struct Link {
     state: Mutex<State>,
     room: Arc<Semaphore>,
     queue: mpsc::Sender<Vec<u8>>,
-    /// How the connection ended.
+    /// Why the connection ended.
     gone: watch::Sender<Option<Arc<str>>>,
     unasked: Unasked,
 }
@@ -75,7 +75,7 @@ struct Subscriber {
 }
 
 impl Link {
-    /// A link, and the queue that [`Link::write`] takes.
+    /// Creates a link, and the queue to pass to [`Link::write`].
     pub(crate) fn new(unasked: Unasked) -> (Arc<Self>, mpsc::Receiver<Vec<u8>>) {
         let (queue, queued) = mpsc::channel(MAX_REQUESTS_UNDER_WAY + KEEPALIVE_ANSWERS);
         let link = Self {
@@ -88,8 +88,8 @@ impl Link {
         (Arc::new(link), queued)
     }
 
-    /// Queues a request as soon as there is room. `frames` makes its bytes for a context. The
-    /// receiver gets the answer.
+    /// Queues a request as soon as there is capacity. `frames` encodes it for a context. The
+    /// receiver gets the response.
     pub(crate) async fn send(
         &self,
         expected: Expected,
@@ -101,7 +101,7 @@ impl Link {
             return Err(self.gone());
         }
         let context = state.next_context();
-        // There is always a place: the queue is longer than the number of requests under way.
+        // The queue is never full: its capacity exceeds the number of requests in flight.
         self.queue.try_send(frames(context)).map_err(|_| self.gone())?;
         let (answer, answered) = oneshot::channel();
         let waiting = Waiting { expected, frames: Vec::new(), bytes: 0, answer, _room: room };
@@ -182,11 +182,11 @@ impl Link {
         }
     }
 
-    /// VPP may drop a client that does not answer. The context comes after the client's index.
+    /// VPP may disconnect a client that does not reply. The context follows the client index.
     fn answer_keepalive(&self, request: &[u8]) {
         let context = request.get(6..10).unwrap_or_default();
         let id = self.unasked.keepalive_reply.to_be_bytes();
-        // A full queue is a sign of life by itself.
+        // If the queue is full, the queued requests already show that the client is alive.
         let _ = self.queue.try_send(frame(&[&id, context], &[0; 4]));
     }
 
@@ -197,7 +197,7 @@ impl Link {
             gone.get_or_insert(cause.into());
             first
         });
-        // Dropping the senders tells all waiting requests and event streams.
+        // Dropping the senders notifies all waiting requests and event streams.
         *state = State::default();
     }
 
@@ -230,21 +230,21 @@ impl State {
     }
 
     fn answer(&mut self, id: u16, context: u32, frame: Vec<u8>) {
-        // A request that failed no longer waits, but its messages may still come.
+        // A request that failed no longer waits, but its messages may still arrive.
         let Some(mut waiting) = self.waiting.remove(&context) else { return };
         waiting.bytes += frame.len();
         waiting.frames.push(frame);
         let answer = if id == waiting.expected.end {
             Ok(waiting.frames)
         } else if Some(id) != waiting.expected.details {
-            Err(format!("message {id} is none of its answers"))
+            Err(format!("unexpected message {id}"))
         } else if waiting.bytes > MAX_DUMP_BYTES {
-            Err(format!("it has more than {MAX_DUMP_BYTES} bytes"))
+            Err(format!("it exceeds {MAX_DUMP_BYTES} bytes"))
         } else {
             self.waiting.insert(context, waiting);
             return;
         };
-        // The program may have stopped waiting.
+        // The caller may have stopped waiting.
         let _ = waiting.answer.send(answer);
     }
 }

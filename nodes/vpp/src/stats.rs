@@ -1,10 +1,10 @@
-//! VPP's counters, from the memory that it shares with its clients.
+//! Reads VPP's counters from its shared-memory stats segment.
 //!
-//! VPP hands the memory over as a file, and this module reads it as a file. That needs no unsafe
-//! code, and wrong contents cause an error, not a crash.
+//! VPP passes the segment as a file descriptor, and this module reads it as a file. That needs no
+//! unsafe code, and corrupt contents cause an error instead of a crash.
 //!
-//! VPP may change the memory during a reading. It counts its changes in the header, so a reading is
-//! repeated if that number has changed.
+//! VPP may change the segment during a read. It increments an epoch in the header, so a read is
+//! retried if the epoch has changed.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -18,62 +18,58 @@ use rustix::net::{
     SocketFlags, SocketType, connect, recvmsg, socket_with, sockopt,
 };
 
-/// How often a reading is tried while VPP changes the memory, with a pause after each.
+/// Maximum number of read attempts while VPP changes the segment, with a pause after each.
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_micros(100);
 
-/// How long VPP may take to hand over its memory.
+/// Timeout for receiving the segment's file descriptor.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The form of the memory that this crate knows.
+/// The segment format version that this crate supports.
 const VERSION: u64 = 2;
 
-/// Version, own address, count of changes, whether a change is under way, the directory's address.
+/// Version, base address, epoch, in-progress flag and directory address.
 const HEADER_BYTES: usize = 40;
 
 /// A type, a value or an address, and a name.
 const ENTRY_BYTES: usize = 144;
 
-/// The type of an entry that stands for one column of another entry.
+/// The type of an entry that links to one column of another entry.
 const LINK: u64 = 6;
 
 /// Why a counter cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
-    /// There is no VPP at this socket.
+    /// VPP is not listening on this socket.
     #[error(
         "cannot reach VPP's counters at {}: {cause}; is VPP running, and does its startup.conf \
          have `statseg {{ default }}`?",
         path.display()
     )]
     Unreachable {
-        /// The socket.
         path: PathBuf,
-        /// The system's error.
         cause: io::Error,
     },
-    /// The memory is of another form.
-    #[error("VPP's counters have form {0}, and this client knows form 2 only")]
+    /// The segment has an unsupported format version.
+    #[error("VPP's stats segment has version {0}, but this client supports only version 2")]
     Version(u64),
-    /// VPP changed the memory during every attempt.
-    #[error("VPP changed its counters during each of {ATTEMPTS} readings; try again")]
+    /// VPP changed the segment during every attempt.
+    #[error("VPP changed its counters during each of {ATTEMPTS} read attempts; try again")]
     Busy,
-    /// The memory contradicts itself.
+    /// The segment is inconsistent.
     #[error("VPP's counters are malformed: {0}")]
     Malformed(String),
 }
 
-/// Packets and their bytes.
+/// A packet and byte counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counter {
-    /// How many packets.
     pub packets: u64,
-    /// How many bytes they had.
     pub bytes: u64,
 }
 
-/// The value of one name. Counters are the sums of all threads. Their place in the list is an index
-/// of VPP, such as an interface's `sw_if_index`.
+/// The value of one stat. Counters are summed over all threads. Lists are indexed by a VPP index,
+/// such as an interface's `sw_if_index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stat {
     /// A single number.
@@ -86,19 +82,19 @@ pub enum Stat {
     Names(Vec<String>),
 }
 
-/// The counters of a VPP. A reading takes microseconds and does not disturb VPP.
+/// A VPP's stats segment. A read takes microseconds and does not block VPP.
 pub struct StatsSegment {
     memory: OwnedFd,
-    /// The place of each name in the directory, as of the change with this number.
+    /// The directory index of each name, as of `directory_epoch`.
     directory: BTreeMap<String, u64>,
     directory_epoch: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Header {
-    /// Where the memory is in VPP's own view; all addresses in it are VPP's.
+    /// The segment's address in VPP's address space, to which all pointers in it refer.
     base: u64,
-    /// The number of changes.
+    /// Incremented on every change.
     epoch: u64,
     in_progress: u64,
     directory: u64,
@@ -106,7 +102,7 @@ struct Header {
 
 struct Entry {
     kind: u64,
-    /// The number itself, or where the counters are.
+    /// The scalar value, or the address of the counters.
     value: u64,
     name: String,
 }
@@ -116,13 +112,13 @@ impl Entry {
         let (numbers, name) = bytes.split_at_checked(16).unwrap_or_default();
         let mut numbers = words(numbers).into_iter();
         let (kind, value) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        // Four bytes of type, then four without a meaning.
+        // Four bytes of type, then four bytes of padding.
         Self { kind: kind & 0xffff_ffff, value, name: text(name) }
     }
 }
 
 impl StatsSegment {
-    /// Gets the memory from VPP's stats socket, by default `/run/vpp/stats.sock`.
+    /// Obtains the segment from VPP's stats socket, by default `/run/vpp/stats.sock`.
     pub fn connect(path: impl AsRef<Path>) -> Result<Self, StatsError> {
         let path = path.as_ref();
         let memory = receive_memory(path)
@@ -134,7 +130,7 @@ impl StatsSegment {
         }
     }
 
-    /// All names that begin with `prefix`, such as `/if/`.
+    /// Returns all names that start with `prefix`, such as `/if/`.
     pub fn names(&mut self, prefix: &str) -> Result<Vec<String>, StatsError> {
         self.refresh()?;
         let from_prefix = self.directory.range(prefix.to_owned()..);
@@ -142,8 +138,8 @@ impl StatsSegment {
         Ok(names.take_while(|name| name.starts_with(prefix)).cloned().collect())
     }
 
-    /// The value of `name`, or `None` if VPP has no such name. `/if/rx`, `/if/tx` and `/if/names`
-    /// are about interfaces, `/net/route/to` about routes.
+    /// Returns the value of `name`, or `None` if it does not exist. `/if/rx`, `/if/tx` and
+    /// `/if/names` are per interface; `/net/route/to` is per route.
     pub fn read(&mut self, name: &str) -> Result<Option<Stat>, StatsError> {
         self.refresh()?;
         let Some(place) = self.directory.get(name).copied() else { return Ok(None) };
@@ -178,7 +174,7 @@ impl StatsSegment {
         }))
     }
 
-    /// Adds up the counters of all threads, number by number.
+    /// Sums the counters of all threads element-wise.
     fn sums(&self, header: &Header, threads: u64, item: usize) -> Result<Vec<u64>, StatsError> {
         let mut sums = Vec::new();
         for thread in words(&self.vector(header, threads, 8)?) {
@@ -191,7 +187,7 @@ impl StatsSegment {
         Ok(sums)
     }
 
-    /// Reads the directory again if VPP has changed it.
+    /// Rereads the directory if VPP has changed it.
     fn refresh(&mut self) -> Result<(), StatsError> {
         if self.directory_epoch == Some(self.header()?.epoch) {
             return Ok(());
@@ -206,7 +202,7 @@ impl StatsSegment {
         Ok(())
     }
 
-    /// Repeats a reading until VPP has changed nothing meanwhile.
+    /// Retries a read until it completes without a concurrent change.
     fn consistent<T>(
         &self,
         read: impl Fn(&Header) -> Result<T, StatsError>,
@@ -214,7 +210,7 @@ impl StatsSegment {
         for _ in 0..ATTEMPTS {
             let header = self.header()?;
             if header.in_progress == 0 {
-                // An error counts only if the memory was quiet.
+                // An error is only real if the segment did not change during the read.
                 let result = read(&header);
                 if self.header()? == header {
                     return result;
@@ -231,7 +227,7 @@ impl StatsSegment {
             &[_, base, epoch, in_progress, directory] => {
                 Ok(Header { base, epoch, in_progress, directory })
             }
-            _ => Err(StatsError::Malformed("it is too short".to_owned())),
+            _ => Err(StatsError::Malformed("the segment is too short".to_owned())),
         }
     }
 
@@ -241,7 +237,8 @@ impl StatsSegment {
         Ok(Entry::read(&bytes))
     }
 
-    /// The items of a list. Its length stands 8 bytes before it. An empty list may have no address.
+    /// Reads a VPP vector, whose length is stored 8 bytes before it. An empty vector may have a
+    /// null address.
     fn vector(&self, header: &Header, address: u64, item: usize) -> Result<Vec<u8>, StatsError> {
         if address == 0 {
             return Ok(Vec::new());
@@ -257,13 +254,13 @@ impl StatsSegment {
         let size = rustix::fs::fstat(&self.memory).map_err(|error| malformed(error.to_string()))?;
         let end = start.checked_add(count as u64);
         if end.is_none_or(|end| end > size.st_size as u64) {
-            return Err(malformed(format!("{count} bytes at {start} are outside of it")));
+            return Err(malformed(format!("{count} bytes at offset {start} are outside the segment")));
         }
         let mut bytes = vec![0; count];
         let mut read = 0;
         while let Some(rest) = bytes.get_mut(read..).filter(|rest| !rest.is_empty()) {
             match rustix::io::pread(&self.memory, rest, start + read as u64) {
-                Ok(0) => return Err(malformed("it has shrunk".to_owned())),
+                Ok(0) => return Err(malformed("the segment has shrunk".to_owned())),
                 Ok(more) => read += more,
                 Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(malformed(error.to_string())),
@@ -285,7 +282,7 @@ impl Stat {
     }
 }
 
-/// VPP runs on this machine, so its numbers have this machine's order of bytes.
+/// VPP runs on this host, so its integers are in native byte order.
 fn words(bytes: &[u8]) -> Vec<u64> {
     let chunks = bytes.chunks_exact(8).filter_map(|chunk| chunk.try_into().ok());
     chunks.map(u64::from_ne_bytes).collect()
@@ -296,7 +293,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
-/// VPP sends the memory's file at once, in a message without text, and closes the socket.
+/// VPP immediately sends the segment's file descriptor in an empty message, and closes the socket.
 fn receive_memory(path: &Path) -> io::Result<OwnedFd> {
     let socket =
         socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
@@ -312,5 +309,5 @@ fn receive_memory(path: &Path) -> io::Result<OwnedFd> {
         _ => None,
     });
     let file = files.next().and_then(|mut files| files.next());
-    file.ok_or_else(|| io::Error::other("it sent no memory"))
+    file.ok_or_else(|| io::Error::other("VPP sent no file descriptor"))
 }

@@ -1,4 +1,4 @@
-//! Values that several APIs share.
+//! Types shared by several APIs.
 
 use std::fmt::{self, Debug, Display};
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,7 +8,7 @@ use crate::define::structure;
 use crate::wire::{Invalid, Layout, List, Malformed, Reader, Wire};
 
 structure! {
-    /// A network, or an interface's address with the length of its network: `10.1.0.1/24`.
+    /// A network, or an interface address with its prefix length: `10.1.0.1/24`.
     #[derive(Copy, Eq, Hash, PartialOrd, Ord)]
     Prefix {
         address: IpAddr,
@@ -18,7 +18,7 @@ structure! {
 }
 
 impl Prefix {
-    /// The prefix that contains one address only: /32 or /128.
+    /// Returns the host prefix of an address: /32 or /128.
     pub fn host(address: IpAddr) -> Self {
         Self { address, len: if address.is_ipv4() { 32 } else { 128 } }
     }
@@ -45,7 +45,7 @@ impl FromStr for Prefix {
             let len = len.parse().ok().filter(|len| *len <= host.len)?;
             Some(Self { len, ..host })
         });
-        parsed.ok_or_else(|| Invalid(format!("{text:?} is no prefix such as 10.1.0.0/24")))
+        parsed.ok_or_else(|| Invalid(format!("{text:?} is not a valid prefix such as 10.1.0.0/24")))
     }
 }
 

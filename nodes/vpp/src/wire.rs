@@ -1,8 +1,8 @@
-//! How values look on the socket: big-endian fields one after another, without padding.
+//! The wire format: consecutive big-endian fields without padding.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Why bytes are not the message that they claim to be.
+/// Why bytes could not be decoded as a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub(crate) String);
@@ -12,44 +12,43 @@ pub struct Malformed(pub(crate) String);
 #[error("{0}")]
 pub struct Invalid(pub(crate) String);
 
-/// Each field of a message in its order: its path, such as `peer.allowed_ips[n_allowed_ips].len`,
-/// and its type, such as `u8`. An enumeration's values follow its type: `u8 = 0,1,2`.
+/// Each field of a message in order: its path, such as `peer.allowed_ips[n_allowed_ips].len`, and
+/// its type, such as `u8`. An enumeration's values follow its type: `u8 = 0,1,2`.
 pub type Layout = Vec<(String, String)>;
 
-/// The path of a field inside the structure at `path`.
+/// Returns the path of a field inside the structure at `path`.
 pub(crate) fn join(path: &str, field: &str) -> String {
     // Rust writes `r#type` for a field that VPP calls `type`.
     let field = field.trim_start_matches("r#");
     if path.is_empty() { field.to_owned() } else { format!("{path}.{field}") }
 }
 
-/// A value that has a form on the socket.
+/// A value with a wire encoding.
 pub trait Wire: Sized {
     /// Appends the value.
     fn put(&self, to: &mut Vec<u8>) -> Result<(), Invalid>;
-    /// Takes a value from the front.
+    /// Decodes a value from the front of the reader.
     fn get(from: &mut Reader<'_>) -> Result<Self, Malformed>;
     /// Appends the value's fields, all under `path`.
     fn layout(path: &str, to: &mut Layout);
 }
 
-/// The part of a message that is not read yet.
+/// The unread part of a message.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Takes the next `count` bytes.
+    /// Consumes the next `count` bytes.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         let Some((taken, rest)) = self.rest.split_at_checked(count) else {
             let short = count - self.rest.len();
-            return Err(Malformed(format!("it ends {short} bytes too early")));
+            return Err(Malformed(format!("it is truncated by {short} bytes")));
         };
         self.rest = rest;
         Ok(taken)
@@ -61,7 +60,7 @@ impl<'a> Reader<'a> {
         Ok(array)
     }
 
-    /// Refuses bytes after the last field.
+    /// Rejects trailing bytes after the last field.
     pub fn end(self) -> Result<(), Malformed> {
         match self.rest.len() {
             0 => Ok(()),
@@ -87,7 +86,7 @@ macro_rules! numbers {
     )*};
 }
 
-// VPP sends floating-point numbers as its processor keeps them.
+// VPP sends floating-point numbers in native byte order.
 numbers!(
     u8 to_be_bytes from_be_bytes, u16 to_be_bytes from_be_bytes, u32 to_be_bytes from_be_bytes,
     u64 to_be_bytes from_be_bytes, i32 to_be_bytes from_be_bytes, f64 to_ne_bytes from_ne_bytes
@@ -176,7 +175,7 @@ impl Wire for Option<IpAddr> {
     }
 }
 
-/// An address in the 16 bytes that have room for either family.
+/// Encodes an address of either family in 16 bytes.
 pub(crate) fn address_bytes(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V6(v6) => v6.octets(),
@@ -187,7 +186,7 @@ pub(crate) fn address_bytes(address: IpAddr) -> [u8; 16] {
     }
 }
 
-/// The address of family 0 (IPv4) or 1 (IPv6) in 16 bytes.
+/// Decodes an address of family 0 (IPv4) or 1 (IPv6) from 16 bytes.
 pub(crate) fn address_from(family: u8, bytes: [u8; 16]) -> Option<IpAddr> {
     let [a, b, c, d, ..] = bytes;
     match family {
@@ -197,13 +196,10 @@ pub(crate) fn address_from(family: u8, bytes: [u8; 16]) -> Option<IpAddr> {
     }
 }
 
-/// A list whose length stands in a field of its own before it.
+/// A list that is preceded by a length field.
 pub trait List {
-    /// The type of an item.
     type Item: Wire;
-    /// The items in their order.
     fn items(&self) -> &[Self::Item];
-    /// The list of these items.
     fn from_items(items: Vec<Self::Item>) -> Self;
 }
 
@@ -226,22 +222,22 @@ pub(crate) fn put_list<Count: Wire + TryFrom<usize>>(
     let items = list.items();
     let count = Count::try_from(items.len()).map_err(|_| {
         let most = 256_u64.pow(size_of::<Count>() as u32) - 1;
-        Invalid(format!("`{name}` has {} items; at most {most} fit", items.len()))
+        Invalid(format!("`{name}` has {} items; the maximum is {most}", items.len()))
     })?;
     count.put(to)?;
     items.iter().try_for_each(|item| item.put(to))
 }
 
-/// Takes the number of items, then the items.
+/// Decodes the number of items, then the items.
 pub(crate) fn get_list<Count: Wire + Into<u32>, L: List>(
     from: &mut Reader<'_>,
 ) -> Result<L, Malformed> {
     let count: u32 = Count::get(from)?.into();
-    // The list grows item by item: a false count must not reserve memory.
+    // Grow the list item by item, so that a bogus count cannot allocate memory.
     (0..count).map(|_| L::Item::get(from)).collect::<Result<_, _>>().map(L::from_items)
 }
 
-/// Appends text in a field of `room` bytes, the last of which is always zero.
+/// Appends a string in a fixed-size field whose last byte is always zero.
 pub(crate) fn put_text(
     text: &str,
     room: usize,
@@ -250,7 +246,7 @@ pub(crate) fn put_text(
 ) -> Result<(), Invalid> {
     if text.len() >= room {
         let most = room - 1;
-        return Err(Invalid(format!("`{name}` is {} bytes long; at most {most} fit", text.len())));
+        return Err(Invalid(format!("`{name}` is {} bytes long; the maximum is {most}", text.len())));
     }
     if text.contains('\0') {
         return Err(Invalid(format!("`{name}` contains a zero byte")));
@@ -260,13 +256,13 @@ pub(crate) fn put_text(
     Ok(())
 }
 
-/// Takes text from a field of `room` bytes, up to the first zero.
+/// Decodes a string from a fixed-size field, up to the first zero byte.
 pub(crate) fn get_text(room: usize, from: &mut Reader<'_>) -> Result<String, Malformed> {
     let bytes = from.take(room)?.split(|byte| *byte == 0).next().unwrap_or_default();
     Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// Appends text of any length: its length, then its bytes.
+/// Appends a length-prefixed string.
 pub(crate) fn put_long_text(text: &str, name: &str, to: &mut Vec<u8>) -> Result<(), Invalid> {
     let length =
         u32::try_from(text.len()).map_err(|_| Invalid(format!("`{name}` is longer than 4 GiB")))?;
@@ -275,7 +271,7 @@ pub(crate) fn put_long_text(text: &str, name: &str, to: &mut Vec<u8>) -> Result<
     Ok(())
 }
 
-/// Takes text of any length.
+/// Decodes a length-prefixed string.
 pub(crate) fn get_long_text(from: &mut Reader<'_>) -> Result<String, Malformed> {
     let length = u32::get(from)?;
     Ok(String::from_utf8_lossy(from.take(length as usize)?).into_owned())
@@ -294,7 +290,7 @@ mod tests {
             let mut reader = Reader::new(&bytes);
             assert_eq!(T::get(&mut reader).unwrap(), value);
             reader.end().unwrap();
-            // Every shorter message is refused.
+            // Every truncated message is rejected.
             for short in 0..length {
                 assert!(T::get(&mut Reader::new(&bytes[..short])).is_err(), "{value:?} {short}");
             }

@@ -1,4 +1,4 @@
-//! What all gateways of a vrouter share.
+//! State shared by all gateways of a vrouter.
 
 use crate::endpoint::Endpoint;
 use crate::status::{GatewayStatus, Status};
@@ -16,56 +16,56 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use x25519_dalek::StaticSecret;
 
-/// Between two look-ups of the endpoint's name, and after one that failed.
+/// Interval between DNS lookups of the endpoint, and the retry interval after a failed one.
 const LOOKUP: Duration = Duration::from_secs(300);
 const LOOKUP_AGAIN: Duration = Duration::from_secs(10);
 
-/// All of it belongs to one thread, and no borrow lasts across a wait.
+/// Confined to one thread. No borrow is held across an await.
 pub(crate) struct Common {
-    /// With this vrouter's certificate.
+    /// Authenticates with this vrouter's certificate.
     pub controller: ControllerClient,
     /// Identity and controllers.
     pub store: RefCell<Store>,
-    /// Which vrouter it is.
     pub id: Uuid,
     /// Where machines and devices reach its first gateway.
     pub endpoint: Endpoint,
-    /// Its gateways answer DNS queries.
+    /// Its gateways serve DNS.
     pub answers_names: Cell<bool>,
     /// Its gateways connect sites.
     pub connects_sites: bool,
     /// The addresses of that endpoint.
     pub addresses: watch::Sender<Vec<IpAddr>>,
-    /// Opens the private keys of gateways that another vrouter has, too.
+    /// Decrypts the private keys of gateways shared with another vrouter.
     pub box_key: StaticSecret,
     /// Runs when a gateway becomes active.
     pub on_active: Option<String>,
-    /// Runs when the other vrouter plays a gateway.
+    /// Runs when the other vrouter becomes active for a gateway.
     pub on_standby: Option<String>,
-    /// VPP, where it carries the packets.
+    /// The VPP data plane, if it is used.
     pub vpp: Option<Vpp>,
-    /// When a controller last took a heartbeat.
+    /// When a controller last accepted a heartbeat.
     pub heartbeat_at: Cell<Instant>,
-    /// Since the start a controller has said which vrouter plays the shared gateways, or none could be
-    /// asked.
+    /// Since startup, either a controller has reported the active vrouter of the shared gateways,
+    /// or none was reachable.
     pub may_play_shared: Cell<bool>,
-    /// The gateways have changed, and no new list has come: its connection may be dead.
+    /// Notified when the gateways have changed but no new gateway list has arrived, so its
+    /// connection may be dead.
     pub list_again: Notify,
-    /// When a list last came.
+    /// When the last gateway list was received.
     pub list_at: Cell<Option<Instant>>,
-    /// Without its gateways.
+    /// The vrouter's status, excluding its gateways.
     pub status: RefCell<Status>,
     /// Its gateways, by CVLAN.
     pub gateways: RefCell<BTreeMap<Uuid, GatewayStatus>>,
 }
 
 impl Common {
-    /// The controllers, in the order in which they are asked.
+    /// The controllers' URLs, in the order in which they are tried.
     pub fn urls(&self) -> Result<Vec<ControllerUrl>, StoreError> {
         Ok(self.store.borrow().urls()?.iter().filter_map(|url| url.parse().ok()).collect())
     }
 
-    /// A controller says which ones there are: they come first, before those known earlier.
+    /// Stores the controller URLs reported by a controller, ahead of those already known.
     pub fn controllers_learn(&self, urls: &[String]) -> Result<(), StoreError> {
         let mut store = self.store.borrow_mut();
         let before = store.urls()?;
@@ -74,25 +74,27 @@ impl Common {
         if all == before { Ok(()) } else { store.urls_set(&all) }
     }
 
-    /// No controller has heard this vrouter for so long that others may have taken its gateways over.
+    /// Returns true if no controller has seen a heartbeat for so long that the gateways may have
+    /// failed over.
     pub fn is_cut_off(&self) -> bool {
         self.heartbeat_at.get().elapsed() >= Duration::from_millis(SILENCE_MS)
     }
 
-    /// The whole status.
+    /// The full status, including the gateways.
     pub fn status(&self) -> Status {
         let gateways = self.gateways.borrow().values().cloned().collect();
         Status { gateways, ..self.status.borrow().clone() }
     }
 
-    /// Keeps the addresses of the endpoint up to date: machines are told addresses, never names.
+    /// Periodically resolves the endpoint's host name, because machines are only ever sent
+    /// addresses.
     pub async fn watch_endpoint_addresses(&self) -> Infallible {
         loop {
             let found = tokio::net::lookup_host((self.endpoint.host.as_str(), self.endpoint.port));
             let wait = match found.await {
                 Ok(found) => {
                     let mut found: Vec<IpAddr> = found.map(|at| at.ip()).collect();
-                    // Name servers answer in changing orders.
+                    // Name servers return records in varying order.
                     found.sort_unstable();
                     found.dedup();
                     self.addresses.send_if_modified(|known| {
@@ -112,7 +114,7 @@ impl Common {
     }
 }
 
-/// Addresses at which others reach this machine. Loopback is no other machine's way.
+/// Returns the addresses that other machines can use, which excludes loopback and unspecified ones.
 pub(crate) fn reachable(addresses: &[IpAddr]) -> impl Iterator<Item = &IpAddr> {
     addresses.iter().filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
 }

@@ -1,18 +1,19 @@
-//! What carries the packets of all gateways: this process, or VPP.
+//! The vrouter's data plane, which forwards the packets of all gateways: either this process or
+//! VPP.
 
 use crate::gateway_plane::GatewayPlane;
 use crate::software::{Software, SoftwareGateway};
 use crate::vpp::{Vpp, VppGateway};
 
-/// A data plane for any number of gateways, each on its own.
+/// A data plane for any number of independent gateways.
 pub trait VRouterPlane {
-    /// One gateway.
+    /// The data plane of one gateway.
     type Gateway: GatewayPlane + 'static;
 
-    /// A gateway that is down, with its X25519 private key and the UDP port of its WireGuard socket.
+    /// Creates a gateway, initially down, with its X25519 private key and WireGuard UDP port.
     fn gateway(&self, private_key: [u8; 32], listen_port: u16) -> Self::Gateway;
 
-    /// VPP, where it is the data plane: it has a state of its own, outside of this process.
+    /// Returns VPP if it is the data plane. VPP keeps its own state outside this process.
     fn vpp(&self) -> Option<&Vpp> {
         None
     }

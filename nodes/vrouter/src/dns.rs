@@ -1,11 +1,11 @@
-//! A gateway answers DNS queries (RFC 1035) at its own addresses.
+//! The DNS server (RFC 1035) that a gateway runs on its own addresses.
 //!
 //! ```text
 //!  device ─► switch ─► Dns ─┬─ of this CVLAN ─► NetworkMap ────────────► answer
 //!                           └─ any other ─► Resolvers ─ some time ─► Outlet ─► answer
 //! ```
-//! Devices send all their queries there, because their files name the gateway alone. An answer that
-//! is too long for a packet is cut off (TC), and the device asks again by TCP.
+//! Devices send all queries here, because their configuration lists only the gateway. An answer
+//! that does not fit into a packet is truncated (TC), and the device retries over TCP.
 
 mod datagram;
 mod names;
@@ -24,8 +24,8 @@ use tcp::Door;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Queries of one CVLAN that wait for a resolver. Each has a socket of its own. More are dropped,
-/// and their devices ask again.
+/// Maximum number of pending upstream queries per CVLAN. Each has its own socket. Further queries
+/// are dropped, and devices retry.
 const QUERIES_MAX: usize = 128;
 
 /// The DNS server of one gateway. Clones share it.
@@ -34,7 +34,8 @@ pub struct Dns {
     map: SharedMap,
     resolvers: Resolvers,
     queries: Arc<Semaphore>,
-    /// With the runtime that work on answers goes to: packets come from threads that have none.
+    /// Paired with the runtime on which queries are processed, because packets arrive on threads
+    /// without one.
     outlet: Arc<Mutex<Option<(Outlet, Handle)>>>,
     door: Door,
 }
@@ -46,7 +47,7 @@ impl Default for Dns {
 }
 
 impl Dns {
-    /// Knows no names yet.
+    /// Creates a server with no names.
     pub fn new(resolvers: Resolvers) -> Self {
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
         let (map, outlet, door) = <_>::default();
@@ -58,7 +59,7 @@ impl Dns {
         &self.map
     }
 
-    /// Answers that take some time go out here from now on. Needs a Tokio runtime.
+    /// Sets the outlet for asynchronous answers. Requires a Tokio runtime.
     pub fn connect(&self, outlet: Outlet) {
         let outlet = Handle::try_current().ok().map(|runtime| (outlet, runtime));
         *self.outlet.lock().unwrap_or_else(PoisonError::into_inner) = outlet;
@@ -69,7 +70,8 @@ impl Dns {
         self.outlet.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What becomes of a packet to the gateway; `None` if it is no DNS query.
+    /// Returns the verdict for a packet addressed to the gateway, or `None` if it is not a DNS
+    /// query.
     pub fn answer_packet(&self, packet: &[u8]) -> Option<Verdict> {
         if let Some((outlet, runtime)) = self.outlet().filter(|_| tcp::is_dns(packet)) {
             let _runtime = runtime.enter();
@@ -88,7 +90,7 @@ impl Dns {
         Some(answer.map_or(Verdict::Drop, Verdict::Answer))
     }
 
-    /// The whole answer to a message, however long; `None` if the message is no query.
+    /// Returns the untruncated answer to a message, or `None` if it is not a query.
     async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
         match reply(message, &self.map) {
             Reply::Now(answer) => Some(answer),

@@ -1,4 +1,4 @@
-//! Where machines and devices reach a vrouter.
+//! The public endpoint at which machines and devices reach a vrouter.
 
 use anyhow::{Context, Result};
 use cvlan_core::member::address_check;
@@ -20,7 +20,8 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self> {
         let malformed = || {
             format!(
-                "--endpoint {text:?} is not HOST:PORT, as in gw.example.net:51820 ([..] around IPv6)"
+                "--endpoint {text:?} is not a valid HOST:PORT, such as gw.example.net:51820 (put \
+                 an IPv6 address in [..])"
             )
         };
         address_check(text).with_context(malformed)?;

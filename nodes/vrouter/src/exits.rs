@@ -1,5 +1,5 @@
-//! The exits of plain devices. A device sends all its packets to the gateway, and those for the internet go
-//! on to a machine of the CVLAN, the device's exit.
+//! Tracks the exit nodes of devices. A device sends all packets to the gateway, which forwards
+//! internet traffic to that device's exit node.
 //!
 //! ```text
 //!  phone 10.9.0.3 ─► gateway: 10.9.0.3 uses the exit gw ─► gw ─► internet
@@ -12,10 +12,10 @@ use ipnet::IpNet;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
-/// No exit forwards packets into these networks.
+/// Networks to which no exit node forwards packets.
 static BEYOND_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(beyond_internet);
 
-/// The peer that takes a packet from this device to this address; `None` where no exit does.
+/// Returns the exit node for a packet from this device to this address, if any.
 pub(crate) fn exit_for(map: &NetworkMap, from: IpAddr, to: IpAddr) -> Option<PublicKey> {
     let exit = map.exit_node_of(from)?;
     let has = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&to));

@@ -1,4 +1,4 @@
-//! A gateway's data plane as the feed sees it. It keeps what the data plane learns.
+//! Connects a gateway's data plane to the feed, and persists the peer endpoints that it learns.
 
 use crate::gateway::Gateway;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
@@ -21,44 +21,45 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Interval, interval};
 
-/// How often the data plane is asked where the peers are.
+/// Interval for polling the data plane's peer endpoints.
 const LOOK: Duration = Duration::from_secs(2);
-/// How soon a data plane that refused is asked again: a port may be held for a moment.
+/// Retry delay after the data plane fails to configure, for example because its port is briefly in
+/// use.
 const RETRY: Duration = Duration::from_secs(1);
-/// Said where devices use an exit and VPP carries their packets.
-const EXITS_NEED_SOFTWARE: &str = "devices use an exit, which needs the software data plane: start vrouterd without \
-    --vpp; `cvlanctl node list -o wide` shows the exits";
-/// Said where there are access rules and VPP carries the packets.
-const RULES_NEED_SOFTWARE: &str = "packets between devices pass whatever the access rules say, which need the software \
-    data plane: start vrouterd without --vpp";
+/// Reported if devices use an exit node while VPP is the data plane.
+const EXITS_NEED_SOFTWARE: &str = "devices use an exit node, which requires the software data plane: start vrouterd without \
+     --vpp; `cvlanctl node list -o wide` shows the exit nodes";
+/// Reported if access rules exist while VPP is the data plane.
+const RULES_NEED_SOFTWARE: &str = "access rules are not enforced between devices, because that requires the software data \
+     plane: start vrouterd without --vpp";
 
-/// One gateway's data plane, and what it was told.
+/// One gateway's data plane and its applied configuration.
 pub(crate) struct Feeder<'a, G> {
     gateway: &'a Gateway,
     plane: G,
     is_up: bool,
     /// Shared with the data plane.
     map: SharedMap,
-    /// Where each peer's packets last came from, as it is stored.
+    /// The last seen endpoint of each peer, as stored.
     endpoints: BTreeMap<PublicKey, SocketAddr>,
     access: AccessTable,
-    /// The data plane cannot keep to them.
+    /// The data plane cannot enforce the access rules.
     ignores_rules: bool,
     error: String,
     look: Interval,
 }
 
-/// Work beside the changes of the store.
+/// Events other than changes of the store.
 pub(crate) enum Event {
     /// The data plane has failed.
     Failed,
-    /// Peers may have gone to another vrouter.
+    /// Peers may have moved to another vrouter.
     CallAgain,
-    /// It is time to ask where the peers are.
+    /// It is time to poll the peer endpoints.
     Look,
 }
 
-/// Plays the gateway until `stopped`.
+/// Runs the gateway until `stopped` resolves.
 pub(crate) async fn play(
     gateway: Rc<Gateway>,
     plane: impl GatewayPlane,
@@ -72,7 +73,7 @@ pub(crate) async fn play(
         _ = stopped => {}
     }
     if let Err(error) = feeder.learn().await {
-        tracing::warn!(cvlan = %gateway.name(), "where its peers are was not stored: {error}");
+        tracing::warn!(cvlan = %gateway.name(), "cannot store peer endpoints: {error}");
     }
     feeder.stop().await;
     connections.save();
@@ -92,7 +93,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
     ) -> Result<(), FeedError> {
         self.gateway.active_set(true);
         if !self.is_up {
-            // The vrouter that played the gateway until now has told where its peers are.
+            // The previously active vrouter has reported its peers' endpoints.
             self.endpoints = self.gateway.store.borrow().endpoints()?;
         }
         self.plane.external_networks_set(self.external_networks(position));
@@ -134,7 +135,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
 
     async fn down(&mut self) -> Result<(), FeedError> {
         self.gateway.active_set(self.gateway.plays());
-        // What kept it from playing may not matter when it is its turn again.
+        // The fault may no longer apply when this vrouter becomes active again.
         self.gateway.fault_set(None);
         self.stop().await;
         Ok(())
@@ -151,7 +152,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
     async fn handle(&mut self, event: Event) -> Result<(), FeedError> {
         match event {
             Event::Failed => {
-                tracing::error!(cvlan = %self.gateway.name(), "WireGuard failed; it starts again");
+                tracing::error!(cvlan = %self.gateway.name(), "WireGuard failed; restarting it");
                 self.stop().await;
                 Err(FeedError::OutOfStep)
             }
@@ -169,7 +170,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
                 tracing::error!(cvlan = %self.gateway.name(), "{trouble}");
             }
             self.error = trouble.to_owned();
-            // The status says so at once.
+            // Update the status immediately.
             self.look.reset_immediately();
         }
     }
@@ -178,7 +179,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
 impl<'a, G: GatewayPlane> Feeder<'a, G> {
     pub fn new(gateway: &'a Gateway, plane: G) -> Self {
         let endpoints = gateway.store.borrow().endpoints().unwrap_or_else(|error| {
-            tracing::warn!(cvlan = %gateway.name(), "its peers have to call first: {error}");
+            tracing::warn!(cvlan = %gateway.name(), "cannot load peer endpoints, so peers must initiate handshakes: {error}");
             BTreeMap::new()
         });
         let map = plane.network_map().clone();
@@ -195,7 +196,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         }
     }
 
-    /// Has packets judged by the access rules of this moment.
+    /// Applies the current access rules to the packet filter.
     fn update_filter(&mut self) {
         let before = self.ignores_rules;
         self.access.update_filter(|filter| self.ignores_rules = !self.plane.filter_set(filter));
@@ -204,18 +205,18 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         }
     }
 
-    /// Has the controller told why the data plane does not run.
+    /// Records the result as the gateway's fault, which is reported to the controller.
     fn checked(&self, done: Result<(), TunnelError>) -> Result<(), FeedError> {
         self.gateway.fault_set(done.as_ref().err());
         done.map_err(|error| FeedError::Failed { detail: error.to_string(), again: RETRY })
     }
 
-    /// Peers whose endpoints are known.
+    /// Returns the peers with a known endpoint.
     fn known(&self) -> Vec<PublicKey> {
         self.endpoints.keys().copied().collect()
     }
 
-    /// The sites, and the networks of the gateway's own: controllers name both as networks behind it.
+    /// Splits the networks that controllers list behind the gateway into sites and its own subnets.
     fn external_networks(&self, position: &Position) -> ExternalNetworks {
         let sites = self.gateway.sites_wanted();
         let is_site = |network: &IpNet| {
@@ -229,12 +230,12 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         ExternalNetworks { sites, networks }
     }
 
-    /// Packets of a device should go to an exit, and cannot.
+    /// Returns true if devices use an exit node but the data plane does not support that.
     fn exits_fail(&self) -> bool {
         !self.plane.supports_exit_nodes() && self.map.read().has_exit_users()
     }
 
-    /// Where its packets last came from goes before where it says it is.
+    /// The peer's last seen endpoint takes precedence over the advertised ones.
     fn peer(&self, peer: &MapPeer) -> Peer {
         let last = self.endpoints.get(&peer.public_key);
         let mut networks = peer.subnets.clone();
@@ -249,7 +250,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         }
     }
 
-    /// Stores where the peers are by now, and says how the gateway is doing.
+    /// Stores the current peer endpoints, and publishes the gateway's status.
     pub async fn learn(&mut self) -> Result<(), StoreError> {
         self.update_filter();
         self.gateway.ignores_rules.set(self.is_up && self.ignores_rules);

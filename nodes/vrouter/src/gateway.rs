@@ -1,4 +1,4 @@
-//! The gateway of one CVLAN: it follows a controller as an ordinary machine does.
+//! The gateway of one CVLAN. It syncs with a controller like an ordinary machine.
 //!
 //! ```text
 //!  key ─► offered to a controller ─► node id ─► sync ─► state.db ─► Feeder ─► data plane
@@ -44,34 +44,33 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// How soon the controller is told how many peers have a session, and of their traffic.
+/// Interval for reporting session and traffic counts to the controller.
 const HEALTH: Duration = Duration::from_secs(20);
 
-/// How soon the controller is told that the gateway does not work, or works again.
+/// Interval for reporting fault changes to the controller.
 const FAULTS: Duration = Duration::from_secs(1);
-/// The longest sentence in a `Fault`, bytes.
+/// Maximum length of a `Fault`'s detail, in bytes.
 const DETAIL_MAX: usize = 300;
 
-/// How soon a gateway whose local state failed is tried again.
+/// Retry delay after a failure, such as of the local state.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// One gateway.
 pub(crate) struct Gateway {
     pub cvlan: Uuid,
     port: u16,
     key: StaticSecret,
     /// Base64.
     public_key: String,
-    /// As a controller lists it.
+    /// The gateway's entry in the controller's list.
     pub listed: RefCell<VRouterGateway>,
     relisted: Notify,
-    /// Whether this vrouter plays the gateway; `None` until that is known.
+    /// Whether this is the gateway's active vrouter; `None` until that is known.
     is_active: Cell<Option<bool>>,
     role_changed: Notify,
-    /// Why the data plane does not run.
+    /// Why the data plane is not running.
     fault: RefCell<Option<GatewayFault>>,
     on_active_error: RefCell<String>,
-    /// Packets pass that access rules should hold back.
+    /// The data plane passes packets that access rules should drop.
     pub ignores_rules: Cell<bool>,
     tunnels: Tunnels,
     devices: Devices,
@@ -81,7 +80,7 @@ pub(crate) struct Gateway {
     live: watch::Sender<Live>,
     pub store: RefCell<Store>,
     queue: Queue,
-    /// Peers may have gone back to the other vrouter.
+    /// Signalled when peers may have moved back to the other vrouter.
     pub call_again: Notify,
 }
 
@@ -91,7 +90,7 @@ struct KeyAnswer {
     node_id: Uuid,
 }
 
-/// What keeps this vrouter from playing a gateway.
+/// Why this vrouter cannot host a gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GatewayFault {
     /// Stable, as in `Fault`.
@@ -139,23 +138,23 @@ impl Gateway {
         }
     }
 
-    /// Is this the gateway that a controller lists? Names may be others, another vrouter may play it, and the
-    /// list may be the first to say which node the gateway is since it has a key.
+    /// Returns true if the list entry refers to this gateway. Its names and active vrouter may
+    /// differ, and the entry may be the first to carry its node id.
     pub fn is_listed_as(&self, listed: &VRouterGateway) -> bool {
         let own = self.listed.borrow();
         let is_node = own.node_id.is_empty() || own.node_id == listed.node_id;
         is_node && (own.number, &own.sealed_key) == (listed.number, &listed.sealed_key)
     }
 
-    /// A controller lists it, perhaps with other names, or for another vrouter to play. Which node it is
-    /// counts from the moment in which a controller has taken its key.
+    /// Applies an updated list entry, which may change names or the active vrouter. The node id is
+    /// only set once a controller has accepted the key.
     pub fn relist(&self, listed: VRouterGateway) -> Result<(), StoreError> {
         let before = self.listed.borrow().clone();
         let (is_active, is_shared) = (listed.active, listed.shared);
         let has_other_sites = before.sites != listed.sites;
         self.listed_set(VRouterGateway { node_id: before.node_id, ..listed })?;
         if (before.active, before.shared) != (is_active, is_shared) {
-            let role = if is_active { "plays the gateway" } else { "stands by" };
+            let role = if is_active { "is active for the gateway" } else { "is on standby" };
             tracing::info!(cvlan = %self.name(), "this vrouter {role}");
             self.moved_all()?;
             self.feed_all();
@@ -166,13 +165,13 @@ impl Gateway {
         Ok(())
     }
 
-    /// Does this vrouter forward the packets?
+    /// Returns true if this vrouter should forward the gateway's packets.
     pub fn plays(&self) -> bool {
         let listed = self.listed.borrow();
         listed.active && (!listed.shared || self.common.may_play_shared.get())
     }
 
-    /// Peers were found at these endpoints.
+    /// Queues new peer endpoints for the other vrouter.
     pub fn moved_add(&self, moved: &[(WgKey, SocketAddr)]) {
         let listed = self.listed.borrow();
         if listed.active && listed.shared {
@@ -180,7 +179,7 @@ impl Gateway {
         }
     }
 
-    /// The other vrouter needs all endpoints.
+    /// Queues all endpoints for the other vrouter.
     pub fn moved_all(&self) -> Result<(), StoreError> {
         self.moved.borrow_mut().clear();
         let known = self.store.borrow().endpoints()?;
@@ -188,7 +187,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// The data plane is told everything again.
+    /// Schedules a full reconfiguration of the data plane.
     pub fn feed_all(&self) {
         self.queue.all_again();
     }
@@ -207,12 +206,12 @@ impl Gateway {
         format!("{}/{}", listed.tenant, listed.cvlan)
     }
 
-    /// Says how it is doing.
+    /// Publishes the gateway's status.
     pub fn publish_status(&self, status: GatewayStatus) {
         let listed = GatewayStatus::of(&self.listed.borrow());
         let checkpoint = self.store.borrow().position().ok().and_then(|at| at.checkpoint);
         let active = self.plays();
-        // The data plane of a gateway that stands by is down, and knows of no trouble.
+        // A standby gateway's data plane is down, and so reports no faults itself.
         let fault = if active { self.key_fault() } else { self.fault() };
         let fault = fault.filter(|_| status.error.is_empty());
         let error = fault.map_or_else(|| status.error.clone(), |fault| fault.detail);
@@ -232,8 +231,8 @@ impl Gateway {
         self.common.gateways.borrow_mut().insert(self.cvlan, status);
     }
 
-    /// Brings `plane` to what a controller says, whenever that changes. While the local state fails, on a full disk
-    /// for example, packets go on as before.
+    /// Keeps `plane` in sync with the controller. While the local state fails, for example on a
+    /// full disk, forwarding continues unchanged.
     pub async fn run(&self, plane: &mut impl DataPlane) -> Infallible {
         loop {
             let (running_tx, running) = watch::channel(None);
@@ -245,7 +244,7 @@ impl Gateway {
                 never = self.report_sites() => match never {},
                 never = self.report_devices() => match never {},
             };
-            tracing::error!(cvlan = %self.name(), "the gateway cannot change: {error}");
+            tracing::error!(cvlan = %self.name(), "cannot update the gateway: {error}");
             self.publish_status(GatewayStatus {
                 error: error.to_string(),
                 ..GatewayStatus::default()
@@ -255,7 +254,7 @@ impl Gateway {
         }
     }
 
-    /// Follows a controller, for as long as the local state works.
+    /// Follows a controller's sync stream. Returns only if the local state fails.
     async fn follow(&self, running: watch::Receiver<Option<Checkpoint>>) -> StoreError {
         let node = match self.node().await {
             Ok(node) => node,
@@ -292,26 +291,26 @@ impl Gateway {
         match end {
             End::Store(error) => error,
             End::Deleted(detail) => {
-                // The next list of gateways leaves this gateway out, or has it as another node.
+                // The next gateway list omits this gateway, or lists it as a different node.
                 tracing::warn!(cvlan = %self.name(), "{detail}");
                 std::future::pending().await
             }
         }
     }
 
-    /// Where peers reach it.
+    /// Returns the endpoints at which peers reach the gateway.
     fn endpoints(&self, addresses: &[IpAddr]) -> Vec<String> {
         reachable(addresses).map(|ip| SocketAddr::new(*ip, self.port).to_string()).collect()
     }
 
-    /// Where it is now.
+    /// Returns the gateway's current addresses, and whether it may have lost its active role.
     pub fn place(&self) -> HubPlace {
         let listed = self.listed.borrow();
         let addresses = self.common.addresses.borrow().clone();
         HubPlace { addresses, is_doubtful: listed.shared && self.common.is_cut_off() }
     }
 
-    /// The data plane does not run because of this, or runs.
+    /// Sets or clears the data plane's fault.
     pub fn fault_set(&self, error: Option<&TunnelError>) {
         self.fault.replace(error.map(|error| {
             let is_port = matches!(error, TunnelError::Port { .. });
@@ -320,21 +319,22 @@ impl Gateway {
         }));
     }
 
-    /// Set if the controllers list another public key, as after a restore. No machine completes a handshake then.
+    /// Returns a fault if the controllers list a different public key, as after a restore. No
+    /// machine can complete a handshake then.
     fn key_fault(&self) -> Option<GatewayFault> {
         let listed = self.listed.borrow();
         let is_other = !listed.wg_public_key.is_empty() && listed.wg_public_key != self.public_key;
         is_other.then(|| GatewayFault {
             code: "gateway_other_key",
             detail: format!(
-                "the vrouter lacks the gateway's WireGuard key; run `cvlanctl gateway unset --cvlan {}`, set the \
-                 gateway again, and give each device new settings",
+                "the vrouter lacks the gateway's WireGuard key; run `cvlanctl gateway unset \
+                 --cvlan {}`, set the gateway again, and give each device a new configuration",
                 listed.cvlan
             ),
         })
     }
 
-    /// Why this vrouter cannot play the gateway, or could not take over; `None` if it can.
+    /// Returns why this vrouter cannot host the gateway or take it over, if there is a reason.
     pub fn fault(&self) -> Option<GatewayFault> {
         if let Some(fault) = &*self.fault.borrow() {
             return Some(fault.clone());
@@ -348,19 +348,20 @@ impl Gateway {
         if self.is_active.get() != Some(false) {
             return None;
         }
-        // Another program may hold the port of a gateway that stands by.
+        // Another program may hold a standby gateway's port.
         let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), self.port);
         let source = UdpSocket::bind(any).err().filter(|e| e.kind() == ErrorKind::AddrInUse)?;
         let detail = format!(
-            "cannot listen on UDP port {}: {source}; end the program that holds it, which `ss -ulpn` shows",
+            "cannot listen on UDP port {}: {source}; find the program that holds it with `ss \
+             -ulpn`, and stop it",
             self.port
         );
         Some(GatewayFault { code: PORT_TAKEN, detail })
     }
 
-    /// This vrouter begins to forward the packets, or does not.
+    /// Records whether this vrouter forwards the gateway's packets.
     pub fn active_set(&self, is_active: bool) {
-        // After a start a controller has to confirm that it is the active one.
+        // After a start, a controller must first confirm that this vrouter is active.
         if !is_active && self.listed.borrow().active {
             return;
         }
@@ -369,8 +370,7 @@ impl Gateway {
         }
     }
 
-    /// Runs the command of `--on-active` each time that this vrouter becomes the active one, and that of
-    /// `--on-standby` when it stands by.
+    /// Runs the `--on-active` or `--on-standby` command whenever this vrouter's role changes.
     async fn commands_run(&self) -> Infallible {
         loop {
             self.role_changed.notified().await;
@@ -386,21 +386,22 @@ impl Gateway {
             if !error.is_empty() {
                 tracing::error!(cvlan = %self.name(), "{error}");
             } else if is_active {
-                // Devices answer to the address that has moved only now.
+                // The address has only now moved here, so initiate handshakes with the devices
+                // again.
                 self.call_again.notify_one();
             }
             self.on_active_error.replace(error);
         }
     }
 
-    /// Passes the private key on whenever the other vrouter needs it.
+    /// Shares the private key whenever the other vrouter needs it.
     async fn key_share(&self) -> Infallible {
         loop {
             let to = self.listed.borrow().seal_to.clone();
             if !to.is_empty()
                 && let Err(error) = self.key_seal(&to).await
             {
-                tracing::warn!(cvlan = %self.name(), "the key for the other vrouter: {error}");
+                tracing::warn!(cvlan = %self.name(), "cannot share the key with the other vrouter: {error}");
                 sleep(AGAIN).await;
                 continue;
             }
@@ -423,12 +424,12 @@ impl Gateway {
     }
 
     async fn update_health(&self, health: &watch::Sender<Health>) -> Infallible {
-        // A removed peer takes its bytes out of the sums, and totals never fall.
+        // Removing a peer lowers the sums, but the reported totals must never decrease.
         let (mut before, mut total) = ([0; 2], [0; 2]);
         let (mut now, mut counted) = (Health::default(), None::<Instant>);
         loop {
             let unruled =
-                || rules_unenforced("VPP carries its packets; start vrouterd without --vpp");
+                || rules_unenforced("its data plane is VPP; start vrouterd without --vpp");
             let unruled = self.ignores_rules.get().then(unruled);
             now.faults = self.fault().map(Fault::from).into_iter().chain(unruled).collect();
             let status = self.common.gateways.borrow().get(&self.cvlan).cloned();
@@ -448,8 +449,8 @@ impl Gateway {
         }
     }
 
-    /// The node that this gateway is. The first time, it offers its key to a controller, until one
-    /// takes it.
+    /// Returns the gateway's node id. The first time, it registers its key with a controller,
+    /// retrying until one accepts it.
     async fn node(&self) -> Result<Uuid, StoreError> {
         if let Ok(node) = self.listed.borrow().node_id.parse() {
             return Ok(node);
@@ -465,7 +466,7 @@ impl Gateway {
                     return Ok(node);
                 }
                 Err(error) => {
-                    tracing::warn!(%url, cvlan = %self.name(), "the gateway's key: {error}");
+                    tracing::warn!(%url, cvlan = %self.name(), "cannot register the gateway's key: {error}");
                     let wait = if error.is_final() { Backoff::wait_long() } else { backoff.wait() };
                     sleep(wait).await;
                 }
@@ -479,7 +480,7 @@ impl Gateway {
         let (controller, tenant) = (&self.common.controller, self.listed.borrow().tenant.clone());
         let discovered = discover(controller, url, &tenant).await?;
         let challenge = discovered.challenge_key();
-        let challenge = challenge.ok_or_else(|| malformed("discovery without a challenge key"))?;
+        let challenge = challenge.ok_or_else(|| malformed("the discovery response has no challenge key"))?;
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge)).to_bytes();
         let public = PublicKey::from(&self.key).to_bytes();
         let (vrouter, cvlan) = (VRouterId(self.common.id), CvlanId(self.cvlan));
@@ -524,7 +525,7 @@ impl Sink for Gateway {
         self.common.store.borrow_mut().authorities_learn(pins)
     }
 
-    /// A gateway is reachable, and needs no relay.
+    /// A gateway is publicly reachable and needs no relay.
     fn relays(&self, _: v1::Relays) {}
 
     fn wipe(&self) -> Result<(), StoreError> {

@@ -1,4 +1,4 @@
-//! Follows the list of gateways that this vrouter plays.
+//! Long-polls a controller for the list of gateways that this vrouter hosts.
 //!
 //! ```text
 //!  about ─► GET /vrouter/gateways?after=REVISION ─ waits up to 55 s for another list ─► Gateways
@@ -21,26 +21,26 @@ use tokio::time::{Instant, sleep, sleep_until};
 use uuid::Uuid;
 use x25519_dalek::PublicKey;
 
-/// How long a controller may wait for another list, seconds; and how long its answer may take then.
+/// Long-poll duration in seconds, and the resulting request timeout.
 const WAIT_S: u64 = 55;
 const WITHIN: Duration = Duration::from_secs(WAIT_S + 20);
-/// Questions begin so far apart at least.
+/// Minimum interval between the starts of two requests.
 const APART: Duration = Duration::from_secs(1);
-/// Gateways that one vrouter plays.
+/// Maximum number of gateways per vrouter.
 const GATEWAYS_MAX: usize = 10_000;
 
-/// The code by which a controller says that this vrouter was removed.
+/// The error code with which a controller reports that this vrouter was removed.
 const REMOVED: &str = "vrouter_removed";
 
-/// Why no more lists come.
+/// Why polling ended.
 pub(crate) enum Ended {
     /// This vrouter was removed.
     Removed(String),
-    /// The local state.
+    /// The local state failed.
     Store(StoreError),
 }
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently: a newer controller may send more fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Answer {
@@ -134,7 +134,7 @@ impl From<Site> for VRouterSite {
     }
 }
 
-/// Brings `gateways` to each new list.
+/// Applies each new list to `gateways`.
 pub(crate) async fn follow<P: VRouterPlane>(common: &Common, gateways: &mut Gateways<P>) -> Ended {
     match run(common, gateways).await {
         Ok(detail) => Ended::Removed(detail),
@@ -146,10 +146,11 @@ async fn run<P: VRouterPlane>(
     common: &Common,
     gateways: &mut Gateways<P>,
 ) -> Result<String, StoreError> {
-    // What this controller knows of it: whether gateways answer DNS queries.
+    // What was last reported to this controller: whether gateways serve DNS.
     let (mut known, mut at) = (None, 0);
     let mut backoff = Backoff::new(common.urls()?.len());
-    // The first answer comes at once: the vrouter plays only gateways that a controller has confirmed.
+    // The first request does not wait, because the vrouter only activates gateways that a
+    // controller has confirmed.
     let mut wait_s = 0;
     loop {
         let urls = common.urls()?;
@@ -170,7 +171,7 @@ async fn run<P: VRouterPlane>(
         let asked = tokio::select! {
             asked = asked => asked,
             () = common.list_again.notified() => {
-                // This controller may be gone without a word, or behind.
+                // This controller may have died silently, or may be lagging.
                 (wait_s, at) = (0, at.wrapping_add(1));
                 continue;
             }
@@ -182,7 +183,7 @@ async fn run<P: VRouterPlane>(
                 let is_new = answer.revision != revision;
                 let applied = if is_new { gateways.apply_list(list).await } else { Ok(()) };
                 match applied {
-                    // Changes that a crash leaves undone come with the next answer.
+                    // After a crash, unfinished changes are applied with the next response.
                     Ok(()) => {
                         if is_new {
                             common.store.borrow_mut().gateways_revision_set(&answer.revision)?;
@@ -190,7 +191,7 @@ async fn run<P: VRouterPlane>(
                         gateways.confirm_list();
                     }
                     Err(error) => {
-                        tracing::error!("a gateway is not as a controller says: {error}");
+                        tracing::error!("cannot apply the controller's gateway configuration: {error}");
                         sleep(Backoff::wait_long()).await;
                     }
                 }
@@ -202,7 +203,7 @@ async fn run<P: VRouterPlane>(
                 return Ok(detail);
             }
             Err(error) => {
-                tracing::warn!(%url, "list of gateways: {error}");
+                tracing::warn!(%url, "cannot fetch the gateway list: {error}");
                 common.status.borrow_mut().disconnected(url, error.to_string());
                 (known, at, wait_s) = (None, at.wrapping_add(1), 0);
                 sleep(backoff.wait()).await;
@@ -211,7 +212,7 @@ async fn run<P: VRouterPlane>(
     }
 }
 
-/// Says where this vrouter is and what it runs.
+/// Reports this vrouter's endpoint, version and capabilities.
 async fn introduce(common: &Common, url: &ControllerUrl) -> Result<(), ControllerError> {
     let request = VRouterAboutRequest {
         endpoint: common.endpoint.to_string(),

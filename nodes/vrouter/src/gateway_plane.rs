@@ -1,4 +1,4 @@
-//! What carries the packets of one gateway.
+//! The data plane interface of one gateway.
 
 use cvlan_link::network_map::SharedMap;
 use cvlan_proto::v1::VRouterSite;
@@ -13,19 +13,19 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What a gateway reaches beyond its peers. Only VPP does.
+/// Networks that a gateway reaches beyond its peers. Only VPP supports them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExternalNetworks {
-    /// By IPsec.
+    /// Reached over IPsec.
     pub sites: Vec<VRouterSite>,
-    /// Networks that VPP's main table leads to.
+    /// Networks reached through VPP's main table.
     pub networks: Vec<IpNet>,
 }
 
-/// The data plane of one gateway: it is told what there is to be, and does what that takes.
+/// The data plane of one gateway. It is given the desired state and converges to it.
 pub trait GatewayPlane {
-    /// Brings the gateway to this state, touching only peers that differ; brings it up where it is
-    /// down. After an error it may be partly there: the next call goes on from where it is.
+    /// Converges to this state, touching only peers that differ, and brings the gateway up if it is
+    /// down. After an error the state may be partial; the next call continues from there.
     fn configure(&mut self, desired: &Config) -> impl Future<Output = Result<(), TunnelError>>;
 
     /// Changes the state of a running gateway.
@@ -39,7 +39,8 @@ pub trait GatewayPlane {
         false
     }
 
-    /// By what packets between peers are judged; `None`: all pass. False if the data plane cannot judge them.
+    /// Sets the filter for packets between peers; `None` allows all. Returns false if the data
+    /// plane cannot enforce it.
     fn filter_set(&mut self, filter: Option<Arc<Filter>>) -> bool {
         filter.is_none_or(|filter| !filter.has_rules())
     }
@@ -47,20 +48,22 @@ pub trait GatewayPlane {
     /// Sets all prefixes of the CVLAN. A prefix without a router is a reject route.
     fn prefixes_set(&mut self, _prefixes: PrefixTable) {}
 
-    /// What the filter has done so far.
+    /// Returns the filter's statistics.
     fn filter_report(&self) -> FilterReport {
         FilterReport::default()
     }
 
-    /// The packets discarded since the gateway came up, by reason. VPP keeps its own counters.
+    /// Returns the packets dropped since the gateway came up, by reason. VPP keeps its own
+    /// counters.
     fn drops(&self) -> Vec<(DropReason, u64)> {
         Vec::new()
     }
 
-    /// What the gateway is to reach beyond its peers, from the next [`GatewayPlane::configure`] on.
+    /// Sets the networks to reach beyond the peers. They take effect at the next
+    /// [`GatewayPlane::configure`].
     fn external_networks_set(&mut self, _networks: ExternalNetworks) {}
 
-    /// Where the gateway is, every few seconds.
+    /// Updates the gateway's location. Called every few seconds.
     fn place_set(&mut self, _place: HubPlace) {}
 
     /// The ids of the sites whose tunnels are up.
@@ -68,25 +71,26 @@ pub trait GatewayPlane {
         BTreeSet::new()
     }
 
-    /// Calls these peers, so that those who know an older session begin a new one at once.
+    /// Initiates handshakes with these peers, so that stale sessions are replaced immediately.
     fn call(&self, peers: &[PublicKey]) -> impl Future<Output = ()>;
 
-    /// The same for a gateway that has been up for some time: peers may have gone to another vrouter.
+    /// Initiates handshakes again on a running gateway, whose peers may have moved to another
+    /// vrouter.
     fn call_again(&self, peers: &[PublicKey]) -> impl Future<Output = ()> {
         self.call(peers)
     }
 
-    /// How the peers are doing, ordered by key.
+    /// Returns peer statistics, ordered by key.
     fn stats(&mut self) -> impl Future<Output = Vec<PeerStats>>;
 
-    /// Returns once the gateway has failed, and has to be taken down and configured again.
+    /// Returns once the gateway has failed and must be taken down and reconfigured.
     fn failed(&mut self) -> impl Future<Output = ()>;
 
-    /// Takes the gateway down: no socket, no peer.
+    /// Takes the gateway down, closing its socket and removing its peers.
     fn down(&mut self) -> impl Future<Output = ()>;
 }
 
-/// A gateway's data plane that keeps its newest [`PeerStats`] for tools.
+/// Wraps a gateway's data plane, and caches its latest [`PeerStats`] for local tools.
 pub(crate) struct Watched<G> {
     pub plane: G,
     pub stats: Rc<RefCell<Vec<PeerStats>>>,

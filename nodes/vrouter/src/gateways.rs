@@ -1,5 +1,5 @@
-//! The gateways of this vrouter: each is a folder of local state, and a task. A standby gateway has
-//! all of it but a data plane.
+//! Manages this vrouter's gateways, each with a state directory and a task. A standby gateway has
+//! everything except a running data plane.
 
 use crate::common::Common;
 use crate::data_plane::VRouterPlane;
@@ -23,10 +23,10 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use x25519_dalek::StaticSecret;
 
-/// In the state folder.
+/// Subdirectory of the state directory.
 const FOLDER: &str = "gateways";
 
-/// All gateways; to be used on one thread.
+/// All gateways. Confined to one thread.
 pub(crate) struct Gateways<P> {
     folder: PathBuf,
     plane: P,
@@ -35,26 +35,25 @@ pub(crate) struct Gateways<P> {
     running: RunningGateways,
 }
 
-/// The running gateways, for tools. It holds none of them open.
+/// Weak references to the running gateways, for tools.
 pub(crate) type RunningGateways = Rc<RefCell<BTreeMap<Uuid, RunningGateway>>>;
 
-/// A running gateway.
 pub(crate) struct RunningGateway {
     pub gateway: Weak<Gateway>,
-    /// Its peers, as they were last asked for.
+    /// Peer statistics from the last poll.
     pub stats: Rc<RefCell<Vec<PeerStats>>>,
 }
 
 struct Playing {
     gateway: Rc<Gateway>,
-    /// The gateway ends when this is dropped.
+    /// The gateway stops when this is dropped.
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl<P: VRouterPlane> Gateways<P> {
-    /// Starts those that the state folder knows. One whose state is damaged does not hold up the
-    /// others.
+    /// Starts the gateways found in the state directory. A gateway with corrupt state does not
+    /// block the others.
     pub fn open(state_dir: &Path, plane: P, common: Rc<Common>) -> Result<Self, StoreError> {
         let folder = state_dir.join(FOLDER);
         let (playing, running) = Default::default();
@@ -64,26 +63,25 @@ impl<P: VRouterPlane> Gateways<P> {
                 .and_then(|store| Ok((store.gateway()?, store)));
             match opened {
                 Ok((Some(gateway), store)) => gateways.start(cvlan, gateway, store),
-                // A crash came between the folder and its first row.
+                // A crash occurred between creating the directory and writing its first row.
                 Ok((None, _)) => {}
-                Err(error) => tracing::error!(%cvlan, "the gateway does not start: {error}"),
+                Err(error) => tracing::error!(%cvlan, "cannot start the gateway: {error}"),
             }
         }
         Ok(gateways)
     }
 
-    /// The running gateways, now and later.
+    /// Returns a live view of the running gateways.
     pub fn running(&self) -> RunningGateways {
         self.running.clone()
     }
 
-    /// The number of running gateways.
     pub fn count(&self) -> usize {
         self.playing.len()
     }
 
-    /// Starts and ends gateways, so that they are those of the list. Those that stay as they are go
-    /// on undisturbed. An error is about one of them, and the others are as they should be.
+    /// Starts and stops gateways to match the list, leaving unchanged ones undisturbed. An error
+    /// affects one gateway; the others are still applied.
     pub async fn apply_list(
         &mut self,
         list: BTreeMap<Uuid, VRouterGateway>,
@@ -118,7 +116,8 @@ impl<P: VRouterPlane> Gateways<P> {
         match store.gateway()? {
             Some(before) if before.node_id != gateway.node_id => store.wipe()?,
             Some(_) => {}
-            // The key is new, and has to be offered, even if the gateway had another one before.
+            // The key is new and must be offered to the controller, even if the gateway had another
+            // one before.
             None if gateway.sealed_key.is_empty() => gateway.node_id.clear(),
             None => {}
         }
@@ -127,13 +126,14 @@ impl<P: VRouterPlane> Gateways<P> {
         Ok(())
     }
 
-    /// The gateways are as a controller lists them: from now on this vrouter plays the shared ones, too.
+    /// Records that the gateways match the controller's list. From now on, shared gateways may
+    /// become active here.
     pub fn confirm_list(&self) {
         self.common.list_at.set(Some(Instant::now()));
         play_shared_gateways(&self.common, &self.running);
     }
 
-    /// Ends all of them; their state stays, and VPP goes on with it.
+    /// Stops all gateways. Their state is kept, and VPP keeps forwarding.
     pub async fn end_all(&mut self) {
         if let Some(vpp) = self.plane.vpp() {
             vpp.leave();
@@ -143,7 +143,7 @@ impl<P: VRouterPlane> Gateways<P> {
         }
     }
 
-    /// Forgets all of them, with their keys.
+    /// Deletes all gateways, including their keys.
     pub async fn forget(&mut self) -> Result<(), StoreError> {
         self.apply_list(BTreeMap::new()).await
     }
@@ -152,13 +152,13 @@ impl<P: VRouterPlane> Gateways<P> {
         let (port, key) = match self.port_and_key(cvlan, &gateway) {
             Ok(found) => found,
             Err(error) => {
-                tracing::warn!(cvlan = %gateway.cvlan, "the gateway does not start: {error}");
+                tracing::warn!(cvlan = %gateway.cvlan, "cannot start the gateway: {error}");
                 let status = GatewayStatus { error, ..GatewayStatus::of(&gateway) };
                 self.common.gateways.borrow_mut().insert(cvlan, status);
                 return;
             }
         };
-        tracing::info!(cvlan = %gateway.cvlan, tenant = %gateway.tenant, port, "the gateway starts");
+        tracing::info!(cvlan = %gateway.cvlan, tenant = %gateway.tenant, port, "starting the gateway");
         let stats = Rc::default();
         let plane = self.plane.gateway(key.to_bytes(), port);
         let plane = Watched { plane, stats: Rc::clone(&stats) };
@@ -170,8 +170,8 @@ impl<P: VRouterPlane> Gateways<P> {
         self.playing.insert(cvlan, Playing { gateway, stop, task });
     }
 
-    /// The key is from the other vrouter, or made at the first start; it is durable before a controller
-    /// hears of it.
+    /// The key comes from the other vrouter or is generated on first start. It is durable before it
+    /// is sent to a controller.
     fn port_and_key(
         &self,
         cvlan: Uuid,
@@ -181,8 +181,8 @@ impl<P: VRouterPlane> Gateways<P> {
         let port = u16::try_from(u32::from(first).saturating_add(gateway.number));
         let port = port.map_err(|_| {
             format!(
-                "it is number {}, and {first} plus that is no port: start vrouterd with a lower port in \
-                 --endpoint",
+                "gateway number {} plus base port {first} exceeds the port range; start vrouterd \
+                 with a lower port in --endpoint",
                 gateway.number
             )
         })?;
@@ -191,7 +191,7 @@ impl<P: VRouterPlane> Gateways<P> {
             return Ok((port, shared_key::open(&self.common.box_key, cvlan, gateway)?));
         }
         if !gateway.active && !folder.join("wg.key").exists() {
-            return Err("it waits for the private key from the other vrouter".to_owned());
+            return Err("waiting for the private key from the other vrouter".to_owned());
         }
         Ok((port, key_load(&folder).map_err(|error| error.to_string())?))
     }
@@ -210,18 +210,18 @@ impl<P: VRouterPlane> Gateways<P> {
 }
 
 impl Playing {
-    /// Returns once its port is free and its folder closed.
+    /// Returns once its port is free and its directory is closed.
     async fn end(self) {
         let Self { gateway, stop, task } = self;
-        // The folder's lock goes with the last of them.
+        // The directory lock is released with the last reference.
         drop((gateway, stop));
         if let Err(error) = task.await {
-            tracing::error!("a gateway ended with an error: {error}");
+            tracing::error!("a gateway task failed: {error}");
         }
     }
 }
 
-/// From now on this vrouter plays the shared gateways that it has as active.
+/// Lets the shared gateways that are marked active start forwarding.
 pub(crate) fn play_shared_gateways(common: &Common, running: &RunningGateways) {
     if !common.may_play_shared.replace(true) {
         let running = running.borrow();
@@ -229,7 +229,7 @@ pub(crate) fn play_shared_gateways(common: &Common, running: &RunningGateways) {
     }
 }
 
-/// The CVLANs that have a folder.
+/// Lists the CVLANs that have a directory.
 fn folders(folder: &Path) -> Result<Vec<Uuid>, StoreError> {
     let failed = |source| StoreError::Io { path: folder.display().to_string(), source };
     let entries = match std::fs::read_dir(folder) {

@@ -1,4 +1,4 @@
-//! Heartbeats: they tell the controllers which vrouters can play shared gateways.
+//! Sends heartbeats, which tell the controllers which vrouters can host shared gateways.
 //!
 //! ```text
 //!  every second: POST /vrouter/alive ─► where the peers of gateways are that another vrouter may take over, and
@@ -25,21 +25,21 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 const EVERY: Duration = Duration::from_secs(1);
-/// After a failure, with the next controller; and between two parts of a long report.
+/// Delay before trying the next controller after a failure, and between the parts of a long report.
 const NEXT: Duration = Duration::from_millis(200);
-/// A controller that takes longer is as good as gone.
+/// A controller that takes longer is treated as down.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// A vrouter that reaches no controller for so long after its start plays shared gateways as it did
-/// before.
+/// If no controller is reachable for this long after startup, shared gateways resume their previous
+/// role.
 const ALONE: Duration = Duration::from_secs(5);
-/// A list of gateways that is older than the news of a change did not bring the change.
+/// A gateway list that is this much older than a change notification does not include the change.
 const LIST_OLD: Duration = Duration::from_secs(1);
-/// The code by which a controller refuses a body that it cannot read.
+/// The error code for a request body that the controller cannot parse.
 const UNKNOWN: &str = "body_invalid";
-/// Endpoints in a request, and in an answer.
+/// Maximum number of endpoints in a request or a response.
 const ENDPOINTS_MAX: usize = 1_000;
 
-// Read leniently: a later controller may say more than this version knows. Large numbers are text.
+// Parsed leniently, because newer controllers may add fields. Large numbers are encoded as strings.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Answer {
@@ -58,11 +58,11 @@ struct Endpoint {
     endpoint: String,
 }
 
-/// Plays shared gateways without a controller's word if none answers.
+/// Activates shared gateways without confirmation if no controller responds.
 pub(crate) async fn play_alone(common: &Common, running: &RunningGateways) -> Infallible {
     sleep(ALONE).await;
     if !common.may_play_shared.get() {
-        tracing::warn!("no controller answers: shared gateways are played as before");
+        tracing::warn!("no controller is reachable; shared gateways resume their previous role");
         play_shared_gateways(common, running);
     }
     std::future::pending().await
@@ -71,7 +71,7 @@ pub(crate) async fn play_alone(common: &Common, running: &RunningGateways) -> In
 /// Sends a heartbeat every second.
 pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) -> StoreError {
     let (mut last, mut at) = (Answer::default(), 0_usize);
-    // Earlier controllers refuse what they do not know.
+    // Older controllers reject unknown fields.
     let mut says_failing = true;
     loop {
         let urls = match common.urls() {
@@ -94,7 +94,7 @@ pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) 
                 if let Err(error) = apply_answer(common, &gateways, &last, &answer, &moved) {
                     return error;
                 }
-                // Another leader may be a later version.
+                // A new leader may run a newer version.
                 says_failing |= answer.memory != last.memory;
                 let has_more = [moved.len(), answer.endpoints.len()].contains(&ENDPOINTS_MAX);
                 last = answer;
@@ -104,7 +104,7 @@ pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) 
                 says_failing = false;
             }
             Err(error) => {
-                tracing::debug!(%url, "sign of life: {error}");
+                tracing::debug!(%url, "heartbeat failed: {error}");
                 at = at.wrapping_add(1);
                 sleep(NEXT).await;
             }
@@ -114,7 +114,7 @@ pub(crate) async fn send_heartbeats(common: &Common, running: &RunningGateways) 
 
 type MovedPeers = BTreeMap<(Uuid, WgKey), SocketAddr>;
 
-/// Peers that moved since they were last reported.
+/// Returns the peers whose endpoints have changed since the last report.
 fn moved_peers(gateways: &[Rc<Gateway>]) -> MovedPeers {
     let all = gateways.iter().flat_map(|gateway| {
         let moved = gateway.moved.borrow();
@@ -161,7 +161,7 @@ fn apply_answer(
             .borrow_mut()
             .retain(|peer, at| reported.get(&(gateway.cvlan, *peer)) != Some(at));
         if answer.memory != last.memory {
-            // Another leader knows nothing yet.
+            // A new leader has no endpoints yet.
             gateway.moved_all()?;
         }
         let here = answer.endpoints.iter().filter(|told| told.cvlan_id == gateway.cvlan);

@@ -1,4 +1,4 @@
-//! One message from one vrouter to another: HPKE (RFC 9180) in its mode Auth, with X25519,
+//! Encrypts single messages between vrouters with HPKE (RFC 9180) in Auth mode, using X25519,
 //! HKDF-SHA256 and ChaCha20-Poly1305.
 //!
 //! On the wire, the encapsulated key comes before the ciphertext.
@@ -12,12 +12,12 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 const ENCAPSULATED_KEY_BYTES: usize = 32;
 
-/// A message does not open, or a public key is of low order.
+/// Decryption failed, or a public key has low order.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it was altered, or made for another receiver or use")]
+#[error("the message was altered, or sealed for another recipient or purpose")]
 pub(crate) struct Unopened;
 
-/// Adapts a source of cryptographic randomness to the trait that `hpke` takes.
+/// Adapts a source of cryptographic randomness to the trait that `hpke` requires.
 struct Random<F>(F);
 
 impl<F: FnMut(&mut [u8])> RngCore for Random<F> {

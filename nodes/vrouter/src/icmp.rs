@@ -1,34 +1,34 @@
-//! What a gateway itself says by ICMP (RFC 792) and ICMPv6 (RFC 4443): answers to pings, and that a
-//! packet had nowhere to go.
+//! Builds the ICMP (RFC 792) and ICMPv6 (RFC 4443) messages that a gateway originates: echo replies
+//! and destination unreachable errors.
 
 use etherparse::icmpv4::DestUnreachableHeader;
 use etherparse::icmpv6::DestUnreachableCode;
 use etherparse::{Icmpv4Type, Icmpv6Type, NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
 use std::net::IpAddr;
 
-/// The hop limit of what a gateway sends.
+/// Hop limit of the packets that a gateway originates.
 pub(crate) const HOPS: u8 = 64;
-/// How much of a packet an error quotes, so that the whole error has at most 576 bytes (RFC 1812,
-/// section 4.3.2.3), and 1280 (RFC 4443, section 2.4).
+/// Maximum bytes quoted in an error, so that it fits in 576 bytes for IPv4 (RFC 1812, section
+/// 4.3.2.3) and 1280 for IPv6 (RFC 4443, section 2.4).
 const QUOTE_IPV4_MAX: usize = 576 - 20 - 8;
 const QUOTE_IPV6_MAX: usize = 1280 - 40 - 8;
-/// Types of ICMPv6 below this one are errors.
+/// ICMPv6 types below this value are errors.
 const ICMPV6_INFORMATIONAL: u8 = 128;
 
-/// Why a packet goes nowhere.
+/// Why a packet cannot be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreachable {
-    /// Its destination is outside of the CVLAN's ranges.
+    /// The destination is outside the CVLAN's ranges.
     Network,
     /// No machine has that address.
     Host,
-    /// The gateway has no such service.
+    /// The gateway does not listen on that port.
     Service,
-    /// Access rules hold it back.
+    /// The access rules deny it.
     Prohibited,
 }
 
-/// The answer to a ping; `None` where the packet is no whole ping.
+/// Builds an echo reply. Returns `None` if the packet is not a complete echo request.
 pub fn pong(packet: &[u8]) -> Option<Vec<u8>> {
     let sliced = SlicedPacket::from_ip(packet).ok()?;
     let mut answer = Vec::with_capacity(packet.len());
@@ -50,8 +50,8 @@ pub fn pong(packet: &[u8]) -> Option<Vec<u8>> {
     written.is_ok().then_some(answer)
 }
 
-/// Tells the sender of a packet that it went nowhere. `None` where no error may be sent: about
-/// another error, or a fragment (RFC 1122, section 3.2.2; RFC 4443, section 2.4).
+/// Builds a destination unreachable error. Returns `None` for ICMP errors and fragments, which must
+/// not trigger one (RFC 1122, section 3.2.2; RFC 4443, section 2.4).
 pub fn unreachable(packet: &[u8], from: IpAddr, why: Unreachable) -> Option<Vec<u8>> {
     let sliced = SlicedPacket::from_ip(packet).ok()?;
     if sliced.is_ip_payload_fragmented() || sliced.transport.as_ref().is_some_and(is_error) {

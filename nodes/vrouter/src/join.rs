@@ -1,7 +1,7 @@
-//! From a join token to an identity, once.
+//! Exchanges a join token for the vrouter's identity.
 //!
-//! The key of the certificate is durable before a controller hears of it. A crash at any later point
-//! is repaired by doing the same again: the same token and key are the same vrouter.
+//! The certificate's key is durable before it is sent to a controller. Retrying recovers from a
+//! crash at any later point, because the same token and key identify the same vrouter.
 
 use cvlan_core::name::secret_pasted;
 use cvlan_core::version;
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently, because newer controllers may add fields.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Answer {
@@ -28,10 +28,11 @@ struct Answer {
     ca_chain: Vec<String>,
 }
 
-/// Takes the CA and the controllers from a token that a joined vrouter has not seen. Its identity stays.
+/// Adopts the CA and the controller URLs from a token that a joined vrouter has not seen before.
+/// Its identity is unchanged.
 ///
-/// Each token counts once, so a token that stays in the settings does not bring back a retired CA.
-/// Returns true if the token is this vrouter's own. Another token is needed to join if this vrouter was removed.
+/// Each token is applied once, so one left in the settings cannot restore a retired CA. Returns
+/// true if the token is this vrouter's own. A removed vrouter needs a new token to join again.
 pub(crate) fn trust_new_token(
     store: &mut Store,
     own: Uuid,
@@ -40,7 +41,7 @@ pub(crate) fn trust_new_token(
     let claims = match vrouter_token_parse(token) {
         Ok(claims) => claims,
         Err(error) => {
-            tracing::warn!("this vrouter has joined, and its token is ignored: {error}");
+            tracing::warn!("this vrouter has already joined; ignoring its invalid token: {error}");
             return Ok(false);
         }
     };
@@ -49,14 +50,14 @@ pub(crate) fn trust_new_token(
         return Ok(id == own);
     }
     tracing::warn!(
-        "this vrouter keeps its identity, and takes only the CA and the controllers from the new token. \
-         To join as another vrouter, stop it and remove its state directory"
+        "this vrouter keeps its identity, and uses only the CA and the controllers from the new \
+         token. To join as another vrouter, stop it and remove its state directory"
     );
     trust_token(store, &claims.ca_spki_sha256, &claims.urls)?;
     store.token_set(id).map(|()| false)
 }
 
-/// Joins with a token. Goes on until a controller accepts or refuses.
+/// Joins with a token, retrying until a controller accepts or rejects it.
 pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Result<(), EnrolError> {
     let crypto = |error: String| EnrolError::Crypto(error);
     let claims = vrouter_token_parse(token).map_err(EnrolError::Token)?;
@@ -87,7 +88,7 @@ pub(crate) async fn join(store: &mut Store, token: &str, endpoint: &str) -> Resu
         if let (true, ControllerError::Problem { code, detail, .. }) = (is_final, &error) {
             return Err(EnrolError::Refused { code: code.clone(), detail: detail.clone() });
         }
-        tracing::warn!(%url, "joining: {error}");
+        tracing::warn!(%url, "cannot join: {error}");
         sleep(backoff.wait()).await;
     }
     Err(EnrolError::NoUrl)
@@ -104,7 +105,8 @@ fn enrolment_begin(
     });
     let enrolment = match begun {
         Some(begun) => begun,
-        // A vrouter is of no tenant, and its token has a secret where that of a machine has a nonce.
+        // A vrouter belongs to no tenant, and its token contains a secret instead of a machine's
+        // nonce.
         None => Enrolment {
             token_id,
             tenant_slug: String::new(),
@@ -120,7 +122,7 @@ fn enrolment_begin(
 fn identity(enrolment: Enrolment, answer: Answer) -> Identity {
     Identity {
         node_id: answer.vrouter_id,
-        // Each gateway has a key of its own.
+        // Each gateway has its own key.
         wg_key: [0; 32],
         ca_pin: enrolment.ca_pin,
         device_key: enrolment.device_key,

@@ -1,5 +1,5 @@
-//! A gateway: `vrouterd` connects the machines of a CVLAN with phones and other plain WireGuard
-//! devices, for any number of CVLANs of any tenants.
+//! The vrouter: `vrouterd` hosts gateways that connect a CVLAN's machines with phones and other
+//! plain WireGuard devices, for any number of CVLANs and tenants.
 //!
 //! ```text
 //!  controller ─ list of gateways ─► run ─ starts, ends ─► Gateway, one for each CVLAN
@@ -7,16 +7,17 @@
 //! ```
 //!
 //! Invariants:
-//! - No packet leaves its CVLAN. Each has a socket, a key and a table of its own.
-//! - A gateway's WireGuard key is durable before a controller hears of it. It leaves this machine only
-//!   for the gateway's other vrouter, sealed to that vrouter's key.
-//! - A vrouter that starts plays a shared gateway only once it knows that no other vrouter does, or
-//!   reaches no controller.
-//! - All gateways come up from local state alone, and call their peers where those were last.
-//! - The software data plane needs no privilege.
+//! - No packet leaves its CVLAN. Each CVLAN has its own socket, key and table.
+//! - A gateway's WireGuard key is durable before it is sent to a controller. It leaves this machine
+//!   only for the gateway's other vrouter, sealed to that vrouter's key.
+//! - After startup, a shared gateway becomes active only once no other vrouter is known to be
+//!   active, or if no controller is reachable.
+//! - All gateways start from local state alone, and initiate handshakes to their peers' last known
+//!   endpoints.
+//! - The software data plane runs unprivileged.
 //!
-//! Start reading at `run.rs`, then `gateway.rs`; `switch.rs` decides about packets in software, `vpp.rs`
-//! leaves them to VPP. `dns.rs` answers devices that look for names.
+//! Start reading at `run.rs`, then `gateway.rs`. `switch.rs` forwards packets in software, and
+//! `vpp.rs` delegates that to VPP. `dns.rs` serves DNS to devices.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

@@ -1,5 +1,5 @@
-//! The commands of `--on-active` and `--on-standby`, which move an address to this machine and away: by VRRP
-//! or a cloud's API.
+//! Runs the `--on-active` and `--on-standby` hooks, which move an address to or from this machine,
+//! for example with VRRP or a cloud API.
 
 use cvlan_proto::v1::VRouterGateway;
 use std::process::Stdio;
@@ -7,10 +7,9 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long the command may take.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Runs the command of this flag for a gateway that was moved. An error says what went wrong.
+/// Runs the hook of `flag` for a gateway that has changed its role.
 pub(crate) async fn run(
     flag: &str,
     command: &str,
@@ -32,13 +31,13 @@ async fn run_within(
     shell.env("CVLAN_GATEWAY", format!("{}/{}", gateway.tenant, gateway.cvlan));
     shell.env("CVLAN_GATEWAY_NUMBER", gateway.number.to_string());
     shell.env("CVLAN_GATEWAY_PORT", port.to_string());
-    // It needs no secret of this program.
+    // Do not leak the join token to the hook.
     shell.env_remove("CVLAN_JOIN_TOKEN");
     let why = match timeout(limit, shell.status()).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
-        Ok(Ok(status)) => format!("it ended with {status}"),
+        Ok(Ok(status)) => format!("failed with {status}"),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("it took longer than {} s and was killed", limit.as_secs()),
+        Err(_) => format!("timed out after {} s and was killed", limit.as_secs()),
     };
     Err(why)
 }

@@ -1,4 +1,4 @@
-//! The process from start to end.
+//! The main loop of `vrouterd`, from startup to shutdown.
 
 use crate::common::Common;
 use crate::data_plane::VRouterPlane;
@@ -27,22 +27,22 @@ use tokio::sync::{Notify, watch};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, timeout};
 
-/// How long the service manager waits for a vrouter that joins: without a controller the start of the
-/// system goes on.
+/// Maximum time that joining delays the readiness notification, so that an unreachable controller
+/// does not block the boot.
 const READY_MAX: Duration = Duration::from_secs(10);
 
-/// Why it ended.
+/// Why the daemon exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Asked to.
+    /// Stopped on request.
     Asked,
-    /// A controller refused the join token.
+    /// A controller rejected the join token.
     Refused,
     /// This vrouter was removed.
     Removed,
 }
 
-/// Runs until it is asked to end, is refused, or is removed.
+/// Runs until it is stopped, its token is rejected, or it is removed.
 pub async fn run(settings: &Settings, plane: impl VRouterPlane) -> Result<Exit> {
     let mut store = Store::open_vrouter(&settings.state_dir)?;
     let listener = local::listen(&settings.socket).context("--socket")?;
@@ -52,7 +52,8 @@ pub async fn run(settings: &Settings, plane: impl VRouterPlane) -> Result<Exit> 
     };
     let exit = match done {
         Ok(Ok(identity)) => {
-            // Gateways share what belongs to one thread; their packets are carried by others.
+            // The gateways share single-threaded state. Their packets are forwarded on other
+            // threads.
             LocalSet::new().run_until(play(settings, store, &identity, &listener, plane)).await
         }
         Ok(Err(exit)) => Ok(exit),
@@ -67,11 +68,11 @@ fn mark_token_used(settings: &Settings) {
     if cvlan_link::daemon::is_service()
         && let Err(error) = std::fs::write(settings.socket.with_file_name("token-used"), "")
     {
-        tracing::warn!("the used join token stays in the settings; delete it there: {error}");
+        tracing::warn!("cannot remove the used join token from the settings: {error}; delete it there");
     }
 }
 
-/// Who this vrouter is; it joins where it has not yet.
+/// Returns this vrouter's identity, joining first if necessary.
 async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identity, Exit>> {
     match (store.identity()?, &settings.join_token) {
         (Some(identity), token) => {
@@ -107,13 +108,14 @@ async fn joined(store: &mut Store, settings: &Settings) -> Result<Result<Identit
             }
         }
         (None, None) => bail!(
-            "this vrouter has not joined: give --join-token once (`cvlanctl vrouter add NAME` prints one)"
+            "this vrouter has not joined yet; pass --join-token once (`cvlanctl vrouter add \
+             NAME` prints a token)"
         ),
     }
-    Ok(Ok(store.identity()?.context("joined, and yet without an identity")?))
+    Ok(Ok(store.identity()?.context("no identity is stored after joining")?))
 }
 
-/// Plays all gateways.
+/// Runs all gateways.
 async fn play(
     settings: &Settings,
     mut store: Store,
@@ -141,7 +143,7 @@ async fn play(
         on_standby: settings.on_standby.clone(),
         vpp: plane.vpp().cloned(),
         heartbeat_at: Cell::new(Instant::now()),
-        // VPP has played them all the time.
+        // VPP has kept forwarding for them throughout.
         may_play_shared: Cell::new(plane.vpp().is_some()),
         list_again: Notify::new(),
         list_at: Cell::default(),
@@ -184,7 +186,7 @@ async fn play(
     }
 }
 
-/// Controllers are told whether devices can look up names.
+/// Reports to the controllers whether devices can resolve names.
 async fn names_follow(common: &Common, names: Option<watch::Receiver<bool>>) -> Infallible {
     if let Some(mut names) = names {
         while names.changed().await.is_ok() {

@@ -1,5 +1,5 @@
-//! The settings of `vrouterd`. Each is declared once: flag, variable, YAML key and help follow from
-//! it.
+//! The settings of `vrouterd`. Each is declared once, and its flag, variable, YAML key and help are
+//! derived from that.
 //!
 //! ```text
 //!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set counts
@@ -14,74 +14,76 @@ use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// What can be set; `None` = not set here.
+/// Settings from one source; `None` means unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Given {
-    /// The token from `cvlanctl vrouter add NAME`; only needed once. Others see it in the list of
-    /// processes: prefer the variable or the file
+    /// The token from `cvlanctl vrouter add NAME`; only needed once. The flag is visible in the
+    /// process list, so prefer the variable or the file
     #[arg(long, env = "CVLAN_JOIN_TOKEN", value_name = "cvr_…", hide_env_values = true)]
     pub join_token: Option<String>,
-    /// Where machines and phones reach this gateway by UDP. Its first CVLAN has this port, each
-    /// further one the next
+    /// UDP endpoint at which machines and phones reach this vrouter. Its first CVLAN uses this
+    /// port, and each further one the next port
     #[arg(long, env = "CVLAN_ENDPOINT", value_name = "HOST:PORT")]
     pub endpoint: Option<String>,
-    /// Folder of certificate, keys and peers [default: /var/lib/cvlan-vrouter]
+    /// Directory for the certificate, keys and peers [default: /var/lib/cvlan-vrouter]
     #[arg(long, env = "CVLAN_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Where to answer vrouterctl [default: /run/cvlan-vrouter/vrouterd.sock]
+    /// Socket for vrouterctl [default: /run/cvlan-vrouter/vrouterd.sock]
     #[arg(long, env = "CVLAN_VROUTER_SOCKET", value_name = "FILE")]
     pub socket: Option<PathBuf>,
-    /// Command that runs when a gateway becomes active here: to move the address that phones send to
+    /// Command to run when a gateway becomes active here, to move the address that phones send to
+    /// onto this machine
     #[arg(long, env = "CVLAN_ON_ACTIVE", value_name = "COMMAND")]
     pub on_active: Option<String>,
-    /// Command that runs when the other vrouter plays a gateway: to take that address from this machine
+    /// Command to run when a gateway becomes active on the other vrouter, to remove that address
+    /// from this machine
     #[arg(long, env = "CVLAN_ON_STANDBY", value_name = "COMMAND")]
     pub on_standby: Option<String>,
-    /// Resolver for names that devices look up and no CVLAN has [default: as in /etc/resolv.conf]
+    /// Upstream resolver for devices' DNS queries outside the CVLAN [default: from
+    /// /etc/resolv.conf]
     #[arg(long, env = "CVLAN_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
-    /// API socket of a VPP 24.10 that carries the packets, such as /run/vpp/api.sock. Without it vrouterd
-    /// does
+    /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,
+    /// vrouterd forwards packets itself
     #[arg(long, env = "CVLAN_VPP", value_name = "FILE")]
     pub vpp: Option<PathBuf>,
-    /// VPP's own address on its uplink; only needed if it has several and --endpoint is another
+    /// VPP's address on its uplink; only needed if it has several and --endpoint is not one of them
     #[arg(long, env = "CVLAN_VPP_ADDRESS", value_name = "IP")]
     pub vpp_address: Option<IpAddr>,
 }
 
-/// Where `vrouterd` answers, unless it is told otherwise.
+/// Default path of the `vrouterd` socket.
 pub const SOCKET: &str = "/run/cvlan-vrouter/vrouterd.sock";
 const STATE_DIR: &str = "/var/lib/cvlan-vrouter";
 
-/// What a vrouter runs with.
+/// The effective settings of a vrouter.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Only needed once.
     pub join_token: Option<String>,
-    /// Of its first gateway.
+    /// Endpoint of the first gateway.
     pub endpoint: Endpoint,
-    /// Folder of its state.
     pub state_dir: PathBuf,
-    /// Where to answer tools.
+    /// Socket for tools.
     pub socket: PathBuf,
     /// Runs when a gateway becomes active.
     pub on_active: Option<String>,
-    /// Runs when the other vrouter plays a gateway.
+    /// Runs when the other vrouter becomes active for a gateway.
     pub on_standby: Option<String>,
-    /// The resolver for other names than those of CVLANs; `None`: those of this host.
+    /// Upstream resolver for names outside the CVLANs; `None` uses the host's resolvers.
     pub dns: Option<SocketAddr>,
-    /// The VPP that carries the packets; `None`: this process does.
+    /// The VPP data plane; `None` selects the software data plane.
     pub vpp: Option<VppSettings>,
 }
 
 impl Given {
-    /// Checked, with the file's values and defaults where nothing else is set.
+    /// Merges these settings with the file and the defaults, and validates them.
     pub fn settings(self, config: Option<&Path>) -> Result<Settings> {
         let file = config.map(file_read).transpose()?.unwrap_or_default();
         let endpoint = self.endpoint.or(file.endpoint).context(
-            "--endpoint is missing: HOST:PORT where machines and phones reach this gateway by UDP, as \
-             in gw.example.net:51820",
+            "--endpoint is required: the HOST:PORT at which machines and phones reach this \
+             vrouter over UDP, such as gw.example.net:51820",
         )?;
         let endpoint: Endpoint = endpoint.parse()?;
         let dns = self.dns.or(file.dns).as_deref().map(resolver_parse).transpose()?;
@@ -110,20 +112,20 @@ impl Given {
 }
 
 impl Settings {
-    /// Where the gateways look up other names than those of CVLANs.
+    /// Returns the upstream resolvers for names outside the CVLANs.
     pub fn resolvers(&self) -> Resolvers {
         self.dns.map_or_else(Resolvers::default, |at| Resolvers::new(Source::At(at)))
     }
 }
 
-/// An IP address, with a port where the resolver has another than 53.
+/// Parses an IP address with an optional port, which defaults to 53.
 fn resolver_parse(text: &str) -> Result<SocketAddr> {
     let address =
         text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53)).or_else(|_| text.parse());
     address.with_context(|| {
         format!(
-            "--dns {text:?} is not the IP address of a resolver, as in 192.0.2.53 or \
-             [2001:db8::53]:5353"
+            "--dns {text:?} is not a valid resolver address; use an IP address such as \
+             192.0.2.53 or [2001:db8::53]:5353"
         )
     })
 }

@@ -1,5 +1,5 @@
-//! The private key of a gateway on its way from one vrouter to the other. Controllers pass it on, and
-//! cannot open it.
+//! Seals a gateway's private key for transfer between vrouters. Controllers relay it but cannot
+//! decrypt it.
 
 use crate::hpke;
 use base64::Engine as _;
@@ -35,12 +35,12 @@ pub(crate) fn seal(
         gateway.as_bytes(),
         key.as_bytes(),
     );
-    randomness.map_err(|error| format!("no randomness: {error}"))?;
+    randomness.map_err(|error| format!("cannot get random bytes: {error}"))?;
     let sealed = sealed.map_err(|error| error.to_string())?;
     Ok(GatewaySealedKeyRequest { box_key: to.to_owned(), sealed_key: BASE64.encode(sealed) })
 }
 
-/// The private key that a gateway is listed with.
+/// Decrypts the sealed private key of a listed gateway.
 pub(crate) fn open(
     box_key: &StaticSecret,
     cvlan: Uuid,
@@ -55,8 +55,8 @@ pub(crate) fn open(
         (PublicKey::from(&key) == public).then_some(key)
     };
     opened().ok_or_else(|| {
-        "the private key from the other vrouter does not open: take this vrouter from the gateway with \
-         `cvlanctl gateway set`, and add it again"
+        "cannot decrypt the private key from the other vrouter; remove this vrouter from the \
+         gateway with `cvlanctl gateway set`, then add it again"
             .to_owned()
     })
 }

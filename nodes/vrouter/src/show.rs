@@ -1,4 +1,4 @@
-//! The answers of `vrouterctl show` and `diff`: lists for people and for scripts.
+//! The output of `vrouterctl show` and `diff`: lists that render as a table or as JSON.
 
 use comfy_table::{Table, presets};
 use cvlan_tunnel::PublicKey;
@@ -11,24 +11,24 @@ use std::time::Duration;
 /// A list with named columns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
-    /// The names of the columns, as scripts see them.
+    /// Column names, as used in JSON.
     pub columns: Vec<String>,
     /// A value for each column.
     pub rows: Vec<Vec<Value>>,
-    /// What to know about the list, for people.
+    /// A human-readable note about the list.
     pub note: String,
 }
 
-/// A gateway as its data plane has it.
+/// A gateway as seen by its data plane.
 #[derive(Clone, Debug, Default)]
 pub struct GatewayView {
-    /// UDP.
+    /// UDP port.
     pub port: u16,
-    /// Its name in VPP; empty on the software plane.
+    /// Its interface name in VPP; empty on the software data plane.
     pub interface: String,
     /// Whether packets pass.
     pub is_up: bool,
-    /// The gateway's own, with their networks.
+    /// The gateway's own addresses, with prefix lengths.
     pub addresses: Vec<String>,
     /// Machines and devices.
     pub peers: Vec<PeerView>,
@@ -43,38 +43,34 @@ pub struct GatewayView {
 /// A machine or device.
 #[derive(Clone, Debug)]
 pub struct PeerView {
-    /// By which the peer is known.
     pub public_key: PublicKey,
     /// The prefixes that it may send from.
     pub addresses: Vec<String>,
-    /// Where it is or was last.
+    /// Its current or last known endpoint.
     pub endpoint: Option<SocketAddr>,
     /// Age of its session.
     pub session: Option<Duration>,
 }
 
-/// A destination.
 #[derive(Clone, Debug)]
 pub struct RouteView {
-    /// In the CVLAN.
+    /// Destination prefix in the CVLAN.
     pub prefix: String,
-    /// The peer that gets its packets; `None`: no peer that is known.
+    /// The next-hop peer; `None` if it is unknown.
     pub public_key: Option<PublicKey>,
 }
 
 impl List {
-    /// An empty list.
     pub fn new(columns: &[&str]) -> Self {
         let columns = columns.iter().map(|name| (*name).to_owned()).collect();
         Self { columns, ..Self::default() }
     }
 
-    /// Adds a row.
     pub fn push<const N: usize>(&mut self, row: [Value; N]) {
         self.rows.push(row.into());
     }
 
-    /// An object for each row.
+    /// Converts each row to a JSON object.
     pub fn objects(&self) -> Vec<Map<String, Value>> {
         let object = |row: &Vec<Value>| self.columns.iter().cloned().zip(row.clone()).collect();
         self.rows.iter().map(object).collect()
@@ -96,7 +92,7 @@ impl fmt::Display for List {
     }
 }
 
-/// `rxBytes` as `RX BYTES`.
+/// Converts `rxBytes` to `RX BYTES`.
 fn title(name: &str) -> String {
     let mut title = String::new();
     for letter in name.chars() {

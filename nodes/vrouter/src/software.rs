@@ -11,21 +11,20 @@ use cvlan_tunnel::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Needs no privilege, and no device of the system.
+/// Runs unprivileged, without a TUN device.
 #[derive(Clone, Debug, Default)]
 pub struct Software {
-    /// For names that no CVLAN has.
+    /// Upstream resolvers for names outside the CVLANs.
     pub resolvers: Resolvers,
 }
 
-/// One gateway.
 pub struct SoftwareGateway {
     hub: Hub<CvlanSwitch>,
     switch: CvlanSwitch,
 }
 
 impl SoftwareGateway {
-    /// A gateway that is down.
+    /// Creates a gateway, initially down.
     pub(crate) fn new(software: &Software, private_key: [u8; 32], listen_port: u16) -> Self {
         let switch = CvlanSwitch::new(software.resolvers.clone());
         Self { hub: Hub::new(private_key, listen_port, switch.clone()), switch }

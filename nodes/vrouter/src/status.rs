@@ -1,4 +1,4 @@
-//! How a vrouter is doing: what `vrouterctl status` shows; and the questions that tools ask.
+//! The status that `vrouterctl status` shows, and the queries that tools send.
 
 use crate::show::List;
 use anyhow::Result;
@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::Path;
 
-/// Asked over the local socket, as JSON.
+/// Sent over the local socket as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// [`Status`].
+    /// Returns a [`Status`].
     Status,
-    /// A [`List`], as are the next ones.
+    /// Returns a [`List`], as do the following queries.
     Show(Show),
-    /// How does VPP differ from what the gateways need?
+    /// Compares VPP with the desired state.
     Diff,
-    /// Tell the data plane everything again.
+    /// Reapplies the full configuration to the data plane.
     Resync,
 }
 
@@ -29,39 +29,38 @@ pub enum Question {
 pub enum Show {
     /// The gateways' WireGuard interfaces
     Interfaces,
-    /// Machines and devices, where they are, and how old their sessions are
+    /// Machines and devices, with their endpoints and session ages
     Peers,
-    /// Which peer gets the packets to which addresses
+    /// Destination prefixes and their next-hop peers
     Routes,
     /// Tunnels to sites
     Tunnels,
     /// Traffic of each gateway
     Stats,
-    /// What each gateway runs, and whether its data plane has all of it
+    /// Each gateway's checkpoint, and whether its data plane is in sync
     Sync,
 }
 
-/// A vrouter. Later versions may add fields.
+/// The status of a vrouter. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// Its name; empty until a controller has said it since the start.
+    /// Its name; empty until it has been received from a controller since startup.
     pub name: String,
-    /// Which vrouter.
     pub vrouter_id: String,
     /// HOST:PORT of its first gateway.
     pub endpoint: String,
-    /// A controller answers.
+    /// A controller is reachable.
     pub connected: bool,
-    /// The controller that was asked last.
+    /// The controller that was contacted last.
     pub controller: String,
-    /// Why it did not answer; empty where it did.
+    /// Why that request failed; empty on success.
     pub error: String,
-    /// Carries the packets: `software`, or VPP with its version.
+    /// The data plane: `software`, or VPP with its version.
     pub data_plane: String,
-    /// Why VPP is not as it should be; empty where it is.
+    /// Why VPP is out of sync; empty if it is in sync.
     pub data_plane_error: String,
-    /// Its gateways, by id of the CVLAN.
+    /// Its gateways, sorted by CVLAN id.
     pub gateways: Vec<GatewayStatus>,
 }
 
@@ -71,35 +70,34 @@ pub struct Status {
 pub struct GatewayStatus {
     /// Name of the CVLAN.
     pub cvlan: String,
-    /// Which CVLAN.
     pub cvlan_id: String,
     /// The tenant's slug.
     pub tenant: String,
-    /// The node that the gateway is in the CVLAN; empty until it has a key.
+    /// The gateway's node id in the CVLAN; empty until it has a key.
     pub node_id: String,
-    /// Its own addresses there.
+    /// Its own addresses in the CVLAN.
     pub addresses: Vec<String>,
     /// UDP port of its WireGuard socket.
     pub port: u16,
-    /// Changes come from a controller.
+    /// It is receiving updates from a controller.
     pub connected: bool,
-    /// This vrouter forwards the packets; otherwise it stands by for another one.
+    /// This vrouter is active and forwards the packets; otherwise it is the standby.
     pub active: bool,
-    /// What it runs.
+    /// Checkpoint of the running configuration.
     pub checkpoint: String,
-    /// Machines and devices of the CVLAN.
+    /// Number of machines and devices in the CVLAN.
     pub peers: usize,
-    /// Those with a session.
+    /// Number of peers with a session.
     pub peers_connected: usize,
-    /// Bytes received from peers, since the start.
+    /// Bytes received from peers since startup.
     pub rx_bytes: u64,
-    /// Bytes sent to peers, since the start.
+    /// Bytes sent to peers since startup.
     pub tx_bytes: u64,
-    /// What does not work, and what to do; empty where all does.
+    /// The current fault and its remedy; empty if there is none.
     pub error: String,
-    /// Why the command of `--on-active` or `--on-standby` failed the last time; empty where it did not.
+    /// Why the last `--on-active` or `--on-standby` hook failed; empty on success.
     pub on_active_error: String,
-    /// Packets between its peers that access rules held back, the latest first.
+    /// Packets between its peers that the access rules dropped, newest first.
     pub dropped: Vec<Dropped>,
     /// Packets that the software data plane has discarded since it came up, by reason.
     pub drop_counters: Vec<DropCounter>,
@@ -115,17 +113,17 @@ impl fmt::Display for Status {
         let controller = &self.controller;
         match self.connected {
             true => writeln!(f, "controller  {controller}")?,
-            false if self.error.is_empty() => writeln!(f, "controller  not reached yet")?,
-            false => writeln!(f, "controller  {controller} does not answer: {}", self.error)?,
+            false if self.error.is_empty() => writeln!(f, "controller  not connected yet")?,
+            false => writeln!(f, "controller  {controller} is not responding: {}", self.error)?,
         }
         match self.data_plane_error.as_str() {
             "" => writeln!(f, "data plane  {}", self.data_plane)?,
-            error => writeln!(f, "data plane  {}, tried again: {error}", self.data_plane)?,
+            error => writeln!(f, "data plane  {}, retrying: {error}", self.data_plane)?,
         }
         if self.gateways.is_empty() {
             return writeln!(
                 f,
-                "gateways    none; `cvlanctl gateway set --cvlan NAME {name}` gives it one"
+                "gateways    none; add one with `cvlanctl gateway set --cvlan NAME {name}`"
             );
         }
         let mut table = Table::new();
@@ -158,7 +156,7 @@ impl fmt::Display for Status {
 }
 
 impl GatewayStatus {
-    /// As a controller lists it.
+    /// Creates the status from a controller's gateway list entry.
     pub(crate) fn of(gateway: &VRouterGateway) -> Self {
         Self {
             cvlan: gateway.cvlan.clone(),
@@ -172,7 +170,7 @@ impl GatewayStatus {
 
     fn state(&self) -> String {
         if !self.active && !self.error.is_empty() {
-            return format!("stands by, and could not take over: {}", self.error);
+            return format!("standby, not ready to take over: {}", self.error);
         }
         let state = match (self.error.as_str(), self.node_id.as_str()) {
             ("", "") => "waits for a controller to take its key",
@@ -180,8 +178,8 @@ impl GatewayStatus {
             ("", _) => match (self.active, self.connected) {
                 (true, true) => "connected",
                 (true, false) => "runs without a controller",
-                (false, true) => "stands by",
-                (false, false) => "stands by, without a controller",
+                (false, true) => "standby",
+                (false, false) => "standby, without a controller",
             },
             (error, _) => error,
         };
@@ -200,12 +198,12 @@ impl Status {
     }
 }
 
-/// Asks the vrouter that answers at `socket` how it is doing.
+/// Fetches the status of the vrouter listening on `socket`.
 pub async fn ask(socket: &Path) -> Result<Status> {
     question(socket, Question::Status).await
 }
 
-/// Asks for a list.
+/// Fetches a list.
 pub async fn ask_list(socket: &Path, asked: Question) -> Result<List> {
     question(socket, asked).await
 }
@@ -237,7 +235,7 @@ mod tests {
             (gateway("", "", false), "waits for a controller"),
             (gateway("", "n", false), "runs without a controller"),
             (gateway("", "n", true), "connected"),
-            (standby.clone(), "stands by"),
+            (standby.clone(), "standby"),
             (
                 GatewayStatus { error: "UDP port 1".into(), ..standby },
                 "stands by, and could not take over: UDP port 1",

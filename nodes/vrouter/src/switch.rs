@@ -1,10 +1,10 @@
-//! Where the packets of one CVLAN go: to the peer that has the address, or is the router of its network,
-//! to the exit of the device that sent them, to the gateway itself, or nowhere. No I/O.
+//! Decides where each packet of a CVLAN goes: to the peer that owns the address, a subnet router,
+//! the sender's exit node, the gateway itself, or nowhere. No I/O.
 //!
-//! Access rules decide which packets go from peer to peer. The gateway itself answers all machines.
+//! Access rules apply to packets between peers. The gateway itself responds to all machines.
 //!
-//! To its machines a CVLAN is one network, so a packet keeps its hop limit. It cannot go round in
-//! circles: a peer is sent only what is for its own addresses.
+//! A CVLAN appears as a single network, so the hop limit is not decremented. Loops are impossible,
+//! because a peer receives only packets for its own addresses.
 
 use crate::dns::{Dns, Resolvers};
 use crate::exits::exit_for;
@@ -22,7 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-/// Errors that are sent in [`ERRORS_TIME`], to all peers of a CVLAN together.
+/// Maximum number of ICMP errors per [`ERRORS_TIME`], across all peers of a CVLAN.
 const ERRORS_MAX: u32 = 100;
 const ERRORS_TIME: Duration = Duration::from_secs(1);
 
@@ -35,21 +35,21 @@ pub struct CvlanSwitch {
     dns: Dns,
 }
 
-/// Who has which address.
+/// The forwarding table.
 #[derive(Default)]
 struct Table {
-    /// The gateway's own addresses, each with the range that it is in.
+    /// The gateway's own addresses, with their prefix lengths.
     own: Vec<IpNet>,
     owners: HashMap<IpAddr, PublicKey>,
     addresses: HashMap<PublicKey, Vec<IpAddr>>,
-    /// Networks behind peers. Only routers have an entry.
+    /// Subnets routed through peers. Only subnet routers have an entry.
     networks: HashMap<PublicKey, Vec<IpNet>>,
     /// All prefixes of the CVLAN, including those without a router.
     prefixes: PrefixTable,
     filter: Option<Arc<Filter>>,
 }
 
-/// How many errors were sent lately.
+/// Rate limiter for ICMP errors.
 #[derive(Debug, Default)]
 struct Errors {
     since: Option<Instant>,
@@ -57,7 +57,7 @@ struct Errors {
 }
 
 impl CvlanSwitch {
-    /// Queries about names that the CVLAN does not have go to these resolvers.
+    /// Creates a switch that forwards DNS queries for names outside the CVLAN to these resolvers.
     pub fn new(resolvers: Resolvers) -> Self {
         Self { dns: Dns::new(resolvers), ..Self::default() }
     }
@@ -67,7 +67,7 @@ impl CvlanSwitch {
         self.dns.network_map()
     }
 
-    /// These addresses and peers, and no others.
+    /// Replaces the addresses and peers.
     pub fn configure(&self, config: &Config) {
         let mut table = Table { own: own(&config.addresses), ..Table::default() };
         config.peers.iter().for_each(|peer| table.upsert(peer));
@@ -77,28 +77,30 @@ impl CvlanSwitch {
         *known = table;
     }
 
-    /// Sets all prefixes of the CVLAN. Neither a wider route nor an exit node takes the packets of one without a router.
+    /// Sets all prefixes of the CVLAN. Packets for a prefix without a router never fall back to a
+    /// wider route or an exit node.
     pub fn prefixes_set(&self, prefixes: PrefixTable) {
         self.write().prefixes = prefixes;
     }
 
-    /// By what packets between peers are judged, beginning with the next one; `None`: all pass.
+    /// Sets the filter for packets between peers, effective from the next packet. `None` allows
+    /// everything.
     pub fn filter_set(&self, filter: Option<Arc<Filter>>) {
         self.write().filter = filter;
     }
 
-    /// What the filter has done so far.
+    /// Returns the filter's statistics.
     pub fn filter_report(&self) -> FilterReport {
         let filter = self.read().filter.clone();
         filter.map(|filter| filter.report(uptime_ms())).unwrap_or_default()
     }
 
-    /// The packets that it has refused, by reason.
+    /// Returns the number of dropped packets by reason.
     pub fn drops(&self) -> Vec<(DropReason, u64)> {
         self.drops.read()
     }
 
-    /// Changes what it has.
+    /// Applies a delta.
     pub fn patch(&self, patch: &Patch) {
         let mut table = self.write();
         if let Some(addresses) = &patch.addresses {
@@ -120,11 +122,11 @@ impl CvlanSwitch {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// True if the packet may go on to a peer.
+    /// Returns true if the filter allows forwarding the packet to a peer.
     fn lets(&self, table: &Table, packet: &[u8]) -> bool {
         let Some(filter) = &table.filter else { return true };
         let ends = source(packet).into_iter().chain(destination(packet));
-        // Hosts on the internet count as the exit of the device that they are connected with.
+        // An internet host is attributed to the exit node of the device that it communicates with.
         let exit =
             |ip| ends.clone().find_map(|device| exit_for(&self.network_map().read(), device, ip));
         // A router beyond an exit node may report an error from a private address.
@@ -139,7 +141,7 @@ impl CvlanSwitch {
         filter.lets_through(packet, peer, uptime_ms())
     }
 
-    /// Tells the sender that a packet goes nowhere.
+    /// Drops the packet, and sends an ICMP unreachable error if the rate limit allows.
     fn refuse(&self, table: &Table, packet: &[u8], why: Unreachable) -> Verdict {
         let is_denied = matches!(why, Unreachable::Prohibited);
         self.drops.add(if is_denied { DropReason::Filtered } else { DropReason::NoRoute }, 1);
@@ -152,7 +154,7 @@ impl CvlanSwitch {
     }
 }
 
-/// The gateway's addresses, and the one that it answers DNS queries at.
+/// Returns the gateway's addresses, including the one on which it serves DNS.
 fn own(addresses: &[IpNet]) -> Vec<IpNet> {
     let names = addresses.iter().filter_map(|net| match net {
         IpNet::V4(net) => IpNet::new(names_ipv4(*net).into(), net.prefix_len()).ok(),
@@ -209,13 +211,12 @@ impl Switch for CvlanSwitch {
 }
 
 impl Table {
-    /// An address that two peers have, while it goes from one to the other, is that of the peer that
-    /// was told last.
+    /// While an address moves between two peers, it belongs to the one upserted last.
     fn upsert(&mut self, peer: &Peer) {
         self.remove(&peer.public_key);
         self.owners.extend(peer.addresses.iter().map(|address| (*address, peer.public_key)));
         self.addresses.insert(peer.public_key, peer.addresses.clone());
-        // An exit gets only packets of those who chose it.
+        // An exit node receives packets only from devices that selected it.
         let networks = peer.networks.iter().filter(|network| !is_internet(network));
         let networks: Vec<IpNet> = networks.copied().collect();
         if !networks.is_empty() {
@@ -232,7 +233,7 @@ impl Table {
         }
     }
 
-    /// The CVLAN's own ranges are not behind a peer, whatever networks are around them.
+    /// The CVLAN's own ranges are never routed through a peer, even if a subnet covers them.
     fn is_behind_peer(&self, to: IpAddr) -> bool {
         !self.own.iter().any(|own| own.contains(&to))
             && self.networks.values().flatten().any(|network| network.contains(&to))
@@ -246,7 +247,7 @@ impl Table {
         })
     }
 
-    /// The peer whose network has this address; the smallest one counts.
+    /// Returns the subnet router with the longest prefix match for this address.
     fn router_of(&self, ip: IpAddr) -> Option<PublicKey> {
         let having = self.networks.iter().filter_map(|(key, networks)| {
             let around = networks.iter().filter(|network| network.contains(&ip));
@@ -255,7 +256,8 @@ impl Table {
         having.max().map(|(_, key)| key)
     }
 
-    /// Broadcasts and multicasts: no peer receives them, and their sender gets no error.
+    /// Returns true for broadcast and multicast addresses. Such packets are dropped without an ICMP
+    /// error.
     fn is_for_many(&self, to: IpAddr) -> bool {
         let is_broadcast = |own: &IpNet| own.addr().is_ipv4() && own.broadcast() == to;
         to.is_multicast()
@@ -266,7 +268,7 @@ impl Table {
 }
 
 impl Errors {
-    /// May another one be sent?
+    /// Returns true if the rate limit allows another error.
     fn allow_error(&mut self, now: Instant) -> bool {
         if self.since.is_none_or(|since| now.saturating_duration_since(since) >= ERRORS_TIME) {
             *self = Self { since: Some(now), sent: 0 };
@@ -281,12 +283,12 @@ fn source(packet: &[u8]) -> Option<IpAddr> {
     address(packet, 12, 8)
 }
 
-/// Its destination address.
+/// The destination address of an IP packet.
 fn destination(packet: &[u8]) -> Option<IpAddr> {
     address(packet, 16, 24)
 }
 
-/// The address that begins at this byte of an IPv4 header, or at that one of an IPv6 header.
+/// Reads the address at offset `ipv4_at` of an IPv4 header, or `ipv6_at` of an IPv6 header.
 fn address(packet: &[u8], ipv4_at: usize, ipv6_at: usize) -> Option<IpAddr> {
     match packet.first()? >> 4 {
         4 => packet.get(ipv4_at..)?.first_chunk().map(|ip: &[u8; 4]| Ipv4Addr::from(*ip).into()),

@@ -1,4 +1,4 @@
-//! Answers `vrouterctl`.
+//! Handles the queries of `vrouterctl`.
 
 use crate::common::Common;
 use crate::gateways::RunningGateways;
@@ -18,14 +18,14 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// All that tools may ask about.
+/// The state that tools can query.
 pub(crate) struct Tools {
     pub common: Rc<Common>,
     pub running: RunningGateways,
     pub vpp: Option<Vpp>,
 }
 
-/// Names for people.
+/// Display names.
 #[derive(Default)]
 struct Names {
     /// TENANT/CVLAN by UDP port.
@@ -34,7 +34,7 @@ struct Names {
 }
 
 impl Tools {
-    /// Answers `vrouterctl`.
+    /// Handles a request from `vrouterctl`.
     pub async fn reply(&self, request: Request) -> Reply {
         let Request::Ask(question) = request else { return Reply::unknown() };
         let Ok(question) = serde_json::from_str(&question) else { return Reply::unknown() };
@@ -44,7 +44,7 @@ impl Tools {
         }
     }
 
-    /// The answer as JSON, or the reason why there is none.
+    /// Returns the result as JSON, or an error message.
     async fn answer(&self, question: Question) -> Result<String, String> {
         match question {
             Question::Status => json(&self.status()),
@@ -80,7 +80,7 @@ impl Tools {
         status
     }
 
-    /// What each gateway runs, and whether its data plane has all of it.
+    /// Lists each gateway's checkpoint, and whether its data plane is in sync.
     fn sync(&self) -> List {
         let mut list = List::new(&["cvlan", "checkpoint", "controller", "dataPlane"]);
         let status = self.status();
@@ -90,14 +90,14 @@ impl Tools {
             list.push([
                 json!(format!("{}/{}", gateway.tenant, gateway.cvlan)),
                 json!(gateway.checkpoint),
-                json!(if gateway.connected { "connected" } else { "does not answer" }),
+                json!(if gateway.connected { "connected" } else { "not responding" }),
                 json!(error.map_or("as it should be", String::as_str)),
             ]);
         }
         let compared = self.vpp.as_ref().and_then(|vpp| vpp.news().compared);
         if let Some((at, calls)) = compared {
             let ago = at.elapsed().as_secs();
-            list.note = format!("VPP was compared {ago} s ago; {calls} calls put it right.");
+            list.note = format!("VPP was last reconciled {ago} s ago, with {calls} API calls.");
         }
         list
     }
@@ -120,7 +120,7 @@ impl Tools {
             }
         }
         if list.rows.is_empty() {
-            list.note = "There are none; `cvlanctl site add` makes one.".to_owned();
+            list.note = "No tunnels; create one with `cvlanctl site add`.".to_owned();
         }
         list
     }
@@ -129,7 +129,8 @@ impl Tools {
         let mut list = List::new(&["cvlan", "change", "what"]);
         let Some(vpp) = &self.vpp else {
             list.note =
-                "The software data plane is vrouterd itself: it has no state that could differ."
+                "The software data plane runs inside vrouterd, so it has no separate state to \
+                 compare."
                     .to_owned();
             return Ok(list);
         };
@@ -143,13 +144,13 @@ impl Tools {
             list.push([json!(cvlan), json!(change), json!(what)]);
         }
         list.note = match steps.len() {
-            0 => "VPP is as the gateways need it.".to_owned(),
-            _ => "These changes would put VPP right; `vrouterctl resync` makes them.".to_owned(),
+            0 => "VPP matches the desired state.".to_owned(),
+            _ => "VPP differs from the desired state; `vrouterctl resync` applies these changes.".to_owned(),
         };
         Ok(list)
     }
 
-    /// Tells all gateways' data planes everything again.
+    /// Reapplies the full configuration to the data planes of all gateways.
     async fn resync(&self) -> Result<List, String> {
         let mut list = List::new(&["gateways", "changes"]);
         let gateways = self.running.borrow().len();
@@ -275,12 +276,12 @@ impl Names {
             }
         }
         if list.rows.is_empty() {
-            list.note = "There are none.".to_owned();
+            list.note = "No entries.".to_owned();
         }
         list
     }
 
-    /// The number of the CVLAN, the change, and its object.
+    /// Returns the gateway number, the change and its object.
     fn step(&self, step: &Step) -> (Number, &'static str, String) {
         let family = |is_ip6: &bool| if *is_ip6 { "IPv6" } else { "IPv4" }.to_owned();
         let interface = |number: &Number| format!("wg{}", FIRST_NUMBER + number);
@@ -294,9 +295,9 @@ impl Names {
                 (*number, "add peer", self.peer(public_key))
             }
             Step::RemoveRange { number, prefix } => {
-                (*number, "remove way back to", prefix.to_string())
+                (*number, "remove return route to", prefix.to_string())
             }
-            Step::AddRange { number, prefix } => (*number, "add way back to", prefix.to_string()),
+            Step::AddRange { number, prefix } => (*number, "add return route to", prefix.to_string()),
             Step::RemoveSite { number, remote } => (*number, "remove site", remote.to_string()),
             Step::AddSite { number, remote, .. } => (*number, "add site", remote.to_string()),
             Step::RemoveAddress { number, prefix } => {

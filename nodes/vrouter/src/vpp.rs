@@ -1,14 +1,15 @@
-//! VPP as data plane: one VPP carries the packets of all gateways.
+//! The VPP data plane: one VPP instance forwards the packets of all gateways.
 //!
 //! ```text
 //!  gateways ─ requests ─► Driver ─ desired, actual, plan ─► VPP ◄── WireGuard ──► peers
 //! ```
 //!
 //! Invariants:
-//! - VPP goes on while `vrouterd` is away, and a start of `vrouterd` changes nothing in it that is
-//!   right.
-//! - A gateway's parts in VPP have its number on this vrouter, which a controller gives it.
-//! - Everything else in VPP belongs to its operator, the uplink too.
+//! - VPP keeps forwarding while `vrouterd` is down, and starting `vrouterd` changes nothing in VPP
+//!   that is already correct.
+//! - A gateway's objects in VPP are identified by its number on this vrouter, which a controller
+//!   assigns.
+//! - Everything else in VPP, including the uplink, belongs to the operator.
 
 mod driver;
 mod names;
@@ -34,40 +35,40 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Where VPP is.
+/// How to connect to VPP.
 #[derive(Clone, Debug)]
 pub struct VppSettings {
     /// Its API socket.
     pub socket: PathBuf,
-    /// VPP's address on the uplink; `None` where VPP tells it.
+    /// VPP's address on the uplink; `None` to read it from VPP.
     pub address: Option<IpAddr>,
     /// Where peers reach the first gateway.
     pub endpoint: Endpoint,
 }
 
-/// A running driver. Clones share it.
+/// A handle to the running driver, shared between clones.
 #[derive(Clone)]
 pub struct Vpp {
     first_port: u16,
     requests: mpsc::UnboundedSender<Request>,
     news: Arc<Mutex<News>>,
-    /// `vrouterd` ends, and VPP goes on.
+    /// `vrouterd` is shutting down, and VPP must keep forwarding.
     is_leaving: Arc<AtomicBool>,
-    /// For names that no CVLAN has.
+    /// Upstream resolvers for names outside the CVLANs.
     resolvers: Resolvers,
     answers_names: watch::Sender<bool>,
 }
 
-/// The driver's latest knowledge of VPP, for tools.
+/// The driver's latest view of VPP, for tools.
 #[derive(Clone, Debug, Default)]
 pub struct News {
-    /// As VPP calls itself; empty while it was never reached.
+    /// The version that VPP reports; empty until the first connection.
     pub version: String,
-    /// Why VPP is not as it should be; empty where it is.
+    /// Why VPP is out of sync; empty if it is in sync.
     pub error: String,
-    /// When VPP was last compared with what the gateways need, and how many calls that took.
+    /// When VPP was last reconciled with the desired state, and how many API calls that took.
     pub compared: Option<(Instant, usize)>,
-    /// Gateways that VPP refused, by UDP port.
+    /// Errors of the gateways that VPP rejected, by UDP port.
     pub refused: BTreeMap<u16, String>,
     /// Bytes from and to the peers of each gateway, by UDP port.
     pub bytes: BTreeMap<u16, [u64; 2]>,
@@ -75,12 +76,12 @@ pub struct News {
     pub address: Option<IpAddr>,
     /// Sites whose tunnels are up, by id.
     pub connected: BTreeSet<String>,
-    /// Why others have no tunnel, by id.
+    /// Why the other sites have no tunnel, by id.
     pub no_tunnel: BTreeMap<String, String>,
 }
 
 impl Vpp {
-    /// Connects in the background, for as long as it takes. It needs a Tokio runtime.
+    /// Connects in the background, retrying indefinitely. Requires a Tokio runtime.
     pub fn start(settings: VppSettings, resolvers: Resolvers) -> Self {
         let (requests, queue) = mpsc::unbounded_channel();
         let (first_port, news) = (settings.endpoint.port, Arc::<Mutex<News>>::default());
@@ -89,17 +90,18 @@ impl Vpp {
         Self { first_port, requests, news, is_leaving, resolvers, answers_names }
     }
 
-    /// The present gateways are all that a controller lists. VPP may have parts of others, which go.
+    /// Signals that all listed gateways are present, so that leftovers of others can be removed
+    /// from VPP.
     pub fn settled(&self) {
         self.send(Request::Settled);
     }
 
-    /// From now on no gateway is taken down: VPP goes on without `vrouterd`.
+    /// Stops tearing gateways down, so that VPP keeps forwarding after `vrouterd` exits.
     pub fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// False while a gateway does not reach the name server beside it: devices are not told of it.
+    /// False while a gateway cannot reach its DNS server, which is then not advertised to devices.
     pub fn answers_names(&self) -> watch::Receiver<bool> {
         self.answers_names.subscribe()
     }
@@ -108,29 +110,28 @@ impl Vpp {
         self.news.lock().unwrap_or_else(PoisonError::into_inner).address
     }
 
-    /// The latest news.
     pub fn news(&self) -> News {
         self.news.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Why VPP does not carry the packets of the gateway with this port; `None` if it does.
+    /// Returns why VPP is not forwarding for the gateway with this port, or `None` if it is.
     pub fn fault(&self, port: u16) -> Option<String> {
         let news = self.news.lock().unwrap_or_else(PoisonError::into_inner);
         let all = Some(&news.error).filter(|error| !error.is_empty());
         all.or_else(|| news.refused.get(&port)).cloned()
     }
 
-    /// The gateways as VPP has them.
+    /// Reads the gateways' state from VPP.
     pub async fn read_gateways(&self) -> Result<Vec<GatewayView>, String> {
         self.ask(|answer| Request::ReadGateways { answer }).await
     }
 
-    /// The calls that would bring VPP to what the gateways need.
+    /// Returns the steps that would bring VPP to the desired state.
     pub async fn compare(&self) -> Result<Vec<Step>, String> {
         self.ask(|answer| Request::Compare { answer }).await
     }
 
-    /// Brings VPP to what the gateways need, and says how many calls that took.
+    /// Brings VPP to the desired state. Returns the number of API calls.
     pub async fn resync(&self) -> Result<usize, String> {
         self.ask(|answer| Request::Resync { answer }).await
     }
@@ -140,7 +141,7 @@ impl Vpp {
     }
 
     fn send(&self, request: Request) {
-        // The driver ends with the program only.
+        // The driver runs until the process exits.
         let _ = self.requests.send(request);
     }
 
@@ -154,7 +155,6 @@ impl Vpp {
     }
 }
 
-/// One gateway.
 pub struct VppGateway {
     number: Number,
     vpp: Vpp,
@@ -163,7 +163,7 @@ pub struct VppGateway {
 }
 
 impl VppGateway {
-    /// A gateway that is down.
+    /// Creates a gateway, initially down.
     pub(crate) fn new(vpp: &Vpp, private_key: [u8; 32], listen_port: u16) -> Self {
         let number = vpp.number(listen_port);
         vpp.send(Request::Expect { number, private_key, listen_port });
@@ -171,17 +171,17 @@ impl VppGateway {
         Self { number, vpp: vpp.clone(), names, is_up: false }
     }
 
-    /// Finds out whether devices can look up names.
+    /// Checks whether devices can resolve names.
     async fn check_names(&mut self) {
         let answers = match self.names.check_connection(&self.vpp).await {
             Ok(answers) => answers,
-            Err(error) => return tracing::warn!("names for devices: {error}"),
+            Err(error) => return tracing::warn!("DNS for devices: {error}"),
         };
         self.vpp.answers_names.send_if_modified(|known| {
             let was = std::mem::replace(known, answers);
             if was && !answers {
                 tracing::warn!(
-                    "devices cannot look up names: VPP's uplink does not answer vrouterd"
+                    "devices cannot resolve names: VPP's uplink does not respond to vrouterd"
                 );
             }
             was != answers
@@ -219,7 +219,7 @@ impl GatewayPlane for VppGateway {
         self.vpp.news.lock().unwrap_or_else(PoisonError::into_inner).connected.clone()
     }
 
-    /// VPP calls each new peer by itself, if it knows where that is.
+    /// VPP itself initiates a handshake with each new peer whose endpoint is known.
     async fn call(&self, _: &[PublicKey]) {}
 
     async fn call_again(&self, _: &[PublicKey]) {
@@ -234,7 +234,7 @@ impl GatewayPlane for VppGateway {
         self.vpp.ask(|answer| Request::Peers { number, answer }).await.unwrap_or_default()
     }
 
-    /// The driver puts VPP right by itself.
+    /// The driver repairs VPP itself.
     async fn failed(&mut self) {
         pending().await
     }
@@ -246,7 +246,7 @@ impl GatewayPlane for VppGateway {
             return;
         }
         let number = self.number;
-        // The driver removes it later if VPP does not answer now.
+        // If VPP does not respond now, the driver removes the gateway later.
         let _ = self.vpp.ask(|done| Request::Remove { number, done }).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Table `api_keys`. No hash of a secret is in it; a tenant of all zeros means a key of the whole
-//! cluster. Whether one has expired depends on the time: the list is asked with it.
+//! The `api_keys` table. It contains no secret hashes, and the nil tenant marks a cluster-wide key.
+//! Expiry is evaluated at the time given in the query.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, search};
@@ -18,7 +18,7 @@ pub(crate) static TABLE: Table = Table {
         ("name", Kind::Text),
         ("role", Kind::Text),
         ("expires_ms", Kind::Int),
-        // 0: never used.
+        // 0 if never used.
         ("used_ms", Kind::Int),
         ("created_ms", Kind::Int),
         ("revision", Kind::Int),
@@ -39,7 +39,7 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The same two as [`ApiKey::to_proto`].
+/// The same two statuses as in [`ApiKey::to_proto`].
 fn status(word: &str) -> Option<&'static str> {
     match word {
         "active" => Some("expires_ms > {now}"),
@@ -48,17 +48,15 @@ fn status(word: &str) -> Option<&'static str> {
     }
 }
 
-/// The row of one key, if it is there and of this tenant.
+/// Returns the row of a key, if it exists and belongs to this tenant.
 pub(crate) fn row(state: &State, tenant: TenantId, id: ApiKeyId) -> Option<&Arc<ApiKey>> {
     state.api_keys.get(id).filter(|key| key.tenant == tenant)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<ApiKey>> {
     state.api_keys.values()
 }
 
-/// Its columns.
 pub(crate) fn cells(key: &ApiKey) -> [Cell<'_>; 9] {
     let search = search([&key.name, key.role.as_str()]);
     [

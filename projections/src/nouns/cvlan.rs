@@ -1,4 +1,4 @@
-//! Table `cvlans`.
+//! The `cvlans` table.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, no_status, search};
@@ -36,17 +36,14 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The row of one CVLAN, if it is there.
 pub(crate) fn row(state: &State, tenant: TenantId, id: CvlanId) -> Option<&Arc<CvlanState>> {
     state.tenants.get(&tenant)?.cvlans.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<CvlanState>> {
     state.tenants.values().flat_map(|t| t.cvlans.values())
 }
 
-/// Its columns.
 pub(crate) fn cells(cvlan: &CvlanState) -> [Cell<'_>; 10] {
     let c = &cvlan.record;
     let (ipv4, ipv6) = (c.ipv4.to_string(), c.ipv6.map(|net| net.to_string()).unwrap_or_default());

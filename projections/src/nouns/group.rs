@@ -1,5 +1,5 @@
-//! Table `groups`. How many members a group has is the door's to add: a node that is deleted leaves
-//! its groups without an event that touches them.
+//! The `groups` table. The listener adds member counts, because a deleted node leaves its groups
+//! without an event that touches them.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, no_status, search};
@@ -30,17 +30,14 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The row of one group, if it is there.
 pub(crate) fn row(state: &State, tenant: TenantId, id: GroupId) -> Option<&Arc<Group>> {
     state.tenants.get(&tenant)?.groups.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<Group>> {
     state.tenants.values().flat_map(|t| t.groups.values())
 }
 
-/// Its columns.
 pub(crate) fn cells(group: &Group) -> [Cell<'_>; 8] {
     let search = search([&group.name, &group.description]);
     [

@@ -1,5 +1,5 @@
-//! Table `nodes`. Presence, the way through the gateway and the exit are not in it: no list is sorted or
-//! filtered by them, and the state has them by id.
+//! Table `nodes`. It omits presence, routing through the gateway and the exit node: no list is
+//! sorted or filtered by them, and they are looked up in the state by ID.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, json, search};
@@ -55,17 +55,14 @@ fn status(word: &str) -> Option<&'static str> {
     }
 }
 
-/// The row of one node, if it is there.
 pub(crate) fn row(state: &State, tenant: TenantId, id: NodeId) -> Option<&Arc<Node>> {
     state.tenants.get(&tenant)?.nodes.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<Node>> {
     state.tenants.values().flat_map(|t| t.nodes.values())
 }
 
-/// Its columns.
 pub(crate) fn cells(n: &Node) -> [Cell<'_>; 20] {
     let (ipv4, ipv6) = (n.ipv4.to_string(), n.ipv6.map(|a| a.to_string()).unwrap_or_default());
     let [hostname, os, agent_version] = n.about();

@@ -1,6 +1,6 @@
-//! Table `routes`. Names, and which machine packets go through now, are the door's to add: presence
-//! and the names of nodes change without an event that touches the route. It knows, too, whether hosts of the
-//! network may open connections.
+//! Table `routes`. The API handler adds names and the active router, because presence and node
+//! names change without an event for the route. It also adds whether hosts in the subnet may open
+//! connections.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, no_status, search};
@@ -12,7 +12,8 @@ use std::sync::{Arc, OnceLock};
 
 pub(crate) static TABLE: Table = table("tenant");
 
-/// The same table, swept by machine: a deleted node takes its routes along without their events.
+/// The same table, swept by machine: deleting a node deletes its routes without events of their
+/// own.
 pub(crate) static OF_MACHINE: Table = table("via");
 
 const fn table(home: &'static str) -> Table {
@@ -41,17 +42,14 @@ const fn table(home: &'static str) -> Table {
     }
 }
 
-/// The row of one route, if it is there.
 pub(crate) fn row(state: &State, tenant: TenantId, id: RouteId) -> Option<&Arc<Route>> {
     state.tenants.get(&tenant)?.routes.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<Route>> {
     state.tenants.values().flat_map(|t| t.routes.values())
 }
 
-/// Its columns.
 pub(crate) fn cells(route: &Route) -> [Cell<'_>; 11] {
     let prefix = route.prefix.to_string();
     let search = search([&prefix, &route.description]);

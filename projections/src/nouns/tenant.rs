@@ -36,17 +36,14 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The row of one tenant, if it is there.
 pub(crate) fn row(state: &State, id: TenantId) -> Option<&Arc<TenantState>> {
     state.tenants.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<TenantState>> {
     state.tenants.values()
 }
 
-/// Its columns.
 pub(crate) fn cells(tenant: &TenantState) -> [Cell<'_>; 10] {
     let t = &tenant.record;
     let search = search([&t.slug, &t.name]);

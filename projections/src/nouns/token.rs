@@ -1,4 +1,4 @@
-//! Table `tokens`. Whether one is still good depends on the time: the list is asked with it.
+//! Table `tokens`. A token's status depends on the time, so list queries include the current time.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, json, search};
@@ -48,17 +48,14 @@ fn status(word: &str) -> Option<&'static str> {
     }
 }
 
-/// The row of one token, if it is there.
 pub(crate) fn row(state: &State, tenant: TenantId, id: TokenId) -> Option<&Arc<Token>> {
     state.tenants.get(&tenant)?.tokens.get(&id)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<Token>> {
     state.tenants.values().flat_map(|t| t.tokens.values())
 }
 
-/// Its columns.
 pub(crate) fn cells(t: &Token) -> [Cell<'_>; 11] {
     let search = search([&t.note]);
     [

@@ -1,4 +1,4 @@
-//! Table `users`. No password hash is in it; a tenant of all zeros means a global user.
+//! Table `users`. It holds no password hashes. A nil tenant ID means a global user.
 
 use crate::error::Error;
 use crate::table::{Cell, Kind, Reader, Table, no_status, search};
@@ -34,17 +34,15 @@ pub(crate) static TABLE: Table = Table {
     texts: OnceLock::new(),
 };
 
-/// The row of one user, if it is there and of this tenant.
+/// The row of a user, if the user exists in this tenant.
 pub(crate) fn row(state: &State, tenant: TenantId, id: UserId) -> Option<&Arc<User>> {
     state.users.get(&id).filter(|u| u.tenant == tenant)
 }
 
-/// Every row.
 pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<User>> {
     state.users.values()
 }
 
-/// Its columns.
 pub(crate) fn cells(u: &User) -> [Cell<'_>; 8] {
     let search = search([&u.name, u.role.as_str()]);
     [

@@ -1,5 +1,5 @@
-//! What it costs, on a real server: `CVLAN_FIGURES=1 cargo test -p cvlan-projections figures --
-//! --nocapture` prints a line each.
+//! Benchmarks against a real server: `CVLAN_FIGURES=1 cargo test -p cvlan-projections figures --
+//! --nocapture` prints one line each.
 
 use super::testing::Database;
 use crate::testing::World;
@@ -13,7 +13,7 @@ use cvlan_testkit::{PATIENCE, until_blocking};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// One CVLAN with so many nodes.
+/// One CVLAN with this many nodes.
 fn world(nodes: usize) -> World {
     let mut world = World::new(1, 0);
     let tenant = *world.state.tenants.keys().next().unwrap();
@@ -49,7 +49,7 @@ fn world(nodes: usize) -> World {
     world
 }
 
-/// Figures are wanted; else it is only seen that what measures works.
+/// Returns true for a full benchmark run. Otherwise the benchmarks run only as smoke tests.
 fn whole() -> bool {
     std::env::var_os("CVLAN_FIGURES").is_some()
 }
@@ -82,8 +82,8 @@ fn lag() {
                 // Real time: the benchmark's sampling interval. A pause only worsens the figure.
                 std::thread::sleep(Duration::from_millis(2));
                 let (now, there) = (Instant::now(), status.checkpoint().seq.0 as usize);
-                // Each event since it was due, not since it was pushed: a push that waits would
-                // hide in it.
+                // Measure each event from when it was due, not from when it was pushed, so that a
+                // blocked push counts.
                 lags.extend((seen + 1..=there).map(|seq| now.saturating_duration_since(due(seq))));
                 seen = there;
             }
@@ -118,7 +118,7 @@ fn rebuild() {
     let rows =
         world.state.tenants.values().map(|t| 1 + t.nodes.len() + t.cvlans.len()).sum::<usize>();
     for what in ["empty", "unchanged"] {
-        // The second time the view is of a log that nobody has, but for its epoch.
+        // For the second run, give the view an unknown epoch and leave its rows unchanged.
         if what == "unchanged" {
             let asked = database.asked();
             asked.execute("UPDATE cvlan.meta SET epoch = decode(repeat('01', 16), 'hex')");

@@ -1,15 +1,14 @@
-//! The same tables in PostgreSQL, for reports and other outside readers. No door reads them.
+//! The same tables in PostgreSQL, for reports and other external readers. The API never reads them.
 //!
 //! ```text
 //!  candidates (members with --views) ── session advisory lock ──► one writer, the others stand by
 //!
 //!  writer: BEGIN ─► UPDATE meta … WHERE it is where I left it (the fence) ─► COPY into temporary tables ─► merge ─► COMMIT
 //! ```
-//! Invariants: the lock chooses, the fence guards: who was taken for lost and comes back moves
-//! nothing. What is not known to be committed is asked of the database, never assumed: every
-//! failure ends the session, and the next one reads `meta`. Nothing waits here for longer than a
-//! named time, and nothing of the member waits for what is here: it has a thread of its own, and
-//! keeps a checkpoint instead of a queue.
+//! Invariants: the advisory lock elects the writer, and the fence stops a writer that was presumed
+//! dead and resumes. An uncertain commit is never assumed: every failure ends the session, and the
+//! next one reads `meta`. Every wait has a named timeout. The member never blocks on this module,
+//! which has its own thread and keeps a checkpoint instead of a queue.
 //!
 //! Start reading at `session.rs`, then `stage.rs`. Deliberately absent: a pool (there is one
 //! writer).
@@ -34,7 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
-/// How the PostgreSQL view is, as this member knows it.
+/// The status of the PostgreSQL view, as seen by this member.
 #[derive(Debug, Default)]
 pub struct PostgresStatus {
     up: AtomicBool,
@@ -51,32 +50,32 @@ struct Seen {
 }
 
 impl PostgresStatus {
-    /// The database answers.
+    /// Returns true if the database responds.
     pub fn is_up(&self) -> bool {
         self.up.load(Ordering::Relaxed)
     }
 
-    /// This member writes it.
+    /// Returns true if this member is the writer.
     pub fn is_writer(&self) -> bool {
         self.writer.load(Ordering::Relaxed)
     }
 
-    /// Times that this process wrote it anew.
+    /// The number of rebuilds by this process.
     pub fn rebuilds(&self) -> u64 {
         self.rebuilds.load(Ordering::Relaxed)
     }
 
-    /// Times that this process could not write it, standing by apart.
+    /// The number of failed writes by this process, not counting standby.
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// Up to where it was the last time that this process looked.
+    /// The view's checkpoint when this process last read it.
     pub fn checkpoint(&self) -> Checkpoint {
         self.seen().checkpoint
     }
 
-    /// Why it is not written by this member; empty = it is.
+    /// Why this member is not writing the view; empty if it is.
     pub fn error(&self) -> String {
         self.seen().error.clone()
     }
@@ -100,7 +99,7 @@ impl PostgresStatus {
         if !matches!(error, Error::Standby) {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
-        // With any other one it is there.
+        // Any other error means that the database is reachable.
         if matches!(error, Error::Postgres(_)) {
             self.up.store(false, Ordering::Relaxed);
         }
@@ -108,21 +107,22 @@ impl PostgresStatus {
     }
 }
 
-/// The database that a [`Writer`](crate::Writer) keeps up with the log.
+/// The database that a [`Writer`](crate::Writer) keeps in sync with the log.
 pub(crate) struct Postgres {
     url: PostgresUrl,
     leads: Box<dyn Fn() -> bool + Send>,
     stop: watch::Receiver<bool>,
     status: Arc<PostgresStatus>,
     shell: Option<Arc<Shell>>,
-    /// `None` = whatever was there is not to be trusted any more.
+    /// `None` after a failure: the database's state must be read again.
     session: Option<Session>,
 }
 
 pub(crate) type Interrupt = Box<dyn Fn() + Send + Sync>;
 
 impl Postgres {
-    /// Connects to nothing yet. The interrupt makes every call return at once, for ever.
+    /// Does not connect yet. After the returned interrupt is called, every call returns
+    /// immediately.
     pub(crate) fn new(url: PostgresUrl, leads: Box<dyn Fn() -> bool + Send>) -> (Self, Interrupt) {
         let (stopper, stop) = watch::channel(false);
         let new = Self { url, leads, stop, status: Arc::default(), shell: None, session: None };
@@ -191,7 +191,7 @@ impl Target for Postgres {
         self.session()?.backfill(events)
     }
 
-    /// Also gives up the lock with its connection, so that another member may try.
+    /// Also releases the lock by closing the connection, so that another member can take over.
     fn failed(&mut self, error: &Error) {
         if !matches!(error, Error::Standby) {
             self.session = None;

@@ -1,16 +1,16 @@
-//! What is made once: the tables, who may read them, and of them only their tenant's rows.
+//! Creates the schema: the tables, the reader roles, and row-level security per tenant.
 //!
-//! - `cvlan_reader` sees the rows of one tenant: the one that a login is bound to in
-//!   `cvlan.access`, else the one that it names itself (`SET cvlan.tenant = '…'`: for programs that
-//!   serve many and are trusted with it), else none.
+//! - `cvlan_reader` sees the rows of one tenant: the one that its login is bound to in
+//!   `cvlan.access`, or else the one that it selects with `SET cvlan.tenant = '…'` (for trusted
+//!   programs that serve many tenants). Otherwise it sees none.
 //! - `cvlan_bi` sees all rows.
 //!
-//! Both may only read, and nobody can log in as them: logins of the operator's are made members.
-//! What a binding says is the operator's: a new version of the tables leaves it alone.
+//! Both roles are read-only and cannot log in: the operator grants them to login roles. Bindings
+//! belong to the operator, so a schema upgrade preserves them.
 //!
-//! These rules do not hold for the owner of the tables, who writes them. `pg_dump` needs that: it
-//! refuses tables of which it might not see all rows. Nor do they hold in a view, which reads as
-//! its owner, unless it is made `WITH (security_invoker)`: [`open_views`] finds the others.
+//! These rules do not apply to the owner of the tables, who writes them. `pg_dump` needs that: it
+//! rejects tables of which it might not see all rows. Nor do they apply in a view, which reads as
+//! its owner unless it is created `WITH (security_invoker)`. [`open_views`] finds such views.
 
 use super::session::{STATEMENT, Shell, WHOLE};
 use crate::error::Error;
@@ -23,8 +23,8 @@ pub(super) const ROLES: [&str; 2] = ["cvlan_reader", "cvlan_bi"];
 const BASE: [&str; 5] = [
     "CREATE SCHEMA IF NOT EXISTS cvlan",
     "CREATE TABLE IF NOT EXISTS cvlan.access (login name NOT NULL PRIMARY KEY, tenant uuid NOT NULL)",
-    // As its owner, so that who reads need not see the bindings; by full names, so that nobody can
-    // put others before them.
+    // SECURITY DEFINER, so that readers need no access to the bindings. Names are fully qualified,
+    // so that they cannot be shadowed.
     "CREATE OR REPLACE FUNCTION cvlan.tenant() RETURNS uuid LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog
      AS $$ SELECT COALESCE((SELECT a.tenant FROM cvlan.access a WHERE a.login = session_user),
                            NULLIF(current_setting('cvlan.tenant', true), '')::uuid) $$",
@@ -32,7 +32,7 @@ const BASE: [&str; 5] = [
     "GRANT EXECUTE ON FUNCTION cvlan.tenant() TO cvlan_reader, cvlan_bi",
 ];
 
-/// All that makes the tables, after [`BASE`].
+/// The statements that create the tables, after [`BASE`].
 pub(super) fn statements() -> Vec<String> {
     let mut all = nouns::create(Dialect::Postgres);
     all.push("GRANT SELECT ON meta TO cvlan_reader, cvlan_bi".to_owned());
@@ -40,7 +40,7 @@ pub(super) fn statements() -> Vec<String> {
     all
 }
 
-/// Who may see which rows of a table.
+/// The row-level security policies and grants of a table.
 fn guard(table: &Table) -> [String; 4] {
     let (name, home) = (table.name, table.home);
     [
@@ -54,12 +54,12 @@ fn guard(table: &Table) -> [String; 4] {
     ]
 }
 
-/// The tables' version.
+/// The schema version.
 pub(super) fn version() -> i64 {
     meta::version(&[BASE.map(str::to_owned).to_vec(), statements()].concat())
 }
 
-/// Makes everything anew, empty, at checkpoint 0 of no epoch; in the caller's transaction.
+/// Recreates the schema, empty, at checkpoint 0 with no epoch. Runs in the caller's transaction.
 pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error> {
     for role in ROLES {
         let exists = sqlx::query_scalar!(
@@ -68,14 +68,16 @@ pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error
         );
         if !shell.run(WHOLE, exists.fetch_one(&mut *conn))? {
             let make = format!("CREATE ROLE {role} NOLOGIN");
-            // Roles are the server's: a writer of another database may make them at the same time.
+            // Roles are global to the server, so a writer of another database may create them
+            // concurrently.
             let once = format!(
                 "DO $$ BEGIN {make}; EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL; END $$"
             );
             shell.run(WHOLE, sqlx::raw_sql(AssertSqlSafe(once)).execute(&mut *conn)).map_err(
                 |e| {
                     Error::Postgres(format!(
-                        "there is no role {role}; as one that may make roles, run: {make}; {e}"
+                        "role {role} does not exist; as a user with the CREATEROLE privilege, \
+                         run: {make}; {e}"
                     ))
                 },
             )?;
@@ -102,7 +104,7 @@ pub(super) fn create(conn: &mut PgConnection, shell: &Shell) -> Result<(), Error
     shell.run(WHOLE, insert.execute(&mut *conn)).map(drop)
 }
 
-/// Views of all tenants' rows that a login of one tenant may read.
+/// Finds views that expose all tenants' rows to a login that is restricted to one tenant.
 pub(super) fn open_views(conn: &mut PgConnection, shell: &Shell) -> Result<Vec<String>, Error> {
     let views = sqlx::query_scalar!(
         r#"SELECT DISTINCT v.oid::regclass::text AS "view!"

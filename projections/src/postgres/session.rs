@@ -1,4 +1,5 @@
-//! One connection: the lock, the tables, and each change in one transaction.
+//! One PostgreSQL connection: takes the writer lock, checks the schema, and applies each change in
+//! one transaction.
 
 use super::schema;
 use super::stage::Stage;
@@ -18,19 +19,18 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-/// To connect.
 const CONNECT: Duration = Duration::from_secs(5);
-/// A statement on a fold's rows.
+/// Timeout for a statement on the rows of one fold.
 pub(super) const STATEMENT: Duration = Duration::from_secs(60);
-/// A statement on all rows.
+/// Timeout for a statement on all rows.
 pub(super) const WHOLE: Duration = Duration::from_secs(30 * 60);
-/// A writer reads `meta` every second. After this much silence, another one takes its lock.
+/// A writer reads `meta` every second. After this much silence, another writer takes its lock.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// "cvlan" and a number: who holds this lock of the database writes.
+/// The advisory lock key: "cvlan" and a number. Its holder is the writer.
 const LOCK: i64 = 0x63_76_6c_61_6e_01;
-/// The server, too, gives up on a writer that is gone; what an older or other one does not know is
-/// left as it is.
+/// Session settings that make the server drop a dead writer too. Settings that an older or
+/// different server rejects are skipped.
 const SETTINGS: [&str; 7] = [
     "SET search_path = cvlan",
     "SET idle_in_transaction_session_timeout = '60s'",
@@ -41,8 +41,7 @@ const SETTINGS: [&str; 7] = [
     "SET client_connection_check_interval = 5000",
 ];
 
-/// Runs what PostgreSQL is asked, on the calling thread, until it is done, late, or not wanted any
-/// more.
+/// Runs a query on the calling thread until it completes, times out, or is cancelled.
 pub(super) struct Shell {
     runtime: Runtime,
     stop: watch::Receiver<bool>,
@@ -65,17 +64,17 @@ impl Shell {
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
-                Ok(_) = stop.wait_for(|stop| *stop) => Err(Error::Log("this member stops".to_owned())),
+                Ok(_) = stop.wait_for(|stop| *stop) => Err(Error::Log("this member is shutting down".to_owned())),
                 done = tokio::time::timeout(limit, work) => match done {
                     Ok(done) => done.map_err(|e| said(&e)),
-                    Err(_) => Err(Error::Postgres(format!("no answer within {} s", limit.as_secs()))),
+                    Err(_) => Err(Error::Postgres(format!("no response within {} s", limit.as_secs()))),
                 },
             }
         })
     }
 }
 
-/// What the server said, with what helps, on one line.
+/// Formats the server's error on one line, with its detail and hint.
 fn said(error: &sqlx::Error) -> Error {
     let database = error.as_database_error().and_then(|e| e.try_downcast_ref::<PgDatabaseError>());
     let text = match database {
@@ -92,8 +91,8 @@ fn said(error: &sqlx::Error) -> Error {
     Error::Postgres(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Ends the sessions that hold the lock and are idle for `timeout`; returns their number. The fence
-/// stops such a writer if it resumes.
+/// Terminates the sessions that hold the lock and have been idle for `timeout`, and returns their
+/// number. The fence stops such a writer if it resumes.
 pub(super) fn end_silent_writers(
     conn: &mut PgConnection,
     shell: &Shell,
@@ -111,28 +110,28 @@ pub(super) fn end_silent_writers(
     Ok(shell.run(STATEMENT, end.fetch_all(conn))?.len())
 }
 
-/// What is in the database.
+/// The state of the schema in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
-    /// It was not looked at: another one writes.
+    /// Not checked, because another member is the writer.
     Unknown,
-    /// No tables of ours.
+    /// The tables do not exist.
     Nothing,
     /// Tables of another version.
     Other,
-    /// Our tables, at [`Session::at`].
+    /// Tables of this version, at [`Session::at`].
     Ours,
 }
 
-/// A connection, and what is known by it.
+/// A connection, and the state of the view that it has read.
 pub(super) struct Session {
-    // Dropped first: it belongs to the shell's runtime.
+    // Dropped first: it belongs to the executor's runtime.
     conn: PgConnection,
     shell: Arc<Shell>,
     found: Found,
-    /// Where this writer left the view.
+    /// The checkpoint at which this writer left the view.
     pub(super) at: Checkpoint,
-    /// The first event that the audit knows of.
+    /// The first event in the audit table.
     pub(super) audit_from: Seq,
 }
 
@@ -143,17 +142,18 @@ impl Session {
         let encoding =
             sqlx::query_scalar!(r#"SELECT current_setting('server_encoding') AS "encoding!""#);
         let encoding = shell.run(STATEMENT, encoding.fetch_one(&mut conn))?;
-        // SQL_ASCII takes whatever comes.
+        // SQL_ASCII accepts any bytes.
         if !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()) {
             let why = format!(
-                "the database's encoding is {encoding}, which lacks characters; make one with ENCODING 'UTF8'"
+                "the database's encoding {encoding} cannot represent all characters; create a \
+                 database with ENCODING 'UTF8'"
             );
             return Err(Error::Postgres(why));
         }
         for setting in SETTINGS {
             match shell.run(STATEMENT, sqlx::raw_sql(setting).execute(&mut conn)) {
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, setting, "not set"),
+                Err(error) => tracing::debug!(%error, setting, "cannot apply a session setting"),
             }
         }
         Ok(Self {
@@ -169,7 +169,7 @@ impl Session {
         self.found != Found::Unknown
     }
 
-    /// True where what is there is not this log's, or of another version.
+    /// Returns true if the tables belong to another log, or have another schema version.
     pub(super) fn is_foreign(&self, epoch: Epoch) -> bool {
         match self.found {
             Found::Unknown | Found::Nothing => false,
@@ -178,7 +178,7 @@ impl Session {
         }
     }
 
-    /// Asks for the lock; false where another one has it.
+    /// Tries to take the lock. Returns false if another session holds it.
     pub(super) fn lock(&mut self) -> Result<bool, Error> {
         let Self { conn, shell, .. } = self;
         let lock = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "locked!""#, LOCK);
@@ -189,13 +189,13 @@ impl Session {
         Ok(locked)
     }
 
-    /// As if another one had it: the fence alone is left.
+    /// Releases the lock as if another writer had taken it, so that only the fence remains.
     #[cfg(test)]
     pub(super) fn unlock(&mut self) {
         self.execute("SELECT pg_advisory_unlock_all()").unwrap();
     }
 
-    /// Where the view is, for one that does not write it.
+    /// The view's checkpoint, for a member that is not the writer.
     pub(super) fn there(&mut self) -> Result<Checkpoint, Error> {
         if self.has_meta()? { self.look() } else { Ok(Checkpoint::default()) }
     }
@@ -206,7 +206,7 @@ impl Session {
         self.shell.run(STATEMENT, exists.fetch_one(&mut self.conn))
     }
 
-    /// Looks whether the tables are there and ours, and where they are.
+    /// Checks that the tables exist and have this version, and reads their checkpoint.
     pub(super) fn prepare(&mut self) -> Result<(), Error> {
         let there = self.has_meta()?;
         let schema = match there {
@@ -229,19 +229,20 @@ impl Session {
         Ok(())
     }
 
-    /// Views that operators make may show more than they mean to.
+    /// Warns about operator-defined views that expose more than intended.
     fn open_views_tell(&mut self) {
         match schema::open_views(&mut self.conn, &self.shell) {
             Ok(views) if views.is_empty() => {}
             Ok(views) => tracing::warn!(
-                "PostgreSQL: {} shows all tenants to logins that may see one; make it WITH (security_invoker = true)",
+                "PostgreSQL: {} exposes all tenants to logins that are restricted to one; \
+                 recreate it WITH (security_invoker = true)",
                 views.join(", ")
             ),
-            Err(error) => tracing::debug!(%error, "views were not looked at"),
+            Err(error) => tracing::debug!(%error, "cannot check the views"),
         }
     }
 
-    /// Reads `meta`, and so tells the database that this member lives.
+    /// Reads `meta`, which also serves as this writer's heartbeat.
     pub(super) fn look(&mut self) -> Result<Checkpoint, Error> {
         let read = sqlx::query!("SELECT epoch, seq, audit_from FROM cvlan.meta WHERE one = 1");
         let row = self.shell.run(STATEMENT, read.fetch_one(&mut self.conn))?;
@@ -266,7 +267,7 @@ impl Session {
         if self.found == Found::Ours {
             self.begin(to, audit_from)?;
         } else {
-            // Readers see the old tables, or the new ones with everything in them.
+            // Readers see either the old tables or the fully populated new ones.
             self.execute("BEGIN")?;
             schema::create(&mut self.conn, &self.shell)?;
             self.stages()?;
@@ -296,8 +297,8 @@ impl Session {
         self.fence(to, audit_from)
     }
 
-    /// Moves the checkpoint from where this writer left it; holds up another writer until the end
-    /// of the transaction.
+    /// Moves the checkpoint, unless another writer has moved it. The row lock blocks other writers
+    /// until the transaction ends.
     fn fence(&mut self, to: Checkpoint, audit_from: Seq) -> Result<(), Error> {
         let from = self.at;
         let moved = sqlx::query!(
@@ -320,8 +321,8 @@ impl Session {
         Ok(())
     }
 
-    /// The tables that rows are copied into first; they are this session's, and empty after each
-    /// transaction.
+    /// Creates the staging tables that rows are copied into. They are private to this session, and
+    /// are emptied at each commit.
     fn stages(&mut self) -> Result<(), Error> {
         TABLES.iter().try_for_each(|table| {
             let sql = format!(

@@ -1,9 +1,9 @@
-//! Rows on their way: COPY into a temporary table, then one statement that merges them into the
-//! view's.
+//! Stages rows: COPY into a temporary table, then one statement that merges them into the view's
+//! table.
 //!
-//! Two round trips a table, however many rows there are; and a rebuild writes only what differs,
-//! into the tables that are there: no lock that readers feel, and what others have built on them
-//! (views, grants) stays.
+//! This takes two round trips per table, regardless of the number of rows. A rebuild writes only
+//! the differences into the existing tables, so readers are not blocked, and dependent views and
+//! grants survive.
 
 use super::session::Shell;
 use crate::error::Error;
@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Bytes that are gathered before they are sent.
+/// Number of bytes that are buffered before they are sent.
 const CHUNK: usize = 1 << 20;
-/// Of the binary format (PostgreSQL 16, COPY): signature, flags, length of the header's extension.
+/// The header of COPY's binary format (PostgreSQL 16): signature, flags, and length of the header
+/// extension.
 const HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const TRAILER: [u8; 2] = (-1i16).to_be_bytes();
 const NULL: [u8; 4] = (-1i32).to_be_bytes();
@@ -27,7 +28,7 @@ pub(super) struct Stage<'s> {
     conn: &'s mut PgConnection,
     shell: &'s Shell,
     limit: Duration,
-    /// By the table's name.
+    /// Keyed by table name.
     staged: BTreeMap<&'static str, Staged>,
     sweeps: Vec<(&'static Table, Uuid)>,
 }
@@ -44,7 +45,7 @@ impl<'s> Stage<'s> {
         Self { conn, shell, limit, staged: BTreeMap::new(), sweeps: Vec::new() }
     }
 
-    /// Brings what was put and taken into the tables.
+    /// Applies the staged upserts and deletions to the tables.
     pub(super) fn merge(mut self) -> Result<(), Error> {
         for (table, tenant) in std::mem::take(&mut self.sweeps) {
             let sweep = sqlx::query(AssertSqlSafe(table.sql().sweep.as_str())).bind(tenant);
@@ -64,7 +65,7 @@ impl<'s> Stage<'s> {
         Ok(())
     }
 
-    /// Makes the tables what was put, and the audit empty.
+    /// Replaces the contents of the tables with the staged rows, and empties the audit table.
     pub(super) fn replace(mut self) -> Result<(), Error> {
         let mut all = std::mem::take(&mut self.staged);
         for staged in all.values_mut() {
@@ -155,7 +156,7 @@ fn encode(out: &mut Vec<u8>, row: &[Cell<'_>]) {
     }
 }
 
-/// PostgreSQL's text cannot hold a NUL: the replacement character stands for it.
+/// PostgreSQL's text cannot hold a NUL: the replacement character is stored instead.
 fn storable(text: &str) -> Cow<'_, str> {
     match text.contains('\0') {
         true => Cow::Owned(text.replace('\0', "\u{fffd}")),
@@ -167,7 +168,7 @@ pub(super) fn copy(table: &Table) -> String {
     format!("COPY stage_{} ({}) FROM STDIN (FORMAT binary)", table.name, table.all())
 }
 
-/// A row that is there as it should be is not written: it would be garbage to be collected.
+/// Unchanged rows are not rewritten, because that would create dead tuples.
 pub(super) fn upsert(table: &Table) -> String {
     let (name, all, conflict) = (table.name, table.all(), table.conflict());
     let changed = match table.once {
@@ -186,7 +187,7 @@ pub(super) fn take(table: &Table) -> String {
     format!("DELETE FROM {} WHERE {} = ANY ($1)", table.name, table.key())
 }
 
-/// What is not staged goes.
+/// Deletes the rows that are not staged.
 pub(super) fn leave(table: &Table) -> String {
     let (name, key) = (table.name, table.key());
     format!(

@@ -1,5 +1,5 @@
-//! A database of a real server for one test, and what tests read from it. A test program that is
-//! killed leaves its server running.
+//! A per-test database on a real server, and helpers to read it. A test program that is killed
+//! leaves its server running.
 
 #[path = "../../tests/postgres/server.rs"]
 mod server;
@@ -35,7 +35,7 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// On the server that tests share; `None` where there is none.
+    /// Creates a database on the shared test server; `None` if there is no server.
     pub(crate) fn new() -> Option<Self> {
         Some(Self::on(Server::shared()?))
     }
@@ -55,22 +55,22 @@ impl Database {
         self.server.url(&self.name).parse().unwrap()
     }
 
-    /// One that writes it, and leads.
+    /// A writer that is also the leader.
     pub(crate) fn target(&self) -> Postgres {
         Postgres::new(self.url(), Box::new(|| true)).0
     }
 
-    /// One that reads it, as the superuser.
+    /// A client that connects as the superuser.
     pub(crate) fn asked(&self) -> Asked {
         self.asked_by("postgres")
     }
 
-    /// One that reads it as somebody else.
+    /// A client that connects as `user`.
     pub(crate) fn asked_by(&self, user: &str) -> Asked {
         Asked::connect(&self.server.url_of(user, &self.name))
     }
 
-    /// With who writes it.
+    /// Combines a client with the writer.
     pub(crate) fn view(self, target: Postgres) -> PostgresView {
         let asked = self.asked();
         asked.execute("SET search_path = cvlan");
@@ -85,7 +85,7 @@ impl Database {
     }
 }
 
-/// A whole view of the world in each kind of database there is here.
+/// A complete view of the world in each available kind of database.
 pub(crate) fn both(world: &World, folder: &Path) -> Vec<Box<dyn Lists>> {
     let views = Views::open(folder.join("views.db")).unwrap();
     views.rebuild(&world.state, world.checkpoint()).unwrap();
@@ -100,7 +100,7 @@ pub(crate) fn both(world: &World, folder: &Path) -> Vec<Box<dyn Lists>> {
     all
 }
 
-/// A connection that reads.
+/// A test connection.
 pub(crate) struct Asked {
     conn: RefCell<PgConnection>,
     shell: Shell,
@@ -128,7 +128,7 @@ impl Asked {
         Ok(done.rows_affected())
     }
 
-    /// The server takes it as a statement; the number of its arguments.
+    /// Checks that the server can prepare the statement.
     pub(crate) fn prepare(&self, sql: &str) -> Result<(), Error> {
         self.try_execute(&format!("PREPARE tried AS {sql}"))?;
         self.try_execute("DEALLOCATE tried").map(drop)
@@ -189,12 +189,12 @@ fn value(row: &PgRow, at: usize) -> Value {
         "TEXT" => row.get::<Option<String>, _>(at).map(Value::Text),
         "UUID" => row.get::<Option<Uuid>, _>(at).map(|id| Value::Bytes(id.as_bytes().to_vec())),
         "BYTEA" => row.get::<Option<Vec<u8>>, _>(at).map(Value::Bytes),
-        other => panic!("no column of ours is of type {other}"),
+        other => panic!("unexpected column type {other}"),
     };
     some.unwrap_or(Value::Null)
 }
 
-/// A view that lists are asked of, as of the one in SQLite.
+/// A view that serves list queries, like the one in SQLite.
 pub(crate) struct PostgresView {
     target: RefCell<Postgres>,
     asked: Asked,

@@ -1,4 +1,4 @@
-//! On a real server.
+//! Tests against a real PostgreSQL server.
 
 use super::testing::{Database, Server};
 use super::*;
@@ -12,7 +12,7 @@ use cvlan_testkit::{PATIENCE, until_blocking};
 use proptest::test_runner::{Config, TestRunner};
 use std::time::Duration;
 
-/// What a view of the whole world must be.
+/// The expected rows of a view of the whole world.
 fn whole(world: &World) -> Vec<String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("whole.db");
@@ -57,7 +57,7 @@ fn a_kept_view_is_a_rebuilt_one_and_the_same_as_in_sqlite() {
             take_over(&mut target);
             target.rebuild(&empty, start).unwrap();
             fold_from(&mut target, &world, 0, || dice.below(30) as usize);
-            // A view that begins empty knows of nothing before: nor is there anything.
+            // A view that starts empty has no earlier events to backfill.
             assert_eq!(target.meta().unwrap(), (world.checkpoint(), Seq(1)));
             let kept = database.dump();
 
@@ -121,7 +121,7 @@ fn one_writes_and_another_stands_by_until_it_is_gone() {
         assert_eq!(error.code(), "view_standby");
         other.failed(&error);
     }
-    // It knows how far the view is.
+    // The standby knows the view's checkpoint.
     assert_eq!(other.status().checkpoint(), world.at(40).1);
     assert!(other.status().is_up() && !other.status().is_writer() && one.status().is_writer());
     drop(one);
@@ -136,7 +136,7 @@ fn who_was_taken_for_lost_moves_nothing() {
     let world = World::new(4, 160);
     let mut lost = database.target();
     lost.rebuild(&world.at(40).0, world.at(40).1).unwrap();
-    // The lock alone is taken from it: it does not know.
+    // Only the lock is taken away, and the writer does not notice.
     lost.session.as_mut().unwrap().unlock();
     let mut next = database.target();
     next.meta().unwrap();
@@ -225,7 +225,8 @@ fn what_is_not_ours_is_replaced_by_who_leads_and_nothing_goes_back() {
     leader.backfill(&new.events).unwrap();
     assert_eq!(database.dump(), whole(&new));
 
-    // Tables of another version, with a report on them: it stays, and the error names it.
+    // Tables of another version, with a report that depends on them: the report survives, and the
+    // error names it.
     let asked = database.asked();
     asked.execute(
         "UPDATE cvlan.meta SET schema = 1; CREATE VIEW report AS SELECT name FROM cvlan.nodes",
@@ -254,7 +255,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
     let password = database.server.password();
     let mut homes = world.state.tenants.values().filter(|t| t.nodes.len() > 1);
     let (a, b) = (homes.next().unwrap(), homes.next().unwrap());
-    // Logins are the server's: the database's number tells them from another test's.
+    // Logins are global to the server, so the database's number keeps them unique per test.
     let (bound, free, bi) = ("rls_bound", "rls_free", "rls_bi");
     for (login, role) in [(bound, "cvlan_reader"), (free, "cvlan_reader"), (bi, "cvlan_bi")] {
         admin.execute(&format!("CREATE ROLE {login} LOGIN PASSWORD '{password}' IN ROLE {role}"));
@@ -279,7 +280,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
         assert_eq!(count(&bound, table), of(table, a.record.id), "{table}");
     }
     assert!(count(&bound, "nodes") > 0 && count(&bound, "nodes") < total("nodes"));
-    // A bound one cannot choose; a free one can, and sees that one alone.
+    // A bound login cannot select a tenant. An unbound one can, and sees only that tenant.
     bound.execute(&format!("SET cvlan.tenant = '{}'", b.record.id));
     free.execute(&format!("SET cvlan.tenant = '{}'", b.record.id));
     for table in tables {
@@ -304,7 +305,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
         assert_eq!(asked.number("SELECT seq FROM cvlan.meta"), world.events.len() as i64);
     }
     views_of_ones_own(&admin, &bound);
-    // What is no id is an error, not everything.
+    // An invalid ID is an error, and does not match all rows.
     free.execute("SET cvlan.tenant = 'acme'");
     assert!(free.try_execute("SELECT count(*) FROM cvlan.nodes").is_err());
     free.execute("SET cvlan.tenant = ''");
@@ -312,7 +313,7 @@ fn readers_see_their_tenant_alone_and_write_nothing() {
     assert!(!database.dump().iter().any(|row| row.contains("argon2id")), "no secret is in a view");
 }
 
-/// A view keeps tenants apart if it is made as the manual says; others are found.
+/// A view isolates tenants if it is created as the manual describes. Other views are detected.
 fn views_of_ones_own(admin: &testing::Asked, bound: &testing::Asked) {
     for (view, with) in [
         ("kept", "WITH (security_invoker = true)"),
@@ -358,7 +359,7 @@ fn one_that_may_not_make_roles_writes_and_dumps_the_tables() {
     target.rebuild(&world.state, world.checkpoint()).unwrap();
     target.backfill(&world.events).unwrap();
     assert_eq!(database.dump(), whole(&world));
-    // As pg_dump reads: where rows might be left out, it fails.
+    // Read like pg_dump, which fails if rows might be hidden.
     let dumps = database.asked_by("plain");
     dumps.execute("SET row_security = off");
     for table in TABLES.iter().map(|table| table.name).chain(["meta", "access"]) {

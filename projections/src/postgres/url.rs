@@ -1,4 +1,4 @@
-//! Where the database is. What is printed of it has no password, and can be given back.
+//! The PostgreSQL connection URL. Its printed form has no password, and can be parsed again.
 
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-/// Parameters after the `?`, as libpq names them. Another one would be ignored in silence, with
-/// what it was meant to do.
+/// The accepted query parameters, with libpq's names. Others are rejected, because they would be
+/// silently ignored.
 const PARAMETERS: [&str; 10] = [
     "sslmode",
     "sslrootcert",
@@ -22,17 +22,15 @@ const PARAMETERS: [&str; 10] = [
     "password",
     "application_name",
 ];
-/// Those of them that are printed as they were given. The others are in what stands before the `?`.
+/// The parameters that are printed as given. The others appear before the `?`.
 const PRINTED: [&str; 5] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "application_name"];
-/// Where PostgreSQL listens unless it is told otherwise.
 const PORT: u16 = 5432;
-/// What is encoded in a name: all but the unreserved characters of RFC 3986 §2.3.
+/// The characters that are percent-encoded in a name: all but the unreserved ones of RFC 3986 §2.3.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const PATH: &AsciiSet = &NAME.remove(b'/');
 
-/// `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=…`: what is left out comes from `PGHOST`,
-/// `PGUSER`, `PGPASSWORD`, `PGPASSFILE` and so on, as with other programs (PostgreSQL 16,
-/// §34.1.1.2, §34.15).
+/// `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=…`: omitted parts come from `PGHOST`, `PGUSER`, `PGPASSWORD`, `PGPASSFILE`
+/// and so on, as with other programs (PostgreSQL 16, §34.1.1.2, §34.15).
 #[derive(Clone, PartialEq, Eq)]
 pub struct PostgresUrl(String);
 
@@ -43,7 +41,7 @@ impl PostgresUrl {
         Ok(options.disable_statement_logging())
     }
 
-    /// Each as `name=value`.
+    /// The query parameters, each as `name=value`.
     fn parameters(&self) -> impl Iterator<Item = &str> {
         let all = self.0.split_once('?').map(|(_, all)| all).unwrap_or_default();
         all.split('&').filter(|parameter| !parameter.is_empty())
@@ -54,8 +52,8 @@ fn name(parameter: &str) -> &str {
     parameter.split('=').next().unwrap_or_default()
 }
 
-/// `postgres://ann@/net?host=/run/postgresql` is a URL for libpq, which leaves out the host where
-/// there is a socket. The parser wants a host after a user: it gets the user as a parameter.
+/// `postgres://ann@/net?host=/run/postgresql` is valid for libpq, which omits the host for a
+/// socket. The parser requires a host after a user, so the user is moved into a parameter.
 fn user_moved(text: &str) -> Cow<'_, str> {
     let moved = || {
         let (scheme, rest) = text.split_once("://")?;
@@ -67,7 +65,7 @@ fn user_moved(text: &str) -> Cow<'_, str> {
         let mut moved = format!("{scheme}:///{}?{parameters}", path.trim_start_matches('/'));
         for (name, value) in [("user", user), ("password", password), ("port", port)] {
             if !value.is_empty() {
-                // Here these two have a meaning.
+                // These two characters are special in a query string.
                 let value = value.replace('&', "%26").replace('+', "%2B");
                 moved.push_str(&format!("&{name}={value}"));
             }
@@ -82,12 +80,12 @@ impl FromStr for PostgresUrl {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         if !text.starts_with("postgres://") && !text.starts_with("postgresql://") {
-            return Err(Error::Url("it does not begin with postgres://".to_owned()));
+            return Err(Error::Url("it does not start with postgres://".to_owned()));
         }
         let new = Self(text.to_owned());
         if let Some(unknown) = new.parameters().map(name).find(|name| !PARAMETERS.contains(name)) {
             return Err(Error::Url(format!(
-                "parameter {unknown:?} is none of {}",
+                "unknown parameter {unknown:?}; expected one of {}",
                 PARAMETERS.join(", ")
             )));
         }
@@ -98,7 +96,7 @@ impl FromStr for PostgresUrl {
 
 impl fmt::Display for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // It was parsed before.
+        // Cannot fail: the URL was parsed before.
         let Ok(o) = self.options() else { return f.write_str("postgres://") };
         let encoded = |text| utf8_percent_encode(text, NAME);
         let (user, port) = (encoded(o.get_username()), o.get_port());

@@ -1,7 +1,7 @@
-//! A real PostgreSQL for tests: made in a folder of its own, on a port of its own, gone with it.
+//! A real PostgreSQL server for tests, with its own temporary directory and port.
 //!
-//! `PG_BIN` names the folder of its programs. Without it the tests take the newest version that the
-//! system has.
+//! `PG_BIN` names the directory of its binaries. By default the tests use the newest installed
+//! version.
 
 use cvlan_testkit::{free_ports, skip, until_blocking};
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ const PASSWORD: &str = "s3cret-of-tests";
 /// PostgreSQL does not run as root.
 const NOBODY: [&str; 5] = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--"];
 
-/// A server that runs, or was killed.
+/// A running or killed server.
 pub struct Server {
     folder: tempfile::TempDir,
     programs: PathBuf,
@@ -20,7 +20,7 @@ pub struct Server {
     child: Mutex<Option<Child>>,
 }
 
-/// The folder of the programs. Debian has one for each version, and none of them is in `PATH`.
+/// Returns the directory of the binaries. Debian has one per version, and none is in `PATH`.
 fn programs() -> Option<PathBuf> {
     if let Some(chosen) = std::env::var_os("PG_BIN") {
         return Some(chosen.into());
@@ -70,7 +70,7 @@ impl Server {
         Some(server)
     }
 
-    /// One for all tests that run at the same time and do not kill it.
+    /// Returns a server shared by concurrent tests that do not kill it.
     pub fn shared() -> Option<Arc<Self>> {
         static SHARED: Mutex<Weak<Server>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap_or_else(|e| e.into_inner());
@@ -82,22 +82,22 @@ impl Server {
         Some(server)
     }
 
-    /// How the superuser reaches a database of it.
+    /// Returns the superuser's URL for a database.
     pub fn url(&self, database: &str) -> String {
         self.url_of("postgres", database)
     }
 
-    /// How somebody with the same password does.
+    /// Returns the URL for another user with the same password.
     pub fn url_of(&self, user: &str, database: &str) -> String {
         format!("postgres://{user}:{PASSWORD}@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// The password that everybody has.
+    /// Returns the password of all users.
     pub fn password(&self) -> &'static str {
         PASSWORD
     }
 
-    /// Starts it, and waits until it takes connections.
+    /// Starts the server and waits until it accepts connections.
     pub fn up(&self) {
         let mut child = self.spawn();
         until_blocking("PostgreSQL accepts connections", || {
@@ -137,7 +137,7 @@ impl Server {
         postgres.stdout(Stdio::null()).stderr(log).spawn().unwrap()
     }
 
-    /// kill -9 of all its processes.
+    /// Sends SIGKILL to all of the server's processes.
     pub fn kill(&self) {
         let Some(mut child) = self.child.lock().unwrap().take() else { return };
         let id = child.id();
@@ -145,7 +145,7 @@ impl Server {
             std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
         child.kill().unwrap();
         child.wait().unwrap();
-        // They would end by themselves, having seen that it is gone.
+        // The children would otherwise exit on their own once they notice that the server is gone.
         let _ = Command::new("kill")
             .arg("-9")
             .args(children.split_whitespace())
@@ -161,7 +161,7 @@ impl Server {
         self.folder.path().join("own").join(name)
     }
 
-    /// Where its data is, and a way to it for who runs it.
+    /// Creates the data directory and makes it accessible to the server's user.
     fn folder_make(&self) {
         std::fs::create_dir(self.path("")).unwrap();
         if root() {
@@ -181,7 +181,7 @@ impl Server {
         if root() {
             command.args(&NOBODY[1..]).arg(&path);
         }
-        // Not a folder that nobody may not enter.
+        // Avoid a working directory that the user `nobody` cannot enter.
         command.current_dir("/");
         command
     }
@@ -192,7 +192,8 @@ impl Drop for Server {
         let Some(mut child) = self.child.lock().unwrap_or_else(|e| e.into_inner()).take() else {
             return;
         };
-        // SIGQUIT is the immediate shutdown: no checkpoint, and the server ends its children itself.
+        // SIGQUIT is an immediate shutdown: no checkpoint, and the server terminates its own
+        // children.
         let quit = Command::new("kill").args(["-QUIT", &child.id().to_string()]).status();
         if !quit.is_ok_and(|status| status.success()) {
             let _ = child.kill();

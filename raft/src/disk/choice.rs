@@ -1,4 +1,4 @@
-//! Finds or chooses the store that keeps the log of a data folder.
+//! Detects or selects the log store of a data directory.
 
 use super::{Disk, FileDisk, SLED, SledDisk};
 use crate::error::OpenError;
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 impl LogStore {
-    /// The store that keeps the log in a data folder; `None` if no log was begun.
+    /// The store that holds the log in a data directory; `None` if there is no log yet.
     pub fn found(data: &Path) -> io::Result<Option<Self>> {
         if data.join(SLED).is_dir() {
             return Ok(Some(Self::Sled));
@@ -26,7 +26,8 @@ impl LogStore {
         Ok(None)
     }
 
-    /// Opens a data folder with the store that keeps its log. If no log was begun, `asked` decides.
+    /// Opens a data directory with the store that holds its log. If there is no log yet,
+    /// `requested` selects the store.
     pub fn open(asked: Option<Self>, data: &Path) -> Result<Arc<dyn Disk>, OpenError> {
         let found = Self::found(data).map_err(OpenError::io("reading log/"))?;
         if let (Some(found), Some(asked)) = (found, asked)

@@ -1,4 +1,4 @@
-//! The machine's disk: a folder, locked, with one thread a lane.
+//! The real disk: a locked directory, with one thread per lane.
 
 use super::lanes::{Lanes, wrote};
 use super::{Disk, File, Files, Freed, Job, Lane};
@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Zeros are written and synced in pieces of this many bytes: the log's own syncs wait for what is
-/// on its way to the disk.
+/// Zeros are written and synced in chunks of this size, because the log's own syncs wait for all
+/// writes in flight.
 const ZEROS: usize = 1 << 20;
 
-/// How long a thread that gives way sleeps, at least: the kernel adds some 50 µs.
+/// Minimum sleep of a yielding thread. The kernel adds about 50 µs.
 const PAUSE: Duration = Duration::from_micros(20);
 
-/// A folder of the machine's file system. Dropping it finishes the queued jobs and gives the folder
-/// free.
+/// A directory in the local file system. Dropping it finishes the queued jobs and releases the
+/// lock.
 pub struct FileDisk(Lanes);
 
-/// A folder that this process has locked.
+/// A directory that this process has locked.
 pub(super) struct Folder {
     path: PathBuf,
-    /// Held as long as anything uses the folder: closing it gives the lock free.
+    /// Held while the directory is in use. Closing it releases the lock.
     _lock: fs::File,
 }
 
 impl FileDisk {
-    /// Makes the folder where it is missing, locks it, starts the threads.
+    /// Creates the directory if it is missing, locks it, and starts the threads.
     pub fn open(path: impl AsRef<Path>) -> Result<Arc<Self>, OpenError> {
         Ok(Arc::new(Self(Lanes::start(Arc::new(Folder::lock(path.as_ref())?))?)))
     }
@@ -47,10 +47,10 @@ impl Disk for FileDisk {
 }
 
 impl Folder {
-    /// Makes the folder where it is missing, and locks it.
+    /// Creates the directory if it is missing, and locks it.
     pub(super) fn lock(path: &Path) -> Result<Self, OpenError> {
         let what = |doing: &str| format!("{doing} {}", path.display());
-        fs::create_dir_all(path).map_err(OpenError::io(what("making")))?;
+        fs::create_dir_all(path).map_err(OpenError::io(what("creating")))?;
         let lock_path = path.join("lock");
         let lock = fs::File::options().create(true).truncate(false).write(true).open(&lock_path);
         let lock = lock.map_err(OpenError::io(what("locking")))?;
@@ -66,8 +66,9 @@ impl Folder {
 }
 
 impl Files for Folder {
-    /// A thread that wakes waits for up to a slice of the scheduler's (milliseconds) behind one
-    /// that works, however nice that is; one that merely yields is often back at once.
+    /// Sleeps instead of yielding. A waking thread can wait a whole scheduler slice (milliseconds)
+    /// behind a busy one, whatever its nice value, and a thread that only yields often resumes
+    /// immediately.
     fn give_way(&self) {
         std::thread::sleep(PAUSE);
     }
@@ -102,8 +103,8 @@ impl Files for Folder {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
-        // Checked first: a file that almost fits would take the last room from everything else,
-        // again at each try.
+        // Check first: a file that almost fits would use up the remaining disk space on every
+        // attempt.
         if len > 0 {
             super::check_free_space(&self.path, len)?;
         }

@@ -1,4 +1,4 @@
-//! One thread a lane: jobs in order, each given the files of the disk that it was queued on.
+//! One thread per lane, which runs jobs in order and passes each the files of its disk.
 
 use super::{Files, Freed, Job, Lane};
 use crate::error::OpenError;
@@ -11,38 +11,39 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Niceness of the thread for background work (snapshots, segments in reserve). At normal priority,
-/// packing a snapshot would take the processor from writers for whole time slices.
+/// Niceness of the background thread (snapshots, preallocated segments). At normal priority,
+/// compressing a snapshot would take whole time slices from writers.
 const WORK_NICE: i32 = 10;
 
 /// The names of the threads.
 const LANES: [&str; 3] = ["log", "log-read", WORK];
 const WORK: &str = "log-work";
 
-/// After a job the log's thread looks for the next one for so long before it sleeps, and gives the
-/// processor to whoever wants it. One caller after the other waits for threads to wake more than
-/// for the disk: it halves that. A core is busy for this long after a write that none follows.
+/// How long the log thread spins (yielding the CPU) for the next job before it sleeps. For
+/// sequential callers, thread wake-ups cost more than the disk, and spinning halves that. The price
+/// is a busy core for this long after the last write.
 const IDLE_POLL: Duration = Duration::from_micros(500);
 
-/// A job that wrote more than this was for many callers: they and who decides need the processor,
-/// which a thread that only looks takes from them (giving way is not much of a hint to the kernel),
-/// and no caller's latency hangs on one waking.
+/// No spinning after a job that wrote more than this many bytes. Such a job served many callers,
+/// which need the CPU along with the sequencer, and the kernel largely ignores a yield. No caller's
+/// latency then depends on one wake-up.
 const POLL_WRITTEN: usize = 4096;
 
-/// The threads. Dropping them finishes the queued jobs.
+/// The lane threads. Dropping them finishes the queued jobs.
 pub(super) struct Lanes {
     queues: [Arc<Queue>; 3],
     threads: Vec<JoinHandle<()>>,
     closing: Arc<Closing>,
 }
 
-/// The files that the lanes work with. The last lane to end closes them; then `_closed` says so.
+/// The files shared by the lanes. The last lane to exit closes them, and dropping `_closed` then
+/// signals that.
 struct Open {
     files: Arc<dyn Files + Send + Sync>,
     _closed: Closed,
 }
 
-/// Those who are told once the files are closed; `None` from then on.
+/// Callbacks to run once the files are closed; `None` afterwards.
 struct Closing(Mutex<Option<Vec<Freed>>>);
 
 struct Closed(Arc<Closing>);
@@ -61,7 +62,7 @@ struct Queue {
 }
 
 impl Lanes {
-    /// Starts the threads; the last of them to end closes `files`.
+    /// Starts the threads. The last one to exit closes `files`.
     pub(super) fn start(files: Arc<dyn Files + Send + Sync>) -> Result<Self, OpenError> {
         let queues: [Arc<Queue>; 3] = Default::default();
         let closing = Arc::new(Closing(Mutex::new(Some(Vec::new()))));
@@ -74,7 +75,7 @@ impl Lanes {
             let poll = if name == LANES[0] && cores > 1 { IDLE_POLL } else { Duration::ZERO };
             let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
                 if nice && let Err(error) = setpriority_process(None, WORK_NICE) {
-                    tracing::debug!(%error, "snapshots are made at full priority");
+                    tracing::debug!(%error, "cannot lower the priority; snapshots are taken at normal priority");
                 }
                 queue.work(&*open.files, poll);
             });
@@ -102,7 +103,7 @@ impl Lanes {
         queue.more.notify_one();
     }
 
-    /// Has the lanes end once their queues are empty.
+    /// Stops the lanes once their queues are empty.
     pub(super) fn close(&self, freed: Freed) {
         let mut closing = lock(&self.closing.0);
         match &mut *closing {
@@ -124,19 +125,18 @@ impl Lanes {
     }
 }
 
-/// Notes that the job of this thread has written so many bytes.
+/// Records that this thread's current job has written this many bytes.
 pub(super) fn wrote(bytes: usize) {
     WRITTEN.set(WRITTEN.get().saturating_add(bytes));
 }
 
 thread_local! {
-    /// Bytes that the job of this thread has written.
+    /// Bytes written by this thread's current job.
     static WRITTEN: Cell<usize> = const { Cell::new(0) };
 }
 
 impl Queue {
-    /// Does jobs in order until the disk is given up; looks for the next one for `poll` before it
-    /// sleeps.
+    /// Runs jobs in order until the disk is closed. Spins for `poll` before it sleeps.
     fn work(&self, files: &dyn Files, poll: Duration) {
         loop {
             let asleep =
@@ -166,7 +166,7 @@ impl Queue {
 impl Drop for Lanes {
     fn drop(&mut self) {
         self.end();
-        // The last owner may be a job on one of these very threads.
+        // The last owner may be a job on one of these threads.
         let me = std::thread::current().id();
         for thread in self.threads.drain(..) {
             if thread.thread().id() != me {

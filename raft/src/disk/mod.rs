@@ -1,20 +1,19 @@
-//! Storage, as a seam: everything that may block runs as a job on a [`Disk`], and touches storage
-//! only through the [`Files`] that the job is given.
+//! The storage abstraction. Everything that may block runs as a job on a [`Disk`], and accesses
+//! storage only through the [`Files`] passed to it.
 //!
 //! ```text
 //! async code ── Disk::run(lane, job) ──► lane: jobs in order ──► Files, File: blocking calls
 //!      ▲                                                                │
 //!      └──────────────── oneshot, IOFlushed, … sent by the job ◄────────┘
 //! ```
-//! [`FileDisk`] has one thread a lane. A simulated disk runs a job in its own task after a seeded
-//! delay, keeps what was not synced apart, and fails or crashes at any call. [`SledDisk`] has the
-//! log in a database, and the rest in files. Framing, checksums, batching, the scan of a torn tail
-//! and the choice of segments lie above, in [`crate::store`], and know no implementation.
+//! [`FileDisk`] has one thread per lane. A simulated disk runs each job in its own task after a
+//! seeded delay, tracks unsynced data, and can fail or crash at any call. [`SledDisk`] keeps the
+//! log in a database and the rest in files. Framing, checksums, batching, torn-tail recovery and
+//! segment selection are in [`crate::store`], independent of the implementation.
 //!
-//! An implementation promises this: `sync` makes all earlier writes of that file durable;
-//! `sync_folder` makes earlier creations, renames and removals in that folder durable. It promises
-//! nothing about bytes that were not synced: any subset of their sectors may be there after a
-//! crash.
+//! An implementation guarantees that `sync` makes all earlier writes to that file durable, and that
+//! `sync_folder` makes earlier creations, renames and removals in that directory durable. Unsynced
+//! bytes have no guarantee: any subset of their sectors may survive a crash.
 
 mod choice;
 mod file;
@@ -33,84 +32,78 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where a database has the log, in the data folder.
+/// The database's path within the data directory.
 pub(crate) const SLED: &str = "log/sled";
 
-/// A write that needs room is refused, before anything is hurt, where the disk would have less than
-/// this left, bytes: others need some, too, and out of room in the middle of its own work sled is
-/// of no use until it is opened anew.
+/// Bytes that must stay free; a write that would leave less is rejected up front. Other programs
+/// need space too, and sled is unusable until reopened if it runs out mid-operation.
 const RESERVE: u64 = 16 << 20;
 
-/// Which queue a job waits in. Jobs of one lane run in order, one at a time; lanes run beside each
-/// other.
+/// A job's queue. Jobs of one lane run sequentially; lanes run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Writes of the log: what a caller waits for.
+    /// Log writes, on the callers' critical path.
     Log,
     /// Reads of history.
     Read,
-    /// Snapshots, digests, preparing the next segment: off everyone's path.
+    /// Background work: snapshots, digests and preallocating the next segment.
     Work,
 }
 
 /// Work that may block.
 pub type Job = Box<dyn FnOnce(&dyn Files) + Send>;
 
-/// Called once the storage is free for another member.
+/// Called once the storage is released and another member may open it.
 pub type Freed = Box<dyn FnOnce() + Send>;
 
 /// Runs jobs.
 pub trait Disk: Send + Sync + 'static {
-    /// Queues `job` behind the earlier ones of its lane; never blocks. A disk that is gone drops
-    /// the job.
+    /// Queues `job` at the end of its lane without blocking. A closed disk drops the job.
     fn run(&self, lane: Lane, job: Job);
 
-    /// Finishes the queued jobs, gives the storage free, and then calls `freed`, whoever still has a
-    /// handle of the disk. Later jobs are dropped.
+    /// Finishes the queued jobs, releases the storage and calls `freed`, even if other handles to
+    /// the disk remain. Later jobs are dropped.
     fn close(&self, freed: Freed) {
         freed();
     }
 }
 
-/// A folder of files. Names are relative, with at most one folder: `log/0000000001.seg`.
+/// A directory of files. Names are relative, with at most one subdirectory: `log/0000000001.seg`.
 pub trait Files {
-    /// Long background jobs call this often, so that other threads get the processor.
+    /// Long background jobs call this often to yield the CPU.
     fn give_way(&self) {}
 
-    /// Names in a folder, in order; of no folder, none.
+    /// Lists a directory's names in order; empty if it does not exist.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
-    /// Makes a folder, durably, unless it is there.
+    /// Durably creates a directory unless it exists.
     fn make_folder(&self, folder: &str) -> io::Result<()>;
 
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>>;
 
-    /// Makes a file of `len` zero bytes, really written so that its blocks are there (a later sync
-    /// then writes data alone); replaces an old one.
+    /// Creates or replaces a file of `len` zero bytes. The zeros are really written, so that a
+    /// later sync needs no metadata update.
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>>;
 
-    /// Gives a file another name, replacing what had it.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes a folder's entries durable.
+    /// Makes a directory's entries durable.
     fn sync_folder(&self, folder: &str) -> io::Result<()>;
 }
 
-/// An open file; its methods block and are called in jobs alone.
+/// An open file. Its methods block and must be called only in jobs.
 pub trait File: Send + Sync {
-    /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// True where there is no byte.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `buf` from `at`; fewer bytes are an error.
+    /// Fills `buf` from offset `at`. A short read is an error.
     fn read_at(&self, at: u64, buf: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `bytes` at `at`.
@@ -120,7 +113,7 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Runs `job` on the disk and waits for what it returns.
+/// Runs `job` on the disk and returns its result.
 pub(crate) async fn on_disk<RT: AsyncRuntime, T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     lane: Lane,
@@ -133,10 +126,10 @@ pub(crate) async fn on_disk<RT: AsyncRuntime, T: Send + 'static>(
             let _ = tx.send(job(files));
         }),
     );
-    rx.await.map_err(|_| io::Error::other("the disk is gone"))
+    rx.await.map_err(|_| io::Error::other("the disk is closed"))
 }
 
-/// Returns an error if the disk with `folder` has no room for this many more bytes.
+/// Returns an error if the file system of `folder` lacks space for this many more bytes.
 fn check_free_space(folder: &Path, bytes: u64) -> io::Result<()> {
     let disk = statvfs(folder)?;
     if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes.saturating_add(RESERVE) {
@@ -145,8 +138,8 @@ fn check_free_space(folder: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// True if the disk or a quota is full, or no file can be opened (ENFILE, EMFILE of Linux): that
-/// passes. A block of the log that met this is written once more, as a whole.
+/// Returns true for a transient error: a full disk or quota, or no free file descriptors (ENFILE,
+/// EMFILE on Linux). A log block that hit one is rewritten in full.
 pub(crate) fn no_room(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
         || matches!(error.raw_os_error(), Some(23 | 24))

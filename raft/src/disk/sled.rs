@@ -1,4 +1,4 @@
-//! The log's folder in a sled database; every other folder in files, as ever.
+//! Stores the log directory in a sled database. All other directories stay in files.
 //!
 //! ```text
 //! log/NAME ─► names: NAME ─► id ─┐
@@ -6,16 +6,17 @@
 //!             pages: id ‖ page ─► at most 1 KiB, its zeros at the end left out; no page = zeros
 //!                    id ‖ MAX  ─► the file's length
 //! ```
-//! The log above it (framing, checksums, torn tail, history, proofs) is the same, byte for byte.
+//! The log format above it (framing, checksums, torn tail, history, proofs) is identical, byte for
+//! byte.
 //!
-//! sled 0.34 asks for writeback (`sync_file_range`) where it says "flushed", and never for more. A
-//! power cut can take what it called stable, and what it overwrote because it believed that newer
-//! copies were stable. So the folder is marked for synchronous writes (`chattr +S`, inherited by
-//! new files): what sled takes for stable is stable, in sled's own order. Each sync of ours also
-//! ends with an `fdatasync` of `db`, which holds on file systems without that mark; there sled's
-//! order is its own. `conf` has no checksum: a damaged one may open the database with less than it
-//! had. Values stay so small that a leaf of them is far below sled's bound (128 KiB) for files of
-//! their own in `blobs/`.
+//! sled 0.34's "flush" only requests writeback (`sync_file_range`). A power cut can lose data that
+//! it called stable, and data that it overwrote because it believed newer copies were stable. The
+//! directory is therefore marked for synchronous writes (`chattr +S`, inherited by new files),
+//! which makes sled's writes durable in sled's own order. Each sync also ends with an `fdatasync`
+//! of `db`, which covers file systems without that attribute; there, sled's write order is not
+//! guaranteed. `conf` has no checksum, so a damaged one may open the database with data missing.
+//! Values are small enough that a leaf stays far below sled's limit (128 KiB) for separate files in
+//! `blobs/`.
 
 use super::file::Folder;
 use super::lanes::{Lanes, wrote};
@@ -32,63 +33,60 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-/// Bytes of a file under one key. A leaf of sled's has 16 keys, and is written anew every ten
+/// Bytes of a file stored under one key. A sled leaf has 16 keys and is rewritten every ten
 /// changes.
 const PAGE: usize = 1024;
 
-/// The page number under which a file's length is.
+/// The page number under which a file's length is stored.
 const LENGTH: u64 = u64::MAX;
 
-/// Memory for pages that were read, bytes. What is read again and again is in the log's own tail.
+/// Page cache size in bytes. Frequently read entries are served from the log's own in-memory tail.
 const CACHE: u64 = 32 << 20;
 
-/// A database that was closed lets go of its file once its threads end what they do, within this;
-/// looked at every so often.
+/// How long to wait for a closed database's threads to release its file lock, and the poll
+/// interval.
 const LET_GO: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// sled may write this many bytes for one of ours: leaves of which one page changed, and copies of
-/// them.
+/// sled's write amplification: it rewrites and copies whole leaves when one page changes.
 const GROWTH: u64 = 4;
 
-/// A folder whose log is in a sled database. Dropping it finishes the queued jobs and gives the
-/// folder free.
+/// A data directory whose log is in a sled database. Dropping it finishes the queued jobs and
+/// releases the directory.
 pub struct SledDisk(Lanes);
 
-/// The database.
 struct Store {
     names: sled::Tree,
     pages: sled::Tree,
     db: sled::Db,
-    /// sled's own file, once more: it never syncs it.
+    /// A second handle to sled's file, because sled never syncs it.
     file: fs::File,
     path: PathBuf,
     ids: Mutex<Ids>,
-    /// Last: it holds the lock.
+    /// Must be dropped last, because it holds the lock.
     _folder: Arc<Folder>,
 }
 
 #[derive(Default)]
 struct Ids {
     next: u64,
-    /// Files that are open, by id.
+    /// Open files, by id.
     open: BTreeMap<u64, Weak<Node>>,
-    /// Files without a name that are no longer open.
+    /// Unlinked files that are no longer open.
     gone: Vec<u64>,
 }
 
-/// A file that is open.
 struct Node {
     id: u64,
     len: AtomicU64,
-    /// It has no name any more: its pages go when it is closed.
+    /// The file is unlinked; its pages are erased when it is closed.
     removed: AtomicBool,
     store: Arc<Store>,
 }
 
-/// The files that the lanes work with.
+/// The files shared by the lanes.
 struct SledFiles {
-    /// There once a log was begun.
+    /// Set once a log has been created.
     store: OnceLock<Arc<Store>>,
     data: PathBuf,
     folder: Arc<Folder>,
@@ -97,8 +95,7 @@ struct SledFiles {
 struct SledFile(Arc<Node>);
 
 impl SledDisk {
-    /// Makes the folder where it is missing, locks it, opens the database where there is one,
-    /// starts the threads.
+    /// Creates and locks the directory, opens the database if it exists, and starts the threads.
     pub fn open(data: impl AsRef<Path>) -> Result<Arc<Self>, OpenError> {
         Ok(Arc::new(Self(Lanes::start(Arc::new(SledFiles::open(data.as_ref())?))?)))
     }
@@ -128,7 +125,7 @@ impl SledFiles {
         }
     }
 
-    /// Opens the database; one that is not there is made.
+    /// Opens the database, creating it if needed.
     fn begin(&self) -> io::Result<()> {
         if self.store.get().is_none() {
             let store = Store::open(&self.data, self.folder.clone())?;
@@ -137,12 +134,12 @@ impl SledFiles {
         Ok(())
     }
 
-    /// The database; an error where no log was begun.
+    /// Returns the database, or an error if no log has been created.
     fn store(&self) -> io::Result<&Arc<Store>> {
         self.store.get().ok_or(io::ErrorKind::NotFound.into())
     }
 
-    /// The folder of files, for every name outside the log.
+    /// Returns the plain directory for any name outside the log.
     fn other_folder(&self, name: &str) -> Option<&Folder> {
         (name != "log" && !name.starts_with("log/")).then_some(&self.folder)
     }
@@ -158,10 +155,10 @@ impl Store {
         };
         let end = Instant::now() + LET_GO;
         let opened = loop {
-            // It asserts what it reads.
+            // sled panics on invalid data.
             match catch_unwind(AssertUnwindSafe(database)) {
-                // The folder is ours: who still holds the file are threads of a database of this
-                // very process.
+                // This process holds the directory lock, so only threads of its own previous
+                // database can still hold the file.
                 Ok(Err(error))
                     if error.to_string().contains("could not acquire lock")
                         && Instant::now() < end =>
@@ -170,7 +167,7 @@ impl Store {
                 }
                 Ok(opened) => break opened,
                 Err(_) => {
-                    break Err(sled::Error::ReportableBug("what it reads makes no sense".into()));
+                    break Err(sled::Error::ReportableBug("it read invalid data".into()));
                 }
             }
         };
@@ -185,7 +182,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Erases what a crash left of files that have no name, and finds the next id.
+    /// Erases the pages of unlinked files left by a crash, and finds the next id.
     fn sweep(&self) -> io::Result<()> {
         let mut named = BTreeSet::new();
         for entry in self.names.iter() {
@@ -212,13 +209,13 @@ impl Store {
         Ok(())
     }
 
-    /// Erases the closed files that have no name.
+    /// Erases unlinked files that have been closed.
     fn collect(&self) -> io::Result<()> {
         let gone = std::mem::take(&mut lock(&self.ids).gone);
         gone.into_iter().try_for_each(|id| self.erase(id))
     }
 
-    /// A file that lost its name.
+    /// Handles a file that was unlinked.
     fn unnamed(&self, id: &[u8]) -> io::Result<()> {
         let id = number(id)?;
         let open = {
@@ -246,12 +243,12 @@ impl Store {
         node
     }
 
-    /// An error where `bytes` more would leave too little room.
+    /// Returns an error if writing `bytes` more would leave too little free space.
     fn check_free_space(&self, bytes: u64) -> io::Result<()> {
         super::check_free_space(&self.path, bytes.saturating_mul(GROWTH))
     }
 
-    /// All that was written, to every file.
+    /// Makes all writes to all files durable.
     fn sync(&self) -> io::Result<()> {
         self.db.flush().map_err(lost)?;
         self.file.sync_data()
@@ -316,8 +313,7 @@ impl Files for SledFiles {
         Ok(Arc::new(SledFile(store.node(id, len))))
     }
 
-    /// Zeros take no room: whether there is some for what will be written is all that can be seen
-    /// beforehand.
+    /// Zeros take no space, so this can only check that there is enough for the later writes.
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn File>> {
         if let Some(files) = self.other_folder(name) {
             return files.create(name, len);
@@ -389,7 +385,7 @@ impl File for SledFile {
         {
             let (place, bytes) = entry.map_err(lost)?;
             let start = number(place.get(8..).unwrap_or_default())? * PAGE as u64;
-            // Of the page, what was asked for.
+            // The requested part of the page.
             let skip = at.saturating_sub(start) as usize;
             let into = start.saturating_sub(at) as usize;
             let (from, to) =
@@ -438,10 +434,10 @@ fn key(id: u64, page: u64) -> [u8; 16] {
     (u128::from(id) << 64 | u128::from(page)).to_be_bytes()
 }
 
-/// The first eight bytes, as a number.
+/// Parses the first eight bytes as a big-endian number.
 fn number(bytes: &[u8]) -> io::Result<u64> {
     let bytes =
-        bytes.first_chunk().ok_or_else(|| damaged("a number of less than 8 bytes".into()))?;
+        bytes.first_chunk().ok_or_else(|| damaged("a number shorter than 8 bytes".into()))?;
     Ok(u64::from_be_bytes(*bytes))
 }
 
@@ -449,20 +445,19 @@ fn damaged(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// An error of sled's is one of ours; a disk that ran full in the middle of its work cannot be
-/// waited for.
+/// Converts a sled error. A full disk in the middle of sled's work is fatal, not transient.
 fn lost(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) if no_room(&error) => {
-            io::Error::other("log/sled: the disk ran full; make room and start again")
+            io::Error::other("log/sled: the disk is full; free up space and restart")
         }
         sled::Error::Io(error) => error,
-        sled::Error::Corruption { .. } => damaged("a page has a wrong checksum".into()),
+        sled::Error::Corruption { .. } => damaged("a page has an invalid checksum".into()),
         error => io::Error::other(format!("log/sled: {error}")),
     }
 }
 
-/// Why a database that is there cannot be opened.
+/// Converts an error from opening an existing database.
 fn refused(error: io::Error) -> OpenError {
     match error.kind() {
         io::ErrorKind::InvalidData => {
@@ -472,7 +467,7 @@ fn refused(error: io::Error) -> OpenError {
     }
 }
 
-/// Makes log/ and the database's folder, durably, and marks that for synchronous writes.
+/// Durably creates log/ and the database directory, and marks the latter for synchronous writes.
 fn make_durably(data: &Path, path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     for made in [data.join("log"), data.to_path_buf()] {
@@ -480,7 +475,8 @@ fn make_durably(data: &Path, path: &Path) -> io::Result<()> {
     }
     let mark = write_through(path, IFlags::SYNC | IFlags::DIRSYNC);
     if let Err(error) = &mark {
-        tracing::warn!(%error, "log/sled: this file system takes no synchronous mark (chattr +S): after a power cut sled's own order holds");
+        tracing::warn!(%error, "log/sled: this file system does not support synchronous writes (chattr +S); write \
+             order after a power cut depends on sled alone");
     }
     Ok(())
 }
@@ -500,7 +496,7 @@ fn settle(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {
-            // Not every file system hands the folder's mark on.
+            // Not every file system inherits the attribute from the directory.
             let _ = write_through(&entry.path(), IFlags::SYNC);
         }
         fs::File::open(entry.path())?.sync_all()?;

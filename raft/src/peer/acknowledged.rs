@@ -1,33 +1,33 @@
-//! The memory of a leader: what each follower has acknowledged to it, so that a loss is noticed.
+//! Tracks what each follower has acknowledged to the leader, to detect data loss.
 //!
 //! ```text
 //! leader: Appended ─► the last entry is noted ─► each ping's answer names it ─► follower: is it here? ─ no ─► it votes no more
 //!         Conflict at or before it ─► the follower has lost it: it does not count any longer
 //! ```
-//! A voter that is put back to an older copy of its folder (a snapshot of its virtual machine) has
-//! forgotten votes and entries that others count on. It must not vote again under the same id.
+//! A voter rolled back to an older copy of its data directory (a VM snapshot) has forgotten votes
+//! and entries that others rely on. It must not vote again under the same id.
 //!
-//! Known limit: a leader keeps this in memory, for its own term. If a voter is put back while there
-//! is no leader, the loss is noticed only if it costs a committed entry: see `fork`.
+//! Known limit: the leader keeps this in memory, for its own term only. A rollback while there is
+//! no leader is detected only if it loses a committed entry; see `fork`.
 
 use crate::sync::lock;
 use crate::types::{LeaderId, LogId};
 use std::sync::Mutex;
 
-/// The memory of one follower.
+/// The acknowledgements of one follower.
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// As whom this member led when the follower answered.
+    /// This member's leader id when the follower responded.
     leader: Option<LeaderId>,
     last: Option<LogId>,
     regressed: bool,
 }
 
 impl Acknowledged {
-    /// The follower has every entry up to `last`, durably.
+    /// Records that the follower durably has every entry up to `last`.
     pub(crate) fn note(&self, leader: LeaderId, last: Option<LogId>) {
         let mut now = lock(&self.0);
         if now.leader != Some(leader) {
@@ -38,7 +38,8 @@ impl Acknowledged {
         }
     }
 
-    /// Follower `member` lacks entry `id`. True if it had acknowledged that entry to the same leader.
+    /// Records that follower `member` lacks entry `id`. Returns true if it had acknowledged that
+    /// entry to the same leader.
     pub(crate) fn is_lost(&self, member: u64, leader: LeaderId, id: LogId) -> bool {
         let mut now = lock(&self.0);
         let lost = now.leader == Some(leader) && now.last >= Some(id);
@@ -46,7 +47,8 @@ impl Acknowledged {
             tracing::error!(
                 member,
                 entry = %id,
-                "a follower lost entries that it had acknowledged: it does not count until it is rebuilt"
+                "a follower lost entries that it had acknowledged; it does not count towards the \
+                 quorum until it is rebuilt"
             );
         }
         lost
@@ -58,7 +60,7 @@ impl Acknowledged {
         now.last.filter(|_| now.leader == Some(leader))
     }
 
-    /// True if the follower has lost what it had acknowledged.
+    /// Returns true if the follower has lost acknowledged entries.
     pub(crate) fn regressed(&self) -> bool {
         lock(&self.0).regressed
     }

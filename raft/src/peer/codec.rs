@@ -1,4 +1,4 @@
-//! The bytes of a frame between members. One frame is one message of a [`crate::Pipe`].
+//! The wire format of frames between members. One frame is one message of a [`crate::Pipe`].
 //!
 //! ```text
 //! frame = u8 protocol │ bincode(Message) │ body
@@ -10,9 +10,9 @@
 //!         Pong    = bincode(Id) of the last entry that the asking member acknowledged to this leader, or nothing
 //!         Written = for each event: u32 LE length │ its bytes        Refused = bincode(WriteError)
 //! ```
-//! Bincode because both sides have one protocol version: the first frame each way, [`Hello`], says
-//! which, and says it in the first byte. A list's length is checked against what is there before
-//! anything is set aside for it.
+//! Bincode suffices because both sides use the same protocol version, which is the first byte of
+//! the first frame, [`Hello`]. A list's length is checked against the remaining input before
+//! anything is allocated.
 
 use crate::error::MemberError;
 use crate::store::codec::{self as records, Id, Record, Roster, SnapshotHead, Voted};
@@ -21,14 +21,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Version of the frames; 1.
+/// The frame format version.
 pub const PROTOCOL: u8 = 1;
 
-/// The additions to the protocol that this version knows: the body of a hello is this byte, and
-/// older versions send none. 1: parts, and [`Change::Promotable`].
+/// The protocol extension level of this version, sent as the body of a hello; older versions send
+/// none. 1: parts, and [`Change::Promotable`].
 pub(crate) const ADDED: u8 = 1;
 
-/// Bytes of a frame, at most: an entry's are at most 8 MiB.
+/// Maximum frame size in bytes. An entry is at most 8 MiB.
 pub const FRAME_MAX: usize = 16 << 20;
 
 const CONFIG: bincode::config::Configuration<
@@ -37,7 +37,7 @@ const CONFIG: bincode::config::Configuration<
     bincode::config::Limit<FRAME_MAX>,
 > = bincode::config::standard().with_limit::<FRAME_MAX>();
 
-/// The first frame each way.
+/// The first frame in each direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The log's incarnation; zero before the bootstrap.
@@ -48,33 +48,33 @@ pub(crate) struct Hello {
     pub(crate) to: u64,
     /// The kind of log.
     pub(crate) cluster: String,
-    /// The level of features that it knows.
+    /// The sender's supported feature level.
     pub(crate) level: u32,
 }
 
-/// Why a connection is not wanted.
+/// Why a connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("it speaks protocol {known}, not {asked}")]
+    #[error("it uses protocol {known}, not {asked}")]
     Protocol { asked: u8, known: u8 },
-    #[error("it is of another kind of cluster")]
+    #[error("it belongs to a different kind of cluster")]
     Cluster,
-    #[error("its log is of another epoch: {}", hex::encode(.0))]
+    #[error("its log has a different epoch: {}", hex::encode(.0))]
     Epoch([u8; 16]),
-    #[error("it is member {0}")]
+    #[error("it is cluster member {0}")]
     To(u64),
-    #[error("its certificate is not of the member that it says to be")]
+    #[error("its certificate does not match the member id that it claims")]
     From,
 }
 
-/// A frame's head.
+/// A frame's header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
     Hello(Hello),
     Refused(Refusal),
     Request(u64, Request),
     Response(u64, Response),
-    /// Part of the body of the answer with this id, which comes after all its parts.
+    /// Part of the body of the response with this id. The response follows all its parts.
     Part(u64),
 }
 
@@ -84,11 +84,11 @@ pub(crate) struct Parcel {
     pub(crate) last: Option<Id>,
     pub(crate) members_at: Option<Id>,
     pub(crate) members: Roster,
-    /// Bytes of the saved head.
+    /// Size of the saved head in bytes.
     pub(crate) saved: u64,
-    /// Bytes of the parcel: the saved head, compressed.
+    /// Size of the compressed head in bytes.
     pub(crate) length: u64,
-    /// SHA-256 of the parcel.
+    /// SHA-256 of the compressed head.
     pub(crate) digest: [u8; 32],
 }
 
@@ -97,44 +97,44 @@ pub(crate) struct Parcel {
 pub(crate) enum Request {
     /// Raft's AppendEntries; the entries follow.
     Append { vote: Voted, prev: Option<Id>, commit: Option<Id> },
-    /// Raft's RequestVote, or its rehearsal.
+    /// Raft's RequestVote, or a pre-vote.
     Vote { pre: bool, vote: Voted, last: Option<Id>, transfer: bool },
-    /// The leader hands over to `to`.
+    /// The leader transfers leadership to `to`.
     Transfer { from: Voted, to: u64, last: Option<Id> },
-    /// A snapshot comes: how much of it is there?
+    /// Announces a snapshot and asks how much of it the receiver has.
     Snapshot(Box<Parcel>),
-    /// A piece of it, from `offset` on; the bytes follow.
+    /// A snapshot chunk at `offset`; the bytes follow.
     Chunk { digest: [u8; 32], offset: u64 },
-    /// It is complete: install it.
+    /// Installs the completely transferred snapshot.
     Install { vote: Voted, digest: [u8; 32] },
-    /// A command, which follows; `first`: it brings the log's epoch.
+    /// A forwarded command, which follows. `first` is the epoch, if the command bootstraps the log.
     Write { epoch: [u8; 16], first: Option<[u8; 16]> },
-    /// Which entry must be applied for a linearizable read?
+    /// Asks for the read index of a linearizable read.
     ReadIndex,
     /// A change of membership, or of leadership.
     Change(Change),
-    /// Time there, ms since 1970.
+    /// Carries the sender's wall clock, in ms since 1970.
     Ping { wall_ms: u64 },
-    /// Open a checkpoint, and attest it.
+    /// Opens and attests a checkpoint.
     Checkpoint,
-    /// From which entry on about `bytes` of history come before entry `end`?
+    /// Asks for the entry at which about `bytes` of history before entry `end` start.
     Before { end: u64, bytes: u64 },
-    /// Entries from `from` on, before `end`.
+    /// Asks for the entries in `from..end`.
     Past { from: u64, end: u64 },
-    /// The state that history begins with, where entries from `oldest` on continue it, and it lacks
-    /// what is before entry `end`.
+    /// Asks for the base state of the history, if the first entry after that state is in
+    /// `oldest..end`.
     Base { oldest: u64, end: u64 },
-    /// A piece of the state after event `seq`, from `offset` on.
+    /// Asks for a chunk, at `offset`, of the state after event `seq`.
     State { seq: u64, offset: u64 },
-    /// A part of the entries of an [`Request::AppendParts`] with the same `of`, from `offset` on;
-    /// the bytes follow.
+    /// A part, at `offset`, of the entries of an [`Request::AppendParts`] with the same `of`; the
+    /// bytes follow.
     Part { of: u64, offset: u64 },
-    /// An [`Request::Append`] whose entries, `length` bytes, came in parts.
+    /// An [`Request::Append`] whose entries, `length` bytes, were sent in parts.
     AppendParts { vote: Voted, prev: Option<Id>, commit: Option<Id>, of: u64, length: u64 },
 }
 
 impl Request {
-    /// Bytes that the answer may hold: history and states are read for it.
+    /// The expected maximum size of the response, for requests that read history or state.
     pub(crate) fn answer_bytes(&self) -> usize {
         match self {
             Self::Before { .. } | Self::Past { .. } | Self::Base { .. } | Self::State { .. } => {
@@ -161,7 +161,7 @@ pub(crate) enum Change {
     Transfer {
         to: Option<u64>,
     },
-    /// Nothing is changed: could it be promoted now?
+    /// Asks whether the member could be promoted now, without changing anything.
     Promotable {
         id: u64,
     },
@@ -170,9 +170,9 @@ pub(crate) enum Change {
 /// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// All of it is in the log, durably.
+    /// All entries are durably in the log.
     Appended,
-    /// The log differs before it.
+    /// The log differs before these entries.
     Conflict,
     HigherVote(Voted),
     Vote {
@@ -183,89 +183,90 @@ pub(crate) enum Response {
     Transfer {
         accepted: bool,
     },
-    /// So many bytes of the snapshot are there.
+    /// The receiver has this many bytes of the snapshot.
     Have {
         offset: u64,
     },
     Installed {
         vote: Voted,
     },
-    /// Carried out; its events follow. `seq`: its last, or the head where there are none.
+    /// The command was executed, and its events follow. `seq` is its last event, or the head if it
+    /// has none.
     Written {
         epoch: [u8; 16],
         first_seq: u64,
         seq: u64,
         repeated: bool,
     },
-    /// Not carried out; the `WriteError` follows.
+    /// The command was not executed; the `WriteError` follows.
     Refused,
-    /// This member does not lead: nothing was done.
+    /// This member is not the leader; nothing was done.
     NotLeader {
         leader: Option<u64>,
     },
     Read {
         index: u64,
     },
-    /// Done; for a transfer, who leads now.
+    /// The change is done. After a transfer, `leader` is the new leader.
     Changed {
         leader: u64,
     },
     Failed(MemberError),
-    /// Time here; whether the asking member is one; whether this one leads, in which term.
+    /// The responder's wall clock, whether it knows the sender as a member, whether it is the
+    /// leader, and its term.
     Pong {
         wall_ms: u64,
         known: bool,
         leads: bool,
         term: u64,
     },
-    /// The request cannot be carried out here at the moment.
+    /// The request cannot be served at the moment.
     Unable(String),
-    /// A checkpoint, and what the leader found there.
+    /// A checkpoint, with the root and digest that the leader computed.
     Attested {
         epoch: [u8; 16],
         seq: u64,
         root: [u8; 32],
         digest: [u8; 32],
     },
-    /// From entry `from` on, before which there are `size` events; the roots of their tree, as RFC
-    /// 9162 §2.1 splits it.
+    /// The range starts at entry `from`, after `size` events. `roots` are the subtree roots of
+    /// those events, split as in RFC 9162 §2.1.
     Before {
         from: u64,
         size: u64,
         roots: Vec<[u8; 32]>,
     },
-    /// Nothing older is here.
+    /// This member has no older history.
     Nothing,
-    /// Entries follow, of which those that are no part of history have become blank.
+    /// Entries follow. Those that are not part of history are blanked.
     Past,
     /// The description of the state, and its compressed length.
     Base {
         about: Box<SnapshotHead>,
         packed: u64,
     },
-    /// Bytes of the packed state follow.
+    /// Bytes of the compressed state follow.
     State,
 }
 
-/// Why a frame is refused.
+/// Why a frame is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Its first byte says another protocol.
-    #[error("a frame of protocol {0}")]
+    /// Its first byte names another protocol version.
+    #[error("unsupported frame protocol {0}")]
     Protocol(u8),
     /// It is longer than [`FRAME_MAX`].
-    #[error("a frame of {0} bytes")]
+    #[error("frame too large: {0} bytes")]
     TooLong(usize),
-    /// It does not parse.
-    #[error("a frame that does not parse: {0}")]
+    #[error("malformed frame: {0}")]
     Malformed(String),
-    /// It parses, and is not what may come now.
+    /// It is valid but not allowed at this point.
     #[error("{0}")]
     Unexpected(&'static str),
 }
 
 impl FrameError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Protocol(_) => "frame_protocol",
@@ -287,13 +288,12 @@ pub(crate) fn put<T: Serialize>(value: &T, into: &mut Vec<u8>) {
     debug_assert!(written.is_ok(), "{written:?}");
 }
 
-/// Reads a value that is all of `bytes`.
+/// Decodes a value that must span all of `bytes`.
 pub(crate) fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FrameError> {
     let (value, length) = bincode::serde::decode_from_slice(bytes, CONFIG).map_err(malformed)?;
-    if length == bytes.len() { Ok(value) } else { Err(malformed("bytes are left over")) }
+    if length == bytes.len() { Ok(value) } else { Err(malformed("trailing bytes")) }
 }
 
-/// A frame.
 pub(crate) fn frame(message: &Message, body: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(64 + body.len());
     bytes.push(PROTOCOL);
@@ -302,7 +302,7 @@ pub(crate) fn frame(message: &Message, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Reads a frame; the rest is its body.
+/// Decodes a frame's header and returns it with the body.
 pub(crate) fn read(bytes: &Bytes) -> Result<(Message, Bytes), FrameError> {
     if bytes.len() > FRAME_MAX {
         return Err(FrameError::TooLong(bytes.len()));
@@ -315,7 +315,7 @@ pub(crate) fn read(bytes: &Bytes) -> Result<(Message, Bytes), FrameError> {
     Ok((message, bytes.slice(1 + length..)))
 }
 
-/// Entries as they travel.
+/// Encodes entries for the wire.
 pub(crate) fn put_entries(entries: &[Entry]) -> Bytes {
     let mut bytes = Vec::new();
     for entry in entries {
@@ -330,7 +330,7 @@ pub(crate) fn put_entries(entries: &[Entry]) -> Bytes {
     bytes.into()
 }
 
-/// Reads them back, without a copy of their frames.
+/// Decodes entries without copying their frames.
 pub(crate) fn get_entries(body: Bytes) -> Result<Vec<Entry>, FrameError> {
     let entry = |record: Bytes| {
         let (format, rest) = record.split_first().ok_or_else(|| malformed("an empty record"))?;
@@ -339,14 +339,14 @@ pub(crate) fn get_entries(body: Bytes) -> Result<Vec<Entry>, FrameError> {
         }
         let (read, length) = bincode::serde::decode_from_slice(rest, CONFIG).map_err(malformed)?;
         let Record::Entry(id, body) = read else {
-            return Err(malformed("a record that is no entry"));
+            return Err(malformed("a record that is not an entry"));
         };
         records::entry(id, body, record.slice(1 + length..)).map_err(malformed)
     };
     pieces(body)?.into_iter().map(entry).collect()
 }
 
-/// Byte strings as they travel.
+/// Encodes length-prefixed byte strings.
 pub(crate) fn put_pieces<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Bytes {
     let mut bytes = BytesMut::new();
     for piece in pieces {
@@ -356,13 +356,13 @@ pub(crate) fn put_pieces<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads them back.
+/// Decodes length-prefixed byte strings.
 pub(crate) fn pieces(mut body: Bytes) -> Result<Vec<Bytes>, FrameError> {
     let mut pieces = Vec::new();
     while body.has_remaining() {
         let length = body.try_get_u32_le().map_err(malformed)? as usize;
         if length > body.len() {
-            return Err(malformed(format!("{length} bytes where {} are left", body.len())));
+            return Err(malformed(format!("length {length} exceeds the remaining {} bytes", body.len())));
         }
         pieces.push(body.split_to(length));
     }
@@ -555,8 +555,8 @@ mod tests {
         );
         assert_eq!(get_entries(bytes.clone()).unwrap(), entries);
         for cut in 1..bytes.len() {
-            // Where a record ends, fewer records are left; the frame's own checksum is not looked
-            // at here.
+            // Truncation at a record boundary yields fewer records. The frame's own checksum is not
+            // verified here.
             assert!(cut == 10 || get_entries(bytes.slice(..cut)).is_err(), "cut at {cut}");
         }
         let pieces = [&b"one"[..], b""];
@@ -580,7 +580,7 @@ mod tests {
         assert_eq!(read(&vec![1; FRAME_MAX + 1].into()), Err(FrameError::TooLong(FRAME_MAX + 1)));
         assert!(
             matches!(get::<u64>(&[1, 2]), Err(FrameError::Malformed(_))),
-            "bytes are left over"
+            "trailing bytes"
         );
     }
 }

@@ -1,14 +1,13 @@
-//! The way to one other member: one connection, shared by everything that asks it something, made
-//! when it is first needed and again after a loss, with a pause that grows.
+//! The link to one other member: a single shared connection, opened on first use and reopened after
+//! a loss with exponential backoff.
 //!
 //! ```text
 //! call(request) ─► connection: there? being made? in a pause? ─► frame with an id ─► pipe
 //!      ▲                                                                              │
 //!      └── answer or loss ◄── waiting: id → caller ◄── reader (a task a connection) ◄─┘
 //! ```
-//! Invariants: every waiting caller hears of the loss of its connection. A call that is given up
-//! leaves nothing behind. A connection that does not answer is given up, even if no caller waits
-//! any longer.
+//! Invariants: every waiting caller is notified when its connection is lost. A cancelled call
+//! leaves no state behind. An unresponsive connection is closed even if no caller is waiting.
 
 use crate::clock::{Clock, ago_ms};
 use crate::peer::acknowledged::Acknowledged;
@@ -33,7 +32,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// [`Transport`] without its type.
+/// A type-erased [`Transport`].
 pub(crate) trait Dial<RT: AsyncRuntime>: Send + Sync {
     fn dial<'a>(&'a self, to: u64, address: &'a str) -> BoxFuture<'a, io::Result<Pipe<RT>>>;
 }
@@ -44,56 +43,54 @@ impl<RT: AsyncRuntime, T: Transport<RT>> Dial<RT> for T {
     }
 }
 
-/// Why a call has no answer.
+/// Why a call got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// There is no connection: it was not sent.
+    /// There is no connection; the request was not sent.
     #[error("{0}")]
     Unreachable(String),
-    /// The connection was lost: it may have been received.
+    /// The connection was lost; the request may have been received.
     #[error("the connection was lost")]
     Lost,
-    /// No answer came in time: it may have been received.
-    #[error("no answer in time")]
+    /// The call timed out; the request may have been received.
+    #[error("timed out")]
     TimedOut,
 }
 
-/// A caller that waits, and the parts of its answer that are there.
+/// A waiting caller, and the parts of its response received so far.
 struct Caller<RT: AsyncRuntime> {
     tx: Oneshot<RT, (Response, Bytes)>,
-    /// Bytes that its answer may hold.
+    /// Expected maximum size of its response.
     due: usize,
     parts: BytesMut,
 }
 
-/// Answers by the id of their request, until the connection is lost.
+/// The outstanding calls of a connection, by request id.
 struct Waiting<RT: AsyncRuntime> {
     open: bool,
     next: u64,
     callers: BTreeMap<u64, Caller<RT>>,
-    /// Ids of requests that may not have arrived yet, in order, each with its bytes; and the bytes
-    /// of all of them.
+    /// Ids and sizes of the requests that may still be in flight, in order, and their total size.
     on_way: VecDeque<(u64, usize)>,
     bytes: usize,
-    /// Bytes that all expected answers may hold, and bytes that are there.
+    /// Total expected size of all outstanding responses, and the bytes received so far.
     due: usize,
     joined: usize,
-    /// Own monotonic time at which the first request since an answer last came over this very
-    /// connection should have one.
+    /// Local monotonic deadline for the first request sent since the last response on this
+    /// connection.
     until_us: Option<u64>,
 }
 
-/// A connection.
 pub(crate) struct Conn<RT: AsyncRuntime> {
     tx: Tx<RT, Bytes>,
     waiting: Arc<Mutex<Waiting<RT>>>,
     clock: Arc<dyn Clock>,
     to: u64,
-    /// Both sides know what was added first: parts, and the question `Promotable`.
+    /// Both sides support the first protocol extension: parts and the `Promotable` query.
     parts: bool,
-    /// When it was made, own monotonic time.
+    /// Local monotonic time at which it was opened.
     made_us: u64,
-    /// Dropped with the connection: its reader ends.
+    /// Dropping this stops the connection's reader.
     _end: Mutex<Oneshot<RT, ()>>,
 }
 
@@ -101,7 +98,7 @@ pub(crate) struct Conn<RT: AsyncRuntime> {
 pub(crate) struct Pending<RT: AsyncRuntime> {
     conn: Arc<Conn<RT>>,
     id: u64,
-    /// How much longer than usual its answer may take.
+    /// Extra time allowed for its response.
     slow: Duration,
     answer: OneshotReceiverOf<Cfg<RT>, (Response, Bytes)>,
 }
@@ -120,18 +117,18 @@ impl<RT: AsyncRuntime> Conn<RT> {
         waiting.next
     }
 
-    /// True where both sides know parts, and the question `Promotable`.
+    /// Returns true if both sides support parts and the `Promotable` query.
     pub(crate) fn parts(&self) -> bool {
         self.parts
     }
 
-    /// Now, own monotonic time.
+    /// The local monotonic time.
     pub(crate) fn now_us(&self) -> u64 {
         self.clock.monotonic_us()
     }
 
-    /// Sends a request and waits for its answer, each within `limit`, and as much longer as what is
-    /// on its way takes.
+    /// Sends a request and waits for its response. Each step gets `limit`, plus the transfer time
+    /// of the data in flight.
     pub(crate) async fn call(
         self: &Arc<Self>,
         request: Request,
@@ -141,7 +138,7 @@ impl<RT: AsyncRuntime> Conn<RT> {
         self.send_within(request, body, limit).await?.answer(limit).await
     }
 
-    /// The same as [`Conn::send`], within `limit` and what is on its way before it takes.
+    /// Like [`Conn::send`], with a timeout of `limit` plus the transfer time of the data in flight.
     pub(crate) async fn send_within(
         self: &Arc<Self>,
         request: Request,
@@ -164,7 +161,7 @@ impl<RT: AsyncRuntime> Conn<RT> {
         let (id, slow) = {
             let mut waiting = lock(&self.waiting);
             if waiting.open && self.silent(&mut waiting, body.len()) {
-                tracing::info!(member = self.to, "it does not answer: another connection is made");
+                tracing::info!(member = self.to, "the cluster member is not responding; reconnecting");
                 waiting.end();
             }
             if !waiting.open {
@@ -180,7 +177,7 @@ impl<RT: AsyncRuntime> Conn<RT> {
         let pending = Pending { conn: self.clone(), id, slow, answer };
         let frame = codec::frame(&Message::Request(id, request), body);
         self.tx.send(frame).await.map_err(|_| CallError::Lost)?;
-        // Only now: what never got into the pipe is not waited for.
+        // Only now, because a request that never entered the pipe is not in flight.
         let mut waiting = lock(&self.waiting);
         waiting.on_way.push_back((id, body.len()));
         waiting.bytes += body.len();
@@ -188,10 +185,9 @@ impl<RT: AsyncRuntime> Conn<RT> {
         Ok(pending)
     }
 
-    /// It was asked, and nothing at all came for too long: whatever the other side does, it is not
-    /// over this connection. Requests come often (pings, heartbeats), so that it is enough to look
-    /// when the next one is sent. How long that may be is fixed when the first is sent: what is
-    /// sent behind it does not put it off.
+    /// Returns true if nothing has arrived on this connection for too long after a request. Pings
+    /// and heartbeats are frequent, so checking on each send is enough. The first unanswered
+    /// request fixes the deadline; later ones do not extend it.
     fn silent(&self, waiting: &mut Waiting<RT>, bytes: usize) -> bool {
         let now_us = self.clock.monotonic_us();
         let limit = SILENT_LIMIT + slow(waiting.bytes + bytes);
@@ -207,14 +203,14 @@ impl<RT: AsyncRuntime> Default for Waiting<RT> {
 }
 
 impl<RT: AsyncRuntime> Waiting<RT> {
-    /// Tells every waiting caller of the loss.
+    /// Notifies every waiting caller of the loss.
     fn end(&mut self) {
         self.open = false;
         self.callers.clear();
         (self.due, self.joined) = (0, 0);
     }
 
-    /// Removes and returns the caller that waits for this answer, if there still is one.
+    /// Removes and returns the caller waiting for this response, if any.
     fn take(&mut self, id: u64) -> Option<Caller<RT>> {
         let caller = self.callers.remove(&id)?;
         self.due -= caller.due;
@@ -222,8 +218,8 @@ impl<RT: AsyncRuntime> Waiting<RT> {
         Some(caller)
     }
 
-    /// More of the body of an answer, which is no longer than a frame may be, and all together no
-    /// more than one peer may have open here.
+    /// Appends a part to a response body. A body is limited to the frame size, and all bodies
+    /// together to one peer's limit.
     fn join(&mut self, id: u64, part: &[u8]) -> Result<(), FrameError> {
         let Some(caller) = self.callers.get_mut(&id) else { return Ok(()) };
         let length = caller.parts.len() + part.len();
@@ -235,11 +231,11 @@ impl<RT: AsyncRuntime> Waiting<RT> {
         Ok(())
     }
 
-    /// Something that answers this request came: what was sent before it has arrived too.
+    /// Records a response to this request, which implies that all earlier requests have arrived.
     fn heard(&mut self, id: u64) -> Result<(), FrameError> {
         self.until_us = None;
         if id > self.next {
-            return Err(FrameError::Unexpected("an answer that nobody asked for"));
+            return Err(FrameError::Unexpected("an unsolicited response"));
         }
         while let Some((_, bytes)) = self.on_way.pop_front_if(|(sent, _)| *sent <= id) {
             self.bytes -= bytes;
@@ -249,8 +245,7 @@ impl<RT: AsyncRuntime> Waiting<RT> {
 }
 
 impl<RT: AsyncRuntime> Pending<RT> {
-    /// Waits for the answer, from the sending on: for `limit`, and for what is on its way before
-    /// it.
+    /// Waits for the response for `limit`, plus the transfer time of the data sent before it.
     pub(crate) async fn answer(mut self, limit: Duration) -> Result<(Response, Bytes), CallError> {
         match Cfg::<RT>::timeout(limit + self.slow, &mut self.answer).await {
             Ok(answer) => answer.map_err(|_| CallError::Lost),
@@ -259,36 +254,36 @@ impl<RT: AsyncRuntime> Pending<RT> {
     }
 }
 
-/// When something last came, and how clocks differ.
+/// When a member was last seen, and its clock skew.
 #[derive(Default)]
 pub(crate) struct Heard {
-    /// Own monotonic time, over either connection; 0 for never.
+    /// Local monotonic time of the last message on either connection; 0 = never.
     heard_us: AtomicU64,
-    /// The same, over the connection that was made from here.
+    /// The same, for the outgoing connection only.
     answered_us: AtomicU64,
     skew_ms: Mutex<Option<i64>>,
     level: AtomicU32,
 }
 
 impl Heard {
-    /// Something came from it.
+    /// Records a message from the member.
     pub(crate) fn note(&self, clock: &dyn Clock) {
         self.heard_us.store(clock.monotonic_us().max(1), Relaxed);
     }
 
-    /// It answered.
+    /// Records a response from the member.
     pub(crate) fn answered(&self, clock: &dyn Clock) {
         self.note(clock);
         self.answered_us.store(clock.monotonic_us().max(1), Relaxed);
     }
 
-    /// How long ago something came, ms.
+    /// Milliseconds since the last message.
     pub(crate) fn ago_ms(&self, clock: &dyn Clock) -> Option<u64> {
         ago_ms(&self.heard_us, clock)
     }
 
-    /// How long ago it answered, ms: a member that asks and cannot be asked is of no use to who
-    /// leads.
+    /// Milliseconds since the last response. A member that sends requests but cannot be reached is
+    /// useless to a leader.
     pub(crate) fn answered_ms(&self, clock: &dyn Clock) -> Option<u64> {
         ago_ms(&self.answered_us, clock)
     }
@@ -297,7 +292,7 @@ impl Heard {
         *lock(&self.skew_ms) = Some(ms);
     }
 
-    /// The level of features that it knows, as it says when a connection is made; 0: not heard of.
+    /// The member's supported feature level, from its hello; 0 = unknown.
     pub(crate) fn level(&self) -> u32 {
         self.level.load(Relaxed)
     }
@@ -306,27 +301,27 @@ impl Heard {
         self.level.store(level, Relaxed);
     }
 
-    /// Its wall clock less ours, ms.
+    /// Its wall clock minus the local one, in ms.
     pub(crate) fn skew_ms(&self) -> Option<i64> {
         *lock(&self.skew_ms)
     }
 }
 
 enum State<RT: AsyncRuntime> {
-    /// It was not tried since `until_us`, when a pause ends.
+    /// Disconnected. No attempt is made before `until_us`, when the backoff ends.
     Down { until_us: u64, pause: Duration, why: String },
     Dialing {
         pause: Duration,
         why: String,
         waiting: Vec<Oneshot<RT, ()>>,
-        /// The result is not used: the new connection may prove less than the next.
+        /// Discard the result, because the next connection may present a better certificate.
         stale: bool,
     },
-    /// `pause`: before the next one, should this one be lost at once.
+    /// `pause` is the backoff to use if this connection is lost immediately.
     Up { conn: Arc<Conn<RT>>, pause: Duration },
 }
 
-/// The way to one other member.
+/// The link to one other member.
 pub(crate) struct Link<RT: AsyncRuntime> {
     me: u64,
     pub(crate) to: u64,
@@ -365,7 +360,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         })
     }
 
-    /// Where it is reached from now on; a connection to elsewhere is given up.
+    /// Sets the member's address, closing any connection to the old one.
     pub(crate) fn moved(&self, address: &str) {
         let mut now = lock(&self.address);
         if *now == address || address.is_empty() {
@@ -379,7 +374,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         }
     }
 
-    /// Closes the connection; the next call makes another.
+    /// Closes the connection; the next call opens a new one.
     pub(crate) fn give_up(&self) {
         let mut state = lock(&self.state);
         if let State::Up { conn, .. } = &*state {
@@ -390,7 +385,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         }
     }
 
-    /// The next call makes another connection; what is on its way over this one still ends there.
+    /// Makes the next call open a new connection. Calls in flight finish on the old one.
     pub(crate) fn renew(&self) {
         let mut state = lock(&self.state);
         match &mut *state {
@@ -401,8 +396,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         }
     }
 
-    /// The same as [`Conn::call`]; a connection that has to be made first takes from the time to
-    /// send.
+    /// Like [`Conn::call`]. Time spent connecting counts against the send timeout.
     pub(crate) async fn call(
         self: &Arc<Self>,
         request: Request,
@@ -415,7 +409,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         conn.send_within(request, body, limit.saturating_sub(took)).await?.answer(limit).await
     }
 
-    /// The connection, within `limit`.
+    /// Returns the connection, waiting at most `limit`.
     pub(crate) async fn connected(
         self: &Arc<Self>,
         limit: Duration,
@@ -423,7 +417,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         Cfg::<RT>::timeout(limit, self.connection()).await.map_err(|_| CallError::TimedOut)?
     }
 
-    /// The connection; waits for one that is being made, and fails during a pause.
+    /// Returns the connection. Waits for a dial in progress, and fails during the backoff.
     async fn connection(self: &Arc<Self>) -> Result<Arc<Conn<RT>>, CallError> {
         let made = {
             let mut state = lock(&self.state);
@@ -456,7 +450,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         }
     }
 
-    /// In a task of its own: a caller that goes away does not end the attempt.
+    /// Dials in a separate task, so that a cancelled caller does not abort the attempt.
     fn dial_now(
         self: &Arc<Self>,
         state: &mut State<RT>,
@@ -470,7 +464,7 @@ impl<RT: AsyncRuntime> Link<RT> {
             let address = lock(&link.address).clone();
             let made = match Cfg::<RT>::timeout(DIAL_LIMIT, link.greet(&address)).await {
                 Ok(made) => made,
-                Err(_) => Err("no answer in time".into()),
+                Err(_) => Err("timed out".into()),
             };
             link.dialed(made, &address);
         });
@@ -489,17 +483,17 @@ impl<RT: AsyncRuntime> Link<RT> {
         };
         *state = match up {
             Ok(_) if moved => {
-                State::Down { until_us: 0, pause: PAUSE_MIN, why: "it has moved".into() }
+                State::Down { until_us: 0, pause: PAUSE_MIN, why: "its address has changed".into() }
             }
             Ok(_) if stale => State::Down {
                 until_us: 0,
                 pause: PAUSE_MIN,
-                why: "the connection is made anew".into(),
+                why: "reconnecting".into(),
             },
             Ok(conn) => State::Up { conn, pause },
             Err(why) => {
                 if why != before {
-                    tracing::info!(member = self.to, address, why, "cannot be reached");
+                    tracing::info!(member = self.to, address, why, "cluster member is unreachable");
                 }
                 let until_us = self.clock.monotonic_us() + pause.as_micros() as u64;
                 State::Down { until_us, pause: (pause * 2).min(PAUSE_MAX), why }
@@ -511,10 +505,10 @@ impl<RT: AsyncRuntime> Link<RT> {
         }
     }
 
-    /// Connects, and sees whom it has reached; true where both sides know parts.
+    /// Connects and exchanges hellos. The flag is true if both sides support parts.
     async fn greet(&self, address: &str) -> Result<(Pipe<RT>, bool), String> {
         if address.is_empty() {
-            return Err("its address is not known".into());
+            return Err("its address is unknown".into());
         }
         let mut pipe = self.dial.dial(self.to, address).await.map_err(|error| error.to_string())?;
         let epoch = (self.epoch)();
@@ -527,13 +521,13 @@ impl<RT: AsyncRuntime> Link<RT> {
         let (message, body) = codec::read(&first).map_err(|error| error.to_string())?;
         let theirs = match message {
             Message::Hello(theirs) => theirs,
-            Message::Refused(refusal) => return Err(format!("it refuses: {refusal}")),
+            Message::Refused(refusal) => return Err(format!("it rejected the connection: {refusal}")),
             Message::Request(..) | Message::Response(..) | Message::Part(_) => {
-                return Err("it does not say who it is".into());
+                return Err("it did not send a hello".into());
             }
         };
         check(&theirs, self.me, Some(self.to), epoch)
-            .map_err(|refusal| format!("not it: {refusal}"))?;
+            .map_err(|refusal| format!("unexpected peer: {refusal}"))?;
         self.heard.knows(theirs.level);
         let added = body.first().copied().unwrap_or_default();
         Ok((pipe, self.known.added.min(added) > 0))
@@ -565,8 +559,8 @@ impl<RT: AsyncRuntime> Link<RT> {
     }
 }
 
-/// A connection was lost. One that was taken up and closed at once is a failed attempt: the next
-/// waits longer.
+/// The state after a lost connection. One that was closed right after opening counts as a failed
+/// attempt and increases the backoff.
 fn lost<RT: AsyncRuntime>(made_us: u64, pause: Duration, now_us: u64) -> State<RT> {
     let why = "the connection was lost".to_owned();
     if now_us.saturating_sub(made_us) > PAUSE_MAX.as_micros() as u64 {
@@ -579,7 +573,7 @@ fn lost<RT: AsyncRuntime>(made_us: u64, pause: Duration, now_us: u64) -> State<R
     }
 }
 
-/// Hands an answer to its caller. An answer without a caller is dropped.
+/// Delivers a response to its caller, or drops it if there is none.
 fn answered<RT: AsyncRuntime>(
     waiting: &Mutex<Waiting<RT>>,
     frame: &Bytes,
@@ -606,12 +600,12 @@ fn answered<RT: AsyncRuntime>(
             Ok(())
         }
         Message::Hello(_) | Message::Refused(_) | Message::Request(..) => {
-            Err(FrameError::Unexpected("no answer"))
+            Err(FrameError::Unexpected("not a response"))
         }
     }
 }
 
-/// Checks a [`Hello`]. `from`: the member that it has to be from.
+/// Validates a [`Hello`]. `from` is the expected sender.
 pub(crate) fn check(
     hello: &Hello,
     me: u64,

@@ -1,4 +1,4 @@
-//! openraft's view of the other members: its calls become requests over a [`Link`].
+//! Implements openraft's network traits: its RPCs become requests over a [`Link`].
 
 use crate::disk::Disk;
 use crate::peer::codec::{Request, Response, put_entries};
@@ -28,7 +28,7 @@ use std::marker::PhantomData;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-/// Makes a [`Peer`] for each member that openraft talks to.
+/// Creates a [`Peer`] for each member that openraft contacts.
 pub(crate) struct Network<M, RT: AsyncRuntime> {
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -38,7 +38,7 @@ pub(crate) struct Network<M, RT: AsyncRuntime> {
     pub(crate) _machine: PhantomData<fn() -> M>,
 }
 
-/// openraft's client of one member.
+/// openraft's client for one member.
 pub(crate) struct Peer<M, RT: AsyncRuntime> {
     link: Arc<Link<RT>>,
     disk: Arc<dyn Disk>,
@@ -58,7 +58,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkFactory<Cfg<RT>> for Network<M, RT
     }
 }
 
-/// openraft pauses if a member cannot be reached, and tries again at once if a call was lost.
+/// openraft backs off if a member is unreachable, and retries immediately if a call was lost.
 fn failed<RT: AsyncRuntime>(error: CallError) -> RPCError<Cfg<RT>> {
     match error {
         CallError::Unreachable(why) => Unreachable::from_string(why).into(),
@@ -67,26 +67,26 @@ fn failed<RT: AsyncRuntime>(error: CallError) -> RPCError<Cfg<RT>> {
 }
 
 fn unable<RT: AsyncRuntime>(answer: &Response) -> RPCError<Cfg<RT>> {
-    NetworkError::from_string(format!("it answers {answer:?}")).into()
+    NetworkError::from_string(format!("unexpected response {answer:?}")).into()
 }
 
 type Appended<RT> = Result<StreamAppendResult<Cfg<RT>>, RPCError<Cfg<RT>>>;
 type Sent<RT> = Pin<Box<dyn Future<Output = (usize, Appended<RT>)> + Send>>;
 type Sending<RT> = Pin<Box<dyn Future<Output = Result<(usize, Sent<RT>), CallError>> + Send>>;
 
-/// Requests to append that are on their way, in order.
+/// A stream of append requests in flight, in order.
 struct Appending<RT: AsyncRuntime, S> {
     link: Arc<Link<RT>>,
-    /// Made for the first request: openraft pauses in its stream of requests, not before it asks
-    /// for another stream.
+    /// Opened for the first request: openraft backs off within its request stream, not before it
+    /// asks for a new stream.
     conn: Option<Arc<Conn<RT>>>,
     input: S,
     more: bool,
     part_bytes: usize,
-    /// The one that is being sent: the next is not asked for meanwhile.
+    /// The request that is being sent. The next one is not polled until it is done.
     sending: Option<Sending<RT>>,
     open: FuturesOrdered<Sent<RT>>,
-    /// The last entry that each of them is about, the one that is being sent among them.
+    /// The last entry of each request, including the one that is being sent.
     lasts: VecDeque<Option<LogId>>,
     bytes: usize,
 }
@@ -100,7 +100,7 @@ enum Step<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + Unpin>
     Appending<RT, S>
 {
-    /// The next answer; sends meanwhile.
+    /// Waits for the next response, and sends further requests in the meantime.
     async fn next(&mut self) -> Option<Appended<RT>> {
         loop {
             if self.open.is_empty() && self.sending.is_none() && !self.more {
@@ -121,9 +121,9 @@ impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + 
                 Select2::First(Some((bytes, answer))) => {
                     self.bytes -= bytes;
                     let last = self.lasts.pop_front();
-                    // openraft takes an answer for the answer to every request about the same last
-                    // entry, those that were sent since among them. A leader that was paused would
-                    // believe that it still leads, by an answer from before the pause.
+                    // openraft applies a response to every request with the same last entry,
+                    // including requests sent later. A paused leader would then believe that it is
+                    // still the leader, based on a response from before the pause.
                     let repeats = last.is_some() && self.lasts.front() == last.as_ref();
                     if !(repeats && matches!(answer, Ok(Ok(_)))) {
                         return Some(answer);
@@ -161,12 +161,12 @@ impl<RT: AsyncRuntime, S: Stream<Item = AppendEntriesRequest<Cfg<RT>>> + Send + 
     }
 }
 
-/// The last entry that a member has once it has taken a request.
+/// The last entry that a member has once it has accepted this request.
 fn last_entry<RT: AsyncRuntime>(request: &AppendEntriesRequest<Cfg<RT>>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-/// Sends a request; returns its bytes and what its answer will be.
+/// Sends a request. Returns its size and a future for its response.
 async fn send<RT: AsyncRuntime>(
     link: Arc<Link<RT>>,
     conn: Arc<Conn<RT>>,
@@ -195,8 +195,8 @@ async fn send<RT: AsyncRuntime>(
     Ok((bytes, Box::pin(answer)))
 }
 
-/// Sends a body in parts, few at once; returns its number. What is sent after them arrives after
-/// them.
+/// Sends a body in parts with a small window, and returns its ID. Later frames arrive after the
+/// parts.
 async fn parts<RT: AsyncRuntime>(
     conn: &Arc<Conn<RT>>,
     body: &[u8],
@@ -235,7 +235,7 @@ fn appended<RT: AsyncRuntime>(
             link.acknowledged.note(leader, last);
             Ok(Ok(last))
         }
-        // openraft takes for granted that this never happens.
+        // openraft assumes that this never happens.
         (Response::Conflict, Some(prev)) if link.acknowledged.is_lost(link.to, leader, prev) => {
             Err(Unreachable::from_string("it lost entries that it had acknowledged").into())
         }
@@ -255,12 +255,11 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
     ) -> Result<AppendEntriesResponse<Cfg<RT>>, RPCError<Cfg<RT>>> {
         let once = futures_util::stream::iter([request]);
         let answer = self.stream_append(once, option).await?.next().await;
-        let lost = || RPCError::from(NetworkError::from_string("no answer"));
+        let lost = || RPCError::from(NetworkError::from_string("no response"));
         Ok(answer.ok_or_else(lost)??.into())
     }
 
-    /// Several at once, over the one connection: this loop sends what the leader has and yields
-    /// what came back.
+    /// Pipelines requests over one connection: sends the leader's entries and yields the responses.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -348,7 +347,7 @@ impl<M: Machine, RT: AsyncRuntime> RaftNetworkV2<Cfg<RT>> for Peer<M, RT> {
 }
 
 impl<M: Machine, RT: AsyncRuntime> Peer<M, RT> {
-    /// Over this link, without a limit to what goes as one frame.
+    /// A peer on this link that never splits a body into parts.
     #[cfg(test)]
     pub(crate) fn of(link: Arc<Link<RT>>, disk: Arc<dyn Disk>) -> Self {
         Self { link, disk, packed: Arc::default(), part_bytes: usize::MAX, _machine: PhantomData }

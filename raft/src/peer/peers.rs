@@ -1,4 +1,4 @@
-//! The ways to all other members.
+//! The links to all other cluster members.
 
 use crate::clock::Clock;
 use crate::peer::limits::{Known, LOST_MS};
@@ -30,7 +30,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         Arc::new(Self { me, dial: Arc::new(dial), clock, epoch, known, links: Mutex::default() })
     }
 
-    /// The way to a member.
+    /// Returns the link to a member, and creates it if necessary.
     pub(crate) fn link(&self, to: u64) -> Arc<Link<RT>> {
         lock(&self.links).entry(to).or_insert_with(|| self.make(to)).clone()
     }
@@ -44,12 +44,12 @@ impl<RT: AsyncRuntime> Peers<RT> {
         )
     }
 
-    /// The way to a member that was asked or heard before.
+    /// Returns the link to a member, if one exists.
     pub(crate) fn known(&self, id: u64) -> Option<Arc<Link<RT>>> {
         lock(&self.links).get(&id).cloned()
     }
 
-    /// Takes over the current members; the links to others are closed.
+    /// Sets the current members, and closes the links to all others.
     pub(crate) fn members<'a>(&self, members: impl Iterator<Item = (u64, &'a str)>) {
         let mut links = lock(&self.links);
         let mut gone = std::mem::take(&mut *links);
@@ -64,8 +64,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
     }
 
-    /// True if a member answered lately and has what it had acknowledged. Pings go each second. A
-    /// request from it proves nothing, see [`Heard::answered_ms`].
+    /// Returns true if a member has responded recently and has not lost acknowledged entries. Pings
+    /// are sent every second. A request from the member proves nothing: see [`Heard::answered_ms`].
     ///
     /// [`Heard::answered_ms`]: crate::peer::link::Heard::answered_ms
     pub(crate) fn alive(&self, id: u64) -> bool {
@@ -77,7 +77,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         id == self.me || self.known(id).as_ref().is_some_and(counts)
     }
 
-    /// Every connection is made anew, before it is next used.
+    /// Makes every link reconnect before its next use.
     pub(crate) fn renew(&self) {
         for link in lock(&self.links).values() {
             link.renew();

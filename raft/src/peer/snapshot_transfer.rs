@@ -1,13 +1,13 @@
-//! A snapshot on its way: saved, compressed, sent in pieces of which few are on their way at once,
-//! checked as a whole.
+//! Snapshot transfer: the state is serialized, compressed, sent in chunks with a small window, and
+//! verified as a whole.
 //!
 //! ```text
 //! sender:   head ─► saved ─► zstd = parcel (kept while somebody sends it) ─► Snapshot ─► Chunk … ─► Install
 //! receiver:           how much is there? ◄───────────────────────────────────┘  │ in order     │ SHA-256, unpacked
 //!                     a parcel is known by its digest, over any connection      └─► memory ────┴─► openraft
 //! ```
-//! The receiver holds one parcel at a time, of [`PARCEL_MAX`] bytes at most; what came before a
-//! loss need not come again.
+//! The receiver holds one transfer at a time, of at most [`PARCEL_MAX`] bytes. An interrupted
+//! transfer resumes where it stopped.
 
 use crate::disk::{Disk, Lane, on_disk};
 use crate::head::Head;
@@ -27,14 +27,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
 
-/// The data of a snapshot, as openraft has it.
+/// The snapshot data type for openraft.
 pub(crate) type Data<M> = Arc<Head<<M as Machine>::State>>;
 
-/// The parcel that is being sent at the moment.
+/// The compressed snapshot that is currently being sent.
 #[derive(Default)]
 pub(crate) struct Packed(Mutex<Weak<(Parcel, Vec<u8>)>>);
 
-/// Why a snapshot was not taken.
+/// Why a snapshot was not installed.
 pub(crate) enum SendError {
     Call(CallError),
     Other(String),
@@ -111,27 +111,28 @@ pub(crate) async fn send<M: Machine, RT: AsyncRuntime>(
     let install = Request::Install { vote: (&vote).into(), digest };
     match link.call(install, &[], INSTALL_LIMIT).await? {
         (Response::Installed { vote }, _) => Ok(vote.into()),
-        (other, _) => Err(SendError::Other(format!("it answers {other:?}"))),
+        (other, _) => Err(SendError::Other(format!("unexpected response {other:?}"))),
     }
 }
 
 fn have(answer: Response, length: u64) -> Result<usize, SendError> {
     match answer {
         Response::Have { offset } if offset <= length => Ok(offset as usize),
-        other => Err(SendError::Other(format!("it answers {other:?}"))),
+        other => Err(SendError::Other(format!("unexpected response {other:?}"))),
     }
 }
 
-/// The parcel that comes in.
+/// The snapshot that is being received.
 #[derive(Default)]
 pub(crate) struct Incoming(Mutex<Option<(Parcel, Vec<u8>)>>);
 
 impl Incoming {
-    /// A parcel is announced: how much of it is there. Another one that was coming is dropped.
+    /// Starts or resumes a transfer, and returns how many bytes have arrived. Any other transfer in
+    /// progress is dropped.
     pub(crate) fn begin(&self, parcel: Parcel) -> Response {
         if parcel.length > PARCEL_MAX || parcel.saved > SAVED_MAX {
             return Response::Unable(format!(
-                "a snapshot of {} bytes, {} unpacked",
+                "snapshot too large: {} bytes, {} uncompressed",
                 parcel.length, parcel.saved
             ));
         }
@@ -147,7 +148,7 @@ impl Incoming {
         }
     }
 
-    /// The next piece.
+    /// Appends the next chunk.
     pub(crate) fn chunk(
         &self,
         digest: &[u8; 32],
@@ -155,16 +156,16 @@ impl Incoming {
         piece: &Bytes,
     ) -> Result<Response, FrameError> {
         if piece.len() > CHUNK_BYTES {
-            return Err(FrameError::Unexpected("a piece of a snapshot that is too long"));
+            return Err(FrameError::Unexpected("an oversized snapshot chunk"));
         }
         let mut now = lock(&self.0);
         let Some((parcel, bytes)) = now.as_mut().filter(|(parcel, _)| parcel.digest == *digest)
         else {
-            return Ok(Response::Unable("no such snapshot is expected".into()));
+            return Ok(Response::Unable("no transfer of this snapshot is in progress".into()));
         };
         if offset != bytes.len() as u64 || offset + piece.len() as u64 > parcel.length {
             return Ok(Response::Unable(format!(
-                "a piece at byte {offset} where byte {} is due",
+                "received a chunk at offset {offset}, expected offset {}",
                 bytes.len()
             )));
         }
@@ -172,7 +173,7 @@ impl Incoming {
         Ok(Response::Have { offset: bytes.len() as u64 })
     }
 
-    /// Takes the parcel out if all of it is there.
+    /// Removes and returns the snapshot if it is complete.
     pub(crate) fn take(&self, digest: &[u8; 32]) -> Option<(Parcel, Vec<u8>)> {
         let whole = |(parcel, bytes): &mut (Parcel, Vec<u8>)| {
             parcel.digest == *digest && bytes.len() as u64 == parcel.length
@@ -181,12 +182,12 @@ impl Incoming {
     }
 }
 
-/// Reads a parcel that came.
+/// Verifies and decodes a received snapshot.
 pub(crate) fn unpack<M: Machine>(
     (parcel, bytes): (Parcel, Vec<u8>),
 ) -> Result<Snap<Data<M>>, String> {
     if <[u8; 32]>::from(Sha256::digest(&bytes)) != parcel.digest {
-        return Err("its digest is wrong".into());
+        return Err("digest mismatch".into());
     }
     let saved =
         zstd::bulk::decompress(&bytes, parcel.saved as usize).map_err(|error| error.to_string())?;
@@ -242,7 +243,7 @@ mod tests {
         let first = Bytes::copy_from_slice(&bytes[..half]);
         assert_eq!(offset(incoming.chunk(&about.digest, 0, &first).unwrap()), half as u64);
         assert!(incoming.take(&about.digest).is_none(), "half of it is not all");
-        // The connection is lost; it is announced again over another one.
+        // The connection is lost, and the snapshot is announced again over a new one.
         assert_eq!(offset(incoming.begin(about.clone())), half as u64);
         assert!(
             matches!(incoming.chunk(&about.digest, 0, &first), Ok(Response::Unable(_))),
@@ -270,7 +271,7 @@ mod tests {
         flipped[5] ^= 1;
         assert_eq!(
             unpack::<Counter>((about.clone(), flipped)).err().unwrap(),
-            "its digest is wrong"
+            "digest mismatch"
         );
         let incoming = Incoming::default();
         let huge = Parcel { length: PARCEL_MAX + 1, ..about.clone() };

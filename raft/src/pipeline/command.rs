@@ -1,4 +1,4 @@
-//! Commands in the pipeline, and the answers that their callers get.
+//! Commands in the pipeline, and the responses that their callers get.
 
 use crate::error::WriteError;
 use crate::options::Events;
@@ -19,11 +19,11 @@ pub struct Answer<M: Machine> {
     pub first_seq: Seq,
     /// Its events.
     pub events: Events<M::Event>,
-    /// True if the command was carried out before, under the same number.
+    /// True if the command was already executed under the same deduplication number.
     pub repeated: bool,
 }
 
-/// A command is complete: here is its answer, or the place in history where the first answer lies.
+/// A completed command: its response, or the position in history of the original response.
 pub(crate) enum Completed<M: Machine> {
     Answer(Answer<M>),
     Repeated(Outcome),
@@ -35,14 +35,14 @@ pub(crate) type Reply<M> = Result<Completed<M>, WriteError<<M as Machine>::Rejec
 pub(crate) struct PendingCommand<M: Machine, RT: AsyncRuntime> {
     /// Boxed, because pending commands are moved several times.
     pub(crate) command: Box<M::Command>,
-    /// The epoch that the log begins with; only its first command brings one.
+    /// The epoch that the log starts with. Only the log's first command has one.
     pub(crate) epoch: Option<Epoch>,
     pub(crate) reply: Oneshot<RT, Reply<M>>,
-    /// When the command arrived, own monotonic time.
+    /// When the command arrived, on the local monotonic clock.
     pub(crate) since_us: u64,
     /// The command was decided before, but its entry did not become part of the log.
     pub(crate) decided_before: bool,
-    /// The command was sent to another leader, which may have carried it out.
+    /// The command was sent to another leader, which may have executed it.
     pub(crate) maybe_done: bool,
 }
 
@@ -70,17 +70,17 @@ pub(crate) enum Verdict<M: Machine> {
     Events(Range<usize>),
     /// The command changes nothing.
     Unchanged(Checkpoint),
-    /// The command was carried out before.
+    /// The command was already executed.
     Repeated(Outcome),
-    /// The command is refused.
+    /// The command is rejected.
     Refused(WriteError<M::Rejection>),
 }
 
 /// Commands with their verdicts.
 pub(crate) type DecidedCommands<M, RT> = Vec<(PendingCommand<M, RT>, Verdict<M>)>;
 
-/// Commands that were decided without an entry. Their callers wait until this member has confirmed
-/// that it still leads.
+/// Commands that produced no log entry. Their callers wait until this member has confirmed that it
+/// is still the leader.
 pub(crate) struct UnloggedCommands<M: Machine, RT: AsyncRuntime> {
     pub(super) generation: u64,
     /// Serial number of the newest entry that was in flight then; 0 if there was none.

@@ -12,11 +12,11 @@ use openraft::AsyncRuntime;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Commands to decide, and the head to decide them against.
+/// A batch of commands, and the head to decide them against.
 pub(crate) struct Turn<M: Machine, RT: AsyncRuntime> {
     pub(crate) generation: u64,
     pub(crate) head: Head<M::State>,
-    /// Own time, which may be behind the head's.
+    /// The leader's time, which may be behind the head's.
     pub(crate) clock_ms: u64,
     pub(crate) commands: VecDeque<PendingCommand<M, RT>>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Decision<M: Machine, RT: AsyncRuntime> {
 pub(crate) struct Draft<M: Machine> {
     /// Number of the first event.
     pub(crate) first_seq: Seq,
-    /// The head after the events, except for its tree: that is an older one.
+    /// The head after the events. Its Merkle tree is not yet updated.
     pub(crate) head: Head<M::State>,
     pub(crate) noted: Vec<Noted<M::State>>,
     pub(crate) events: Vec<M::Event>,
@@ -80,24 +80,25 @@ impl<M: Machine> Draft<M> {
 pub(crate) struct InFlight<M: Machine, RT: AsyncRuntime> {
     pub(super) leader: Leader,
     pub(super) serial: u64,
-    /// When the entry was proposed, own monotonic time; before that, when it was decided.
+    /// When the entry was proposed, or until then when it was decided, on the local monotonic
+    /// clock.
     pub(crate) proposed_us: u64,
     pub(crate) decided: DecidedCommands<M, RT>,
-    /// Raft refused the entry before appending it, or was never given it.
+    /// Raft rejected the entry before appending it, or never received it.
     pub(super) refused: bool,
     pub(super) stage: Stage<M>,
 }
 
-/// How far an entry in flight is.
+/// The progress of an entry in flight.
 pub(super) enum Stage<M: Machine> {
     Draft(Draft<M>),
-    /// The proposer encodes it.
+    /// The proposer is encoding it.
     Preparing,
     Prepared(PreparedEntry<M>),
 }
 
 impl<M: Machine, RT: AsyncRuntime> InFlight<M, RT> {
-    /// How much longer than a short entry this one may take, µs.
+    /// Extra time that this entry may take because of its size, in µs.
     pub(super) fn slow_us(&self) -> u64 {
         match &self.stage {
             Stage::Draft(_) | Stage::Preparing => 0,

@@ -14,9 +14,9 @@
 //! - Entries in flight are in the order of the log.
 //! - A command is answered, or decided again, only when it is certain whether it is in the log. An
 //!   entry is lost for certain once an entry of a later term is applied, because terms never
-//!   decrease along the log; or if Raft refused it before appending it.
-//! - A command without events is answered only after this member has confirmed that it still leads.
-//!   A deposed leader that has not noticed decides against an old head.
+//!   decrease along the log; or if Raft rejected it before appending it.
+//! - A command without events is answered only after this member has confirmed that it is still the
+//!   leader. A deposed leader that has not noticed decides against an old head.
 
 mod command;
 mod entry;
@@ -60,8 +60,8 @@ pub(crate) struct Pipeline<M: Machine, RT: AsyncRuntime> {
     pub(crate) limits: Limits,
 }
 
-/// A new leader waits so long until it knows the clocks of most voters, µs: it has just spoken with
-/// them, and asks each second.
+/// Maximum time in µs that a new leader waits for the clocks of a majority of voters. It has just
+/// reached them, and pings every second.
 const COMPARE_LIMIT_US: u64 = 1_500_000;
 
 impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
@@ -106,7 +106,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         Ok(())
     }
 
-    /// Wakes the tasks that have something to do.
+    /// Wakes the tasks that have work.
     fn wake(&self, state: MutexGuard<'_, PipelineState<M, RT>>) {
         let (decide, forward) = (state.has_turn(&self.limits), state.can_forward());
         drop(state);
@@ -118,7 +118,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         }
     }
 
-    /// At most `most` commands for another member that leads; `None` once the member has stopped.
+    /// Takes at most `limit` commands to forward to the leader; `None` once the member has stopped.
     pub(crate) fn poll_forward(
         &self,
         context: &mut Context<'_>,
@@ -137,12 +137,13 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         Poll::Ready(Some(state.queue.drain(..count).collect()))
     }
 
-    /// A command from [`Pipeline::poll_forward`] has its answer.
+    /// Records that a command from [`Pipeline::poll_forward`] was answered.
     pub(crate) fn forward_answered(&self) {
         lock(&self.state).handed_out -= 1;
     }
 
-    /// A command from [`Pipeline::poll_forward`] comes back, because this member leads by now.
+    /// Requeues a command from [`Pipeline::poll_forward`], because this member has become the
+    /// leader.
     pub(crate) fn requeue(&self, pending: PendingCommand<M, RT>) {
         let mut state = lock(&self.state);
         state.handed_out -= 1;
@@ -155,7 +156,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         self.wake(state);
     }
 
-    /// `leader` is the newest leader that this member knows, in `term`; `own` if it is itself.
+    /// `leader` is the newest known leader, in `term`. `own` is true if it is this member.
     pub(crate) fn leader_changed(&self, own: bool, leader: Option<u64>, term: u64) {
         let mut state = lock(&self.state);
         state.other_leader = leader.filter(|_| !own);
@@ -194,13 +195,13 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         Poll::Ready(Some(Turn { generation, head, clock_ms, commands }))
     }
 
-    /// True if [`Pipeline::poll_turn`] has a turn at once.
+    /// Returns true if [`Pipeline::poll_turn`] would return a turn immediately.
     pub(crate) fn has_turn(&self) -> bool {
         lock(&self.state).has_turn(&self.limits)
     }
 
-    /// A turn ends. Its events are an entry in flight from now on. If there are none, the caller has
-    /// to confirm that this member leads, and then call [`Pipeline::leadership_confirmed`]. If the
+    /// Ends a turn: its events become an entry in flight. Without events, the caller must confirm
+    /// that this member is the leader, and then call [`Pipeline::leadership_confirmed`]. If the
     /// term was closed in the meantime, the commands are decided again.
     pub(crate) fn turn_decided(
         &self,
@@ -251,7 +252,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         Some(UnloggedCommands { generation, after, decided })
     }
 
-    /// Takes back the commands of a turn whose term was closed in the meantime.
+    /// Requeues the commands of a turn whose term was closed in the meantime.
     fn retry_turn(
         &self,
         mut state: MutexGuard<'_, PipelineState<M, RT>>,
@@ -285,13 +286,13 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         Poll::Pending
     }
 
-    /// True if [`Pipeline::poll_draft`] has a draft at once.
+    /// Returns true if [`Pipeline::poll_draft`] would return a draft immediately.
     pub(crate) fn has_draft(&self) -> bool {
         lock(&self.state).in_flight.iter().any(|entry| matches!(entry.stage, Stage::Draft(_)))
     }
 
-    /// A draft is encoded. False if it must not be proposed: its term was closed, or an entry before
-    /// it is lost.
+    /// Stores an encoded draft. Returns false if it must not be proposed: its term was closed, or
+    /// an earlier entry is lost.
     pub(crate) fn entry_prepared(&self, serial: u64, prepared: PreparedEntry<M>) -> bool {
         let mut state = lock(&self.state);
         let leader = state.term.as_ref().filter(|_| !state.draining).map(|term| term.leader);
@@ -312,7 +313,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         false
     }
 
-    /// `led`: this member still led after these commands were decided.
+    /// `was_leader`: this member was still the leader after these commands were decided.
     pub(crate) fn leadership_confirmed(&self, unlogged: UnloggedCommands<M, RT>, led: bool) {
         let UnloggedCommands { generation, after, decided } = unlogged;
         let mut state = lock(&self.state);
@@ -339,7 +340,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         frame: &Frame,
     ) -> Option<(InFlight<M, RT>, PreparedEntry<M>)> {
         let mut state = lock(&self.state);
-        // A refused entry is not in the log, but entries that were proposed after it may be.
+        // A rejected entry is not in the log, but entries that were proposed after it may be.
         state.drop_refused();
         let Stage::Prepared(prepared) = &state.in_flight.front()?.stage else { return None };
         // Usually the frame is the very same memory. It is another copy if it was read from disk.
@@ -357,7 +358,8 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         }
     }
 
-    /// An entry of `leader` is applied: entries in flight of earlier leaders are lost.
+    /// Called when an entry of `leader` is applied: the entries in flight from earlier leaders are
+    /// lost.
     pub(crate) fn term_superseded(&self, leader: Leader) {
         let mut state = lock(&self.state);
         while state.in_flight.front().is_some_and(|front| front.leader < leader) {
@@ -372,8 +374,8 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         }
     }
 
-    /// A snapshot replaced entries, perhaps some that were in flight. Only commands with a number
-    /// can be decided again: the state knows whether they were carried out.
+    /// A snapshot replaced entries, perhaps some that were in flight. Only commands with a
+    /// deduplication number can be decided again: the state knows whether they were executed.
     pub(crate) fn snapshot_installed(&self) {
         let mut state = lock(&self.state);
         state.close_term();
@@ -389,7 +391,8 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         unknown.into_iter().for_each(PendingCommand::reply_unknown);
     }
 
-    /// This member leads and its first entry is applied, so `head` includes everything committed.
+    /// Opens this member's term as leader. Its first entry is applied, so `head` includes
+    /// everything committed.
     pub(crate) fn open_term(&self, leader: Leader, mut head: Head<M::State>) {
         let mut state = lock(&self.state);
         state.close_term();
@@ -412,7 +415,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         state.retry(entry.decided.into_iter().map(|(pending, _)| pending));
     }
 
-    /// Raft refused an entry. It was not appended if the term is the same; otherwise the log shows
+    /// Raft rejected an entry. It was not appended if the term is the same; otherwise the log shows
     /// whether it was.
     pub(crate) fn entry_refused(&self, serial: u64, leader: Leader, same_term: bool) {
         let mut state = lock(&self.state);
@@ -426,8 +429,9 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         }
     }
 
-    /// Called several times a second: resumes after skipped or refused entries, and answers callers
-    /// that have waited too long. `alone`: no other member votes, so entries wait for the disk only.
+    /// Called several times a second: resumes after skipped or rejected entries, and answers
+    /// callers that have waited too long. `alone`: this member is the only voter, so entries wait
+    /// for the disk only.
     pub(crate) fn tick(&self, head: &Arc<Head<M::State>>, alone: bool) {
         let mut state = lock(&self.state);
         state.drop_refused();
@@ -444,8 +448,8 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         }
         let is_late = self.is_late();
         let (limit_us, now_us) = (self.limits.leader_wait_ms * 1000, self.clock.monotonic_us());
-        // No majority has the first entry in flight, so this member leads in name only. The commands
-        // behind that entry were never proposed.
+        // The first entry in flight has not reached a quorum, so this member is the leader in name
+        // only. The commands behind that entry were never proposed.
         let is_stuck = |front: &InFlight<M, RT>| {
             now_us.saturating_sub(front.proposed_us) > limit_us + front.slow_us()
         };
@@ -462,7 +466,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         move |pending| now_us.saturating_sub(pending.since_us) > limit_us
     }
 
-    /// Answers every caller that the member has stopped, and takes no more commands.
+    /// Fails all waiting commands because the member has stopped, and accepts no new ones.
     pub(crate) fn stop(&self) {
         let mut state = lock(&self.state);
         state.stopped = true;
@@ -490,7 +494,7 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
         self.stats.commands.fetch_add(decided.len() as u64, Relaxed);
         for (pending, verdict) in decided {
             let reply = match verdict {
-                // Another leader may still carry the command out. Only events would prove that it
+                // Another leader may still execute the command. Only events would prove that it
                 // did.
                 Verdict::Unchanged(_) | Verdict::Refused(_) if pending.maybe_done => {
                     Err(WriteError::OutcomeUnknown)
@@ -509,17 +513,17 @@ impl<M: Machine, RT: AsyncRuntime> Pipeline<M, RT> {
                 Verdict::Repeated(outcome) => Ok(Completed::Repeated(outcome)),
                 Verdict::Refused(error) => Err(error),
             };
-            // The caller may have gone away.
+            // The caller may have stopped waiting.
             let _ = pending.reply.send(reply);
         }
     }
 
-    /// True once the member has stopped.
+    /// Returns true once the member has stopped.
     pub(crate) fn is_stopped(&self) -> bool {
         lock(&self.state).stopped
     }
 
-    /// True if commands are decided here.
+    /// Returns true if this member decides commands.
     pub(crate) fn writable(&self) -> bool {
         lock(&self.state).term.is_some()
     }

@@ -1,5 +1,5 @@
-//! The wrong heads that the planted bugs `no_fence`, `lost_head` and `forgotten_once` decide on.
-//! Without these bugs it keeps nothing and changes nothing.
+//! Supplies the wrong heads for the injected bugs `no_fence`, `lost_head` and `forgotten_once`.
+//! Without these bugs it stores nothing and changes nothing.
 
 use crate::fault_injection::{FaultInjection, planted};
 use crate::head::Head;
@@ -10,7 +10,7 @@ pub(super) struct PlantedHeads<S> {
     of_closed_term: Option<Head<S>>,
     /// Heads after entries that never became part of the log.
     of_lost_entries: Vec<Head<S>>,
-    /// The right head, while a turn has a wrong one.
+    /// The correct head, while a turn has a wrong one.
     right_head: Option<Head<S>>,
 }
 
@@ -42,8 +42,8 @@ impl<S> PlantedHeads<S> {
         }
     }
 
-    /// A turn begins. Replaces its head by that of a lost entry with the same number, if there is
-    /// one.
+    /// Called when a turn starts. Replaces its head with that of a lost entry with the same number,
+    /// if there is one.
     pub(super) fn turn_begins(&mut self, head: &mut Head<S>) {
         if !planted(self.faults.no_fence) {
             return;
@@ -55,7 +55,7 @@ impl<S> PlantedHeads<S> {
         }
     }
 
-    /// The right head, if the turn that ends without an entry had a wrong one.
+    /// The correct head, if a turn that ended without an entry had a wrong one.
     pub(super) fn right_head(&mut self) -> Option<Head<S>> {
         if planted(self.faults.no_fence) { self.right_head.take() } else { None }
     }

@@ -1,4 +1,4 @@
-//! What the pipeline holds under its lock, and the rules by which commands move in it.
+//! The state behind the pipeline's lock, and the rules by which commands move through it.
 
 use crate::clock::OwnTime;
 use crate::fault_injection::FaultInjection;
@@ -14,20 +14,20 @@ use openraft::AsyncRuntime;
 use std::collections::VecDeque;
 
 /// While an entry is in flight, the next one waits for about this many events. Small entries share
-/// a sync anyway, so many of them cost more than they win.
+/// a sync anyway, so many of them cost more than they gain.
 pub(super) const WORTH_AN_ENTRY: usize = 64;
 
 /// Pending commands are spread over this many entries: one is decided, one is written, and the
-/// callers of the third get their answers and come back with new commands.
+/// callers of the third get their responses and come back with new commands.
 const ENTRIES_SHARED: usize = 3;
 
-/// This member leads, and its first entry is applied.
+/// A term in which this member is the leader and its first entry is applied.
 pub(super) struct OpenTerm<M: Machine> {
     pub(super) leader: Leader,
     /// The head after every entry in flight; `None` while a turn has it.
     pub(super) head: Option<Head<M::State>>,
     pub(super) opened_us: u64,
-    /// From the first turn on.
+    /// Set at the first turn.
     pub(super) own_time: Option<OwnTime>,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct PipelineState<M: Machine, RT: AsyncRuntime> {
     pub(super) term: Option<OpenTerm<M>>,
     /// Counts openings and closings of terms. The result of a turn from an earlier count is void.
     pub(super) generation: u64,
-    /// An entry in flight was skipped or refused. Nothing is decided until none is in flight.
+    /// An entry in flight was skipped or rejected. Nothing is decided until none is in flight.
     pub(super) draining: bool,
     pub(super) last_serial: u64,
     /// The last event of the entry that was matched last; it is applied a moment later.
@@ -71,7 +71,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
         }
     }
 
-    /// Commands without an answer that have no entry.
+    /// Number of unanswered commands that have no entry.
     pub(super) fn pending(&self) -> usize {
         self.queue.len() + self.retries.len() + self.handed_out
     }
@@ -103,7 +103,8 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
             })
     }
 
-    /// True if commands can go to another leader. All of `queue` is certain not to be in the log.
+    /// Returns true if commands can be forwarded to another leader. No command in `queue` can be in
+    /// the log.
     pub(super) fn can_forward(&self) -> bool {
         self.term.is_none() && self.other_leader.is_some() && !self.queue.is_empty()
     }
@@ -115,7 +116,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
         self.draining = false;
     }
 
-    /// Removes refused entries from the front; their commands are decided again.
+    /// Removes rejected entries from the front; their commands are decided again.
     pub(super) fn drop_refused(&mut self) {
         while self.in_flight.front().is_some_and(|front| front.refused) {
             self.drop_front();
@@ -136,7 +137,7 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
         self.retries.extend(commands.map(again));
     }
 
-    /// Takes back the commands of a turn that is void. Returns them if the member has stopped.
+    /// Requeues the commands of a void turn. Returns them instead if the member has stopped.
     pub(super) fn take_back(
         &mut self,
         commands: Vec<PendingCommand<M, RT>>,
@@ -173,8 +174,8 @@ impl<M: Machine, RT: AsyncRuntime> PipelineState<M, RT> {
         late
     }
 
-    /// Removes commands whose entry has been in flight too long. The leader is cut off, or it was
-    /// deposed and has not noticed.
+    /// Removes commands whose entry has been in flight too long. The leader is partitioned, or it
+    /// was deposed and has not noticed.
     pub(super) fn take_overdue(
         &mut self,
         now_us: u64,

@@ -1,4 +1,4 @@
-//! The pipeline by itself, with a clock in hand.
+//! Unit tests of the pipeline, with a manual clock.
 
 use super::state::WORTH_AN_ENTRY;
 use super::*;
@@ -67,7 +67,7 @@ impl Case {
         }
     }
 
-    /// Takes a turn and launches it; returns its frame and serial number.
+    /// Runs a turn and puts its entry in flight. Returns the frame and the serial number.
     fn fly(&self) -> (Frame, u64) {
         self.proposed(self.turn().unwrap()).unwrap()
     }
@@ -102,7 +102,7 @@ impl Case {
         );
     }
 
-    /// The front of the flight is skipped.
+    /// Skips the first entry in flight.
     fn skip(&self, frame: &Frame) {
         self.pipeline
             .entry_skipped(self.pipeline.match_applied(frame).expect("it is in the log").0, Seq(0));
@@ -167,7 +167,7 @@ fn many_commands_are_shared_out_among_three_entries() {
     .collect();
     assert_eq!(sizes, [100, 100], "two may be in flight");
     assert_eq!(case.pipeline.load(), (100, 2));
-    // So few are one entry.
+    // This few commands fit into one entry.
     let mut few = Case::new(512);
     (0..WORTH_AN_ENTRY).for_each(|_| few.push(1));
     assert_eq!(few.turn().unwrap().commands.len(), WORTH_AN_ENTRY);
@@ -223,7 +223,7 @@ fn a_turn_whose_term_was_closed_meanwhile_is_taken_again() {
     assert_eq!(case.next(), Some(vec![1, 2, 3]));
 }
 
-/// Decides what waits without an entry.
+/// Decides the waiting commands without producing an entry.
 #[test]
 fn what_is_out_when_the_member_stops_is_answered() {
     let mut case = Case::new(8);
@@ -288,8 +288,7 @@ fn what_changes_nothing_is_decided_again_where_this_member_may_not_have_led() {
         case.push(1);
         let waiting = quiet(&case);
         if led {
-            // It leads again, in another term: the head that it was decided against is not this
-            // one's.
+            // It is the leader again, in another term, so the head of the decision is stale.
             case.open(2);
         }
         case.pipeline.leadership_confirmed(waiting, led);
@@ -369,7 +368,7 @@ fn what_waits_behind_an_entry_that_no_majority_has_is_answered() {
     case.tick();
     assert_eq!(case.answered(), [Some(Err("outcome_unknown")), Some(Err("no_leader")), None]);
     case.callers.drain(..2);
-    // The majority is there again.
+    // The quorum is back.
     assert!(
         case.pipeline.match_applied(&first).is_some_and(|(flight, _)| flight.decided.is_empty())
     );
@@ -432,7 +431,8 @@ fn what_is_decided_and_not_written_yet_is_never_proposed_once_its_term_is_over()
         assert!(case.decide(case.turn().unwrap()).is_none());
         let draft = taken.then(|| case.draft().unwrap());
         if over {
-            // An entry of another leader is applied: what was in flight is decided again at once.
+            // An entry of another leader is applied, so the commands in flight are decided again
+            // immediately.
             case.pipeline.term_superseded(LeaderId { term: 2, node_id: 2 });
             assert_eq!(to_forward(&case, 9).len(), 0, "nobody is known to lead");
         } else {

@@ -1,17 +1,17 @@
-//! A long request to append goes in parts, each a request of its own: heartbeats find room between
-//! them. Behind some MiB in one frame, on a link that takes a second for it, a member would miss
-//! its leader.
+//! Reassembles large append requests, which are sent in parts so that heartbeats can be
+//! interleaved. On a slow link, a frame of several MiB would delay heartbeats until the member
+//! assumes that its leader is lost.
 //!
 //! ```text
 //! Part 7, byte 0 ─ Part 7, byte 64 Ki ─ a heartbeat ─ Part 7, byte 128 Ki ─ … ─ AppendParts 7, length
 //!        └─ Have ──────────┘ PARTS_MIN to PARTS_MAX on their way
 //! ```
-//! Of a connection one body is put together at a time, and it is no longer than a frame may be.
+//! Each connection reassembles one body at a time, limited to the maximum frame size.
 
 use crate::peer::codec::{FRAME_MAX, FrameError, Response};
 use bytes::{Bytes, BytesMut};
 
-/// The body that comes in.
+/// The body being reassembled.
 #[derive(Default)]
 pub(crate) struct Parts {
     of: u64,
@@ -19,12 +19,12 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Bytes that are there.
+    /// Returns the number of bytes received so far.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The next part. A body that begins takes the place of one that was not finished.
+    /// Appends the next part. A new body replaces an incomplete one.
     pub(crate) fn push(
         &mut self,
         of: u64,
@@ -35,7 +35,7 @@ impl Parts {
             *self = Self { of, bytes: BytesMut::new() };
         }
         if self.of != of || offset != self.bytes.len() as u64 {
-            return Ok(Response::Unable("a part that does not follow what is there".into()));
+            return Ok(Response::Unable("received a part out of order".into()));
         }
         let length = self.bytes.len() + part.len();
         if length > FRAME_MAX {
@@ -45,7 +45,7 @@ impl Parts {
         Ok(Response::Have { offset: length as u64 })
     }
 
-    /// Takes the body out if all of it is there.
+    /// Removes and returns the body if it is complete.
     pub(crate) fn take(&mut self, of: u64, length: u64) -> Option<Bytes> {
         let whole = self.of == of && self.bytes.len() as u64 == length;
         whole.then(|| std::mem::take(&mut self.bytes).freeze())
@@ -64,7 +64,7 @@ mod tests {
     fn a_body_is_what_was_sent_of_it_and_of_nothing_else() {
         let mut parts = Parts::default();
         assert_eq!(parts.push(7, 0, b"one"), have(3));
-        // Another one, whose sender does not know of the first, takes its place.
+        // A new body, whose sender is unaware of the first, replaces it.
         assert_eq!(parts.push(8, 0, b"two"), have(3));
         assert!(
             matches!(parts.push(7, 3, b"more"), Ok(Response::Unable(_))),

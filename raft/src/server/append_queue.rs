@@ -1,8 +1,7 @@
-//! Requests to append from one connection, handed to Raft in the order in which they came.
+//! Passes the append requests of one connection to Raft in arrival order.
 //!
-//! openraft takes that order for granted: what is sent after an entry counts on the entry being
-//! there. A task for each request would not keep it: tasks that have to wait for a place in Raft's
-//! queue are not woken in their order.
+//! openraft assumes this order, because each request relies on the entries sent before it. A task
+//! per request would break it: tasks that wait for a slot in Raft's queue are not woken in order.
 
 use crate::peer::codec::Response;
 use crate::peer::limits::OPEN_REQUESTS;
@@ -22,30 +21,30 @@ use std::pin::Pin;
 type Results<RT> =
     Pin<Box<dyn Stream<Item = Result<StreamAppendResult<Cfg<RT>>, Fatal<Cfg<RT>>>> + Send>>;
 
-/// A request that is not answered yet.
+/// A request that awaits its response.
 pub(crate) struct Due {
-    /// Its id on the connection.
+    /// The request id on the connection.
     pub(crate) id: u64,
-    /// Bytes of its frame.
+    /// Frame length in bytes.
     pub(crate) length: usize,
-    /// The last entry that is there once it is done.
+    /// The last log entry once the request has completed.
     last: Option<LogId>,
 }
 
-/// The queue of one connection.
+/// The append queue of one connection.
 pub(crate) struct Appends<RT: AsyncRuntime> {
     feed: Tx<RT, AppendEntriesRequest<Cfg<RT>>>,
     results: Results<RT>,
     due: VecDeque<Due>,
-    /// A request was refused. The ones behind it relied on it, so they are refused too.
+    /// A request was rejected. Later requests depend on it, so they are rejected too.
     over: bool,
-    /// The last entry that was appended here.
+    /// The last entry appended through this queue.
     appended: Option<LogId>,
 }
 
 impl<RT: AsyncRuntime> Appends<RT> {
     pub(crate) fn new<M: Machine>(raft: &Raft<M, RT>) -> Self {
-        // As many as may be open: handing one over never waits.
+        // The capacity equals the limit on open requests, so a send never blocks.
         let (feed, rx) = Cfg::<RT>::mpsc(OPEN_REQUESTS);
         let requests =
             unfold(rx, |mut rx| async move { rx.recv().await.map(|request| (request, rx)) });
@@ -53,13 +52,13 @@ impl<RT: AsyncRuntime> Appends<RT> {
         Self { feed, results, due: VecDeque::new(), over: false, appended: None }
     }
 
-    /// Requests without an answer.
+    /// Returns the number of pending requests.
     pub(crate) fn len(&self) -> usize {
         self.due.len()
     }
 
-    /// True for a heartbeat whose previous entry is known to be here. It needs no order, and must
-    /// not wait for a disk.
+    /// Returns true for a heartbeat whose previous entry is known to be in the local log. It needs
+    /// no ordering and must not wait for the disk.
     pub(crate) fn beats(&self, request: &AppendEntriesRequest<Cfg<RT>>) -> bool {
         request.entries.is_empty() && request.prev_log_id <= self.appended
     }
@@ -81,7 +80,7 @@ impl<RT: AsyncRuntime> Appends<RT> {
         self.due.push_back(Due { id, length, last });
     }
 
-    /// The next answer; never where none is due. Safe to be dropped.
+    /// Returns the next response, or stays pending if no request is open. Cancel safe.
     pub(crate) async fn next(&mut self) -> (Due, Response) {
         if self.due.is_empty() {
             return std::future::pending().await;
@@ -93,13 +92,13 @@ impl<RT: AsyncRuntime> Appends<RT> {
                 self.appended = self.appended.max(last);
                 return (due, Response::Appended);
             }
-            Some(Ok(Ok(_))) => Response::Unable("only a part was appended".into()),
+            Some(Ok(Ok(_))) => Response::Unable("the entries were only partially appended".into()),
             Some(Ok(Err(StreamAppendError::Conflict(_)))) => Response::Conflict,
             Some(Ok(Err(StreamAppendError::HigherVote(vote)))) => {
                 Response::HigherVote((&vote).into())
             }
             Some(Err(fatal)) => Response::Unable(fatal.to_string()),
-            None => Response::Unable("one before it was refused".into()),
+            None => Response::Unable("an earlier request was rejected".into()),
         };
         self.over = true;
         (due, answer)

@@ -1,14 +1,14 @@
-//! Answers the requests of another member over one connection, until the connection is lost or idle
-//! for too long, or this member stops.
+//! Serves another cluster member's requests on one connection, until the connection is lost or
+//! times out, or this member stops.
 //!
 //! ```text
 //! hello ─► frames in order ─► read ─► started in that order, many at once ─► answers, each with its request's id
 //!                               └─ not what may come: the connection is closed
 //! ```
-//! The certificate says which member asks, and that decides what it may ask for. Entries, votes and
-//! snapshots must come from the member that leads or wants to lead, over a connection that proves
-//! that it may vote. Changes of the membership, and checkpoints, must come from a voter. For
-//! commands the machine decides ([`Machine::from_member`]).
+//! The certificate identifies the requesting member and determines what it may request. Entries,
+//! votes and snapshots must come from the leader or a candidate, over a connection authenticated as
+//! a voter. Membership changes and checkpoints must come from a voter. The state machine authorizes
+//! commands ([`Machine::from_member`]).
 
 mod append_chunks;
 mod append_queue;
@@ -52,17 +52,17 @@ use std::time::Duration;
 type Told = (Response, Bytes);
 type Doing<'m> = Pin<Box<dyn Future<Output = Told> + Send + 'm>>;
 
-/// How long a refusal of entries is delayed. It is shorter than the leader's time limit.
+/// Delay before entries are rejected. It is shorter than the leader's timeout.
 const HELD_UP_REST: Duration = Duration::from_millis(500);
 
-/// Why a member neither votes nor takes entries.
+/// Why a member neither votes nor accepts entries.
 const REGRESSED: &str = "this member lost entries that it had acknowledged";
 
-/// Why a member refuses all of Raft's requests.
+/// Why a member rejects all Raft requests.
 const FORKED: &str = "the leader lacks entries that this member has committed";
 
-/// Serves one connection. `from`: the other member, if its certificate names it. `votes`: its
-/// certificate says that it may vote.
+/// Serves one connection. `from` is the member named in the peer's certificate, if any. `votes` is
+/// true if the certificate allows it to vote.
 pub(crate) async fn serve<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     from: Option<u64>,
@@ -73,11 +73,11 @@ pub(crate) async fn serve<M: Machine, RT: AsyncRuntime>(
     let (peer, parts) = match greeted {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(why)) => {
-            tracing::warn!(member = from, why, "a connection was refused");
+            tracing::warn!(member = from, why, "rejected a connection");
             return;
         }
         Err(_) => {
-            tracing::warn!(member = from, "a connection without a hello");
+            tracing::warn!(member = from, "timed out waiting for the hello on a connection");
             return;
         }
     };
@@ -86,14 +86,15 @@ pub(crate) async fn serve<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Exchanges the hellos. Returns the other member's id, and whether both sides know parts.
+/// Exchanges hellos. Returns the other member's id, and whether both sides support multipart
+/// messages.
 async fn greet<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     from: Option<u64>,
     pipe: &mut Pipe<RT>,
 ) -> Result<(u64, bool), String> {
     let me = member.shared.member;
-    let first = pipe.rx.recv().await.ok_or("it was lost before the hello")?;
+    let first = pipe.rx.recv().await.ok_or("the connection was lost before the hello")?;
     let epoch = member.shared.head().epoch;
     let Known { level, added } = Known::of::<M>(&member.shared.limits);
     let welcome = match codec::read(&first) {
@@ -101,7 +102,7 @@ async fn greet<M: Machine, RT: AsyncRuntime>(
             let theirs = body.first().copied().unwrap_or_default();
             check(&hello, me, from, epoch).map(|()| (hello, theirs))
         }
-        Ok(_) => return Err("it does not say who it is".into()),
+        Ok(_) => return Err("the first message is not a hello".into()),
         Err(FrameError::Protocol(asked)) => Err(Refusal::Protocol { asked, known: PROTOCOL }),
         Err(error) => return Err(error.to_string()),
     };
@@ -121,7 +122,7 @@ async fn greet<M: Machine, RT: AsyncRuntime>(
     if let Some(link) = member.peers.known(hello.from) {
         link.heard.knows(hello.level);
     }
-    sent.map_err(|_| "it was lost after the hello")?;
+    sent.map_err(|_| "the connection was lost after the hello")?;
     Ok((hello.from, added.min(theirs) > 0))
 }
 
@@ -149,7 +150,7 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
             if open.is_empty() { Either::Left(pending()) } else { Either::Right(open.next()) };
         let next = Cfg::<RT>::select4(halt.changed(), done, frame, appends.next());
         let frame = match Cfg::<RT>::timeout(IDLE_LIMIT, next).await {
-            Err(_) => return Err(FrameError::Unexpected("nothing came for too long")),
+            Err(_) => return Err(FrameError::Unexpected("idle timeout")),
             Ok(Select4::First(_) | Select4::Third(None) | Select4::Second(Some((_, false)))) => {
                 return Ok(());
             }
@@ -187,7 +188,7 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
                 }
             }
             Request::AppendParts { .. } if body.is_empty() => {
-                now(Response::Unable("not all of its parts are here".into()))
+                now(Response::Unable("some parts of the request are missing".into()))
             }
             Request::Part { of, offset } => now(parts.push(of, offset, &body)?),
             request => start(member, peer, request, body)?,
@@ -199,11 +200,11 @@ async fn answer<M: Machine, RT: AsyncRuntime>(
 fn request_of(frame: &Bytes) -> Result<(u64, Request, Bytes), FrameError> {
     match codec::read(frame)? {
         (Message::Request(id, request), body) => Ok((id, request, body)),
-        _ => Err(FrameError::Unexpected("no request")),
+        _ => Err(FrameError::Unexpected("a message that is not a request")),
     }
 }
 
-/// Notes that a member is there, and that it leads if it sent entries, a heartbeat or a snapshot.
+/// Marks the member as seen, and as the leader if it sent entries, a heartbeat or a snapshot.
 fn heard<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
@@ -217,21 +218,21 @@ fn heard<M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Checks that this request may come over this connection.
+/// Checks that the request is allowed on this connection.
 fn check_allowed(request: &Request, votes: bool, in_parts: bool) -> Result<(), FrameError> {
     if !votes && is_rafts(request) {
         return Err(FrameError::Unexpected(
-            "what only a voter says, over a connection that proves none",
+            "a Raft request on a connection that is not authenticated as a voter",
         ));
     }
     if !in_parts && is_added(request) {
-        return Err(FrameError::Unexpected("what is not known on both sides"));
+        return Err(FrameError::Unexpected("a request type that was not negotiated"));
     }
     Ok(())
 }
 
-/// Entries that came in parts become one request, as if they had come in one piece. Returns also how
-/// many bytes were joined. A request whose parts are not all here stays as it is.
+/// Reassembles a multipart append into one request, and returns it with the number of reassembled
+/// bytes. A request with missing parts is returned unchanged.
 fn join(parts: &mut Parts, request: Request, body: Bytes) -> (Request, Bytes, usize) {
     if let Request::AppendParts { vote, prev, commit, of, length } = request
         && body.is_empty()
@@ -243,8 +244,8 @@ fn join(parts: &mut Parts, request: Request, body: Bytes) -> (Request, Bytes, us
     (request, body, 0)
 }
 
-/// Answers a request to append that need not wait for the ones before it: entries that are refused,
-/// and heartbeats. Returns any other request.
+/// Handles append requests that need not wait for earlier ones: rejected entries and heartbeats.
+/// Any other request is returned as the error.
 fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
     member: &'m RunningMember<M, RT>,
     appends: &Appends<RT>,
@@ -255,7 +256,7 @@ fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
     if fork::contradicts(&member.shared, leader, ids) {
         fork::stop_replication(&member.into(), leader.node_id);
     }
-    // Heartbeats too: Raft would truncate the log for them.
+    // This includes heartbeats, for which Raft would truncate the log.
     if member.shared.forked() {
         return Ok(unable::<RT>(FORKED));
     }
@@ -269,18 +270,18 @@ fn append_at_once<'m, M: Machine, RT: AsyncRuntime>(
     }
 }
 
-/// Why this member takes no entries at the moment.
+/// Returns why this member currently rejects entries.
 fn refusal<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>) -> Option<&'static str> {
-    // While Raft waits for the disk it would keep all that comes in memory.
+    // While Raft waits for the disk, it would buffer all incoming entries in memory.
     match member.shared.wal.held_up() {
-        true => Some("the disk takes nothing more"),
+        true => Some("the disk is not accepting writes"),
         false => member.shared.regressed().then_some(REGRESSED),
     }
 }
 
-/// Sends an answer. A long one goes in parts, and only one at a time, because the other side holds
-/// the parts of one. Returns the bytes of the request, and whether the connection still takes
-/// answers.
+/// Sends a response. Large responses are sent in parts, one response at a time, because the
+/// receiver reassembles only one. Returns the request's length, and whether the connection is still
+/// open.
 async fn told<RT: AsyncRuntime>(
     tx: Tx<RT, Bytes>,
     turn: &MutexOf<Cfg<RT>, ()>,
@@ -306,7 +307,7 @@ fn later<'m>(answer: impl Future<Output = Response> + Send + 'm) -> Doing<'m> {
     Box::pin(async move { (answer.await, Bytes::new()) })
 }
 
-/// Told at once, the leader would ask again at once.
+/// Rejects after a delay, because the leader would retry an immediate rejection immediately.
 fn unable<'m, RT: AsyncRuntime>(why: &'static str) -> Doing<'m> {
     later(async move {
         Cfg::<RT>::sleep(HELD_UP_REST).await;
@@ -314,7 +315,7 @@ fn unable<'m, RT: AsyncRuntime>(why: &'static str) -> Doing<'m> {
     })
 }
 
-/// Starts to carry out a request. Everything that depends on the order of frames happens here.
+/// Starts handling a request. Everything that depends on frame order happens here.
 fn start<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
@@ -327,18 +328,18 @@ fn start<M: Machine, RT: AsyncRuntime>(
             Request::Append { .. } | Request::Chunk { .. } | Request::Write { .. }
         )
     {
-        return Err(FrameError::Unexpected("a body where none belongs"));
+        return Err(FrameError::Unexpected("a body on a request that has none"));
     }
     if member.shared.forked() && is_rafts(&request) {
         return Ok(unable::<RT>(FORKED));
     }
-    // Heartbeats are answered still: they show the leader what is missing.
+    // Heartbeats are still answered, because they show the leader which entries are missing.
     if member.shared.regressed() && is_rafts(&request) {
         return Ok(unable::<RT>(REGRESSED));
     }
     Ok(match request {
         Request::Append { .. } | Request::AppendParts { .. } | Request::Part { .. } => {
-            return Err(FrameError::Unexpected("entries where none belong"));
+            return Err(FrameError::Unexpected("entries outside the append path"));
         }
         Request::Vote { pre, vote, last, transfer } => {
             own(peer, &vote)?;
@@ -386,9 +387,8 @@ fn start<M: Machine, RT: AsyncRuntime>(
     })
 }
 
-/// True of Raft's own messages, which only a voter sends. The sender is not looked up in the
-/// membership: a member that is behind does not know the newest voters, and must follow them all
-/// the same.
+/// Returns true for Raft's own messages, which only voters send. The sender is not checked against
+/// the membership: a lagging member does not know the newest voters but must still follow them.
 fn is_rafts(request: &Request) -> bool {
     match request {
         Request::Append { .. }
@@ -411,7 +411,7 @@ fn is_rafts(request: &Request) -> bool {
     }
 }
 
-/// True of requests that were added with [`codec::ADDED`].
+/// Returns true for requests that were introduced with [`codec::ADDED`].
 fn is_added(request: &Request) -> bool {
     matches!(
         request,
@@ -421,16 +421,17 @@ fn is_added(request: &Request) -> bool {
     )
 }
 
-/// A member votes only in its own name: nobody can lead, or ask for votes, in another's.
+/// Checks that the vote is the sender's own. A member cannot lead or request votes on behalf of
+/// another.
 fn own(peer: u64, vote: &Voted) -> Result<(), FrameError> {
     match Vote::from(*vote).leader_id.node_id == peer {
         true => Ok(()),
-        false => Err(FrameError::Unexpected("a vote of another member than the one that sends it")),
+        false => Err(FrameError::Unexpected("a vote that belongs to a member other than the sender")),
     }
 }
 
-/// Entries must follow each other and the ones before them, and none may be of a later leader than
-/// the sender. openraft takes that for granted.
+/// Checks that the entries are contiguous with each other and with `prev`, and that none is from a
+/// later leader than the sender. openraft assumes this.
 fn continues(vote: &Vote, prev: Option<LogId>, entries: &[Entry]) -> Result<(), FrameError> {
     let mut before = prev;
     for entry in entries {
@@ -438,20 +439,20 @@ fn continues(vote: &Vote, prev: Option<LogId>, entries: &[Entry]) -> Result<(), 
         if entry.log_id.index != due
             || before.is_some_and(|id| id.leader_id > entry.log_id.leader_id)
         {
-            return Err(FrameError::Unexpected("entries that do not follow each other"));
+            return Err(FrameError::Unexpected("entries that are not contiguous"));
         }
         before = Some(entry.log_id);
     }
     match before {
         Some(last) if last.leader_id > vote.leader_id => {
-            Err(FrameError::Unexpected("entries of a later leader"))
+            Err(FrameError::Unexpected("entries from a later leader"))
         }
         Some(_) | None if vote.committed => Ok(()),
-        Some(_) | None => Err(FrameError::Unexpected("entries of who does not lead")),
+        Some(_) | None => Err(FrameError::Unexpected("entries from a member that is not the leader")),
     }
 }
 
-/// Decodes and checks a request to append.
+/// Decodes and validates an append request.
 fn append<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     (vote, prev, commit): (Voted, Option<Id>, Option<Id>),
@@ -470,7 +471,7 @@ fn append<M: Machine, RT: AsyncRuntime>(
     })
 }
 
-/// Appends beside the queue of appends, for heartbeats that must not wait.
+/// Bypasses the append queue, for heartbeats that must not wait.
 fn append_now<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     request: AppendEntriesRequest<Cfg<RT>>,
@@ -484,7 +485,7 @@ fn append_now<M: Machine, RT: AsyncRuntime>(
         match member.raft.append_entries(request).await {
             Ok(AppendEntriesResponse::Success) => Response::Appended,
             Ok(AppendEntriesResponse::PartialSuccess(_)) => {
-                Response::Unable("only a part was appended".into())
+                Response::Unable("the entries were only partially appended".into())
             }
             Ok(AppendEntriesResponse::Conflict) => Response::Conflict,
             Ok(AppendEntriesResponse::HigherVote(vote)) => Response::HigherVote((&vote).into()),
@@ -516,7 +517,7 @@ async fn install<M: Machine, RT: AsyncRuntime>(
     digest: [u8; 32],
 ) -> Response {
     let Some(parcel) = member.incoming.take(&digest) else {
-        return Response::Unable("the snapshot is not complete".into());
+        return Response::Unable("the snapshot is incomplete".into());
     };
     let unpacked = on_disk::<RT, _>(&member.shared.disk, Lane::Work, move |_| {
         snapshot_transfer::unpack::<M>(parcel)
@@ -524,16 +525,16 @@ async fn install<M: Machine, RT: AsyncRuntime>(
     .await;
     let snapshot = match unpacked {
         Ok(Ok(snapshot)) => snapshot,
-        Ok(Err(why)) => return Response::Unable(format!("the snapshot is damaged: {why}")),
+        Ok(Err(why)) => return Response::Unable(format!("the snapshot is corrupt: {why}")),
         Err(error) => return Response::Unable(error.to_string()),
     };
     let later = |last: LogId| !vote.committed || last.leader_id > vote.leader_id;
     if snapshot.meta.last_log_id.is_none_or(later) {
-        return Response::Unable("the snapshot is not of its leader's log".into());
+        return Response::Unable("the snapshot is not from the sending leader's log".into());
     }
     let own = member.shared.head().epoch;
     if own != Epoch::default() && own != snapshot.snapshot.epoch {
-        return Response::Unable("the snapshot is of another epoch".into());
+        return Response::Unable("the snapshot is from a different epoch".into());
     }
     let context = TaskContext::from(member);
     if fork::snapshot_forks(&context, vote.leader_id, &snapshot.meta, &snapshot.snapshot).await {
@@ -564,22 +565,22 @@ async fn write<M: Machine, RT: AsyncRuntime>(
         return tell::<M>(Err(WriteError::NotAllowed { member: peer, command: what.to_owned() }));
     }
     match member.decide(Box::new(command), first).await {
-        // The caller tries again, here or with the next leader.
+        // The caller retries, on this member or on the next leader.
         Err(WriteError::Removed) => (Response::NotLeader { leader: None }, Bytes::new()),
         result => tell::<M>(result),
     }
 }
 
-/// Checks whether a member may send this command. The error names what it may not send.
+/// Checks whether a member may send this command. The error describes the forbidden command.
 fn may_send<M: Machine, RT: AsyncRuntime>(
     member: &RunningMember<M, RT>,
     peer: u64,
     command: &M::Command,
 ) -> Result<(), &'static str> {
-    let sender = membership::sender(member, peer).ok_or("any command: it is no member")?;
+    let sender = membership::sender(member, peer).ok_or("any command: it is not a cluster member")?;
     M::from_member(command, sender)?;
     match M::once(command) {
-        Some(once) if !sender.votes && !owns(peer, once) => Err("a command under another's number"),
+        Some(once) if !sender.votes && !owns(peer, once) => Err("a command in another member's session"),
         Some(_) | None => Ok(()),
     }
 }
@@ -620,7 +621,7 @@ fn pong<M: Machine, RT: AsyncRuntime>(member: &RunningMember<M, RT>, peer: u64) 
     }
     let pong = Response::Pong {
         wall_ms: member.shared.clock.wall_ms(),
-        // A removal that is not committed may yet be undone.
+        // An uncommitted removal may still be reverted.
         known: [&metrics.membership_config, &metrics.committed_membership_config]
             .iter()
             .any(|members| members.membership().get_node(&peer).is_some()),

@@ -1,5 +1,5 @@
-//! A member and somebody who speaks to it by hand: what is refused, and what closes a connection.
-//! The clock is simulated, so a pause of the machine cannot reach a time limit of the protocol.
+//! Tests a member against a hand-driven peer: which requests are rejected, and which close the
+//! connection. The clock is simulated, so a stalled test host cannot trigger a protocol timeout.
 
 use crate::clock::Clock;
 use crate::counter::{Command, Counter, Refused};
@@ -37,10 +37,10 @@ use tokio::time::Instant;
 const EPOCH: Epoch = Epoch([7; 16]);
 
 /// Simulated time within which a frame is answered or a connection is closed. It is shorter than
-/// the protocol's limits, which would close the connection for another reason.
+/// the protocol's timeouts, which would close the connection for another reason.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
-/// Tokio's clock, readable also from the threads of a disk.
+/// Tokio's clock, also readable from disk threads.
 struct TokioClock(Handle, Instant);
 
 fn clock() -> Arc<TokioClock> {
@@ -157,7 +157,7 @@ async fn who_is_not_welcome_is_told_why() {
         assert_eq!(next(&mut pipe).await, Some(Message::Refused(refusal.clone())));
         assert_eq!(next(&mut pipe).await, None, "{refusal}");
     }
-    // Without a log of its own it belongs to nobody yet.
+    // A member without a log does not belong to a cluster yet.
     let mut pipe = connect(&member);
     pipe.tx
         .send(codec::frame(&Message::Hello(Hello { epoch: [0; 16], ..hello() }), &[]))
@@ -185,7 +185,7 @@ async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
         Bytes::from_static(&[PROTOCOL]),
         Bytes::from_static(&[PROTOCOL, 0xff, 0xff]),
         Bytes::from_static(b"GET / HTTP/1.1"),
-        // A length that nobody has room for.
+        // A length too large to allocate.
         Bytes::from_static(&[
             PROTOCOL, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 1, 253, 255, 255, 255,
             255, 255, 255, 255, 127,
@@ -195,7 +195,7 @@ async fn a_frame_that_may_not_come_closes_the_connection_and_nothing_else() {
         codec::frame(&Message::Response(1, Response::Appended), &[]),
         request(Request::ReadIndex, b"x"),
         append(&put_entries(&[entry(0), entry(2)])),
-        // In another's name.
+        // On behalf of another member.
         request(Request::Append { vote: theirs, prev: None, commit: None }, &[]),
         request(
             Request::AppendParts { vote: theirs, prev: None, commit: None, of: 0, length: 0 },
@@ -270,7 +270,7 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
         asked(&mut pipe, Request::Ping { wall_ms: 1 }, &[]).await.0,
         Response::Pong { .. }
     ));
-    // From one that may vote it is believed.
+    // The same request is accepted from a voter.
     let mut pipe = greeted(&member).await;
     asked(
         &mut pipe,
@@ -278,7 +278,7 @@ async fn one_that_proves_no_voter_says_nothing_of_rafts() {
         &[],
     )
     .await;
-    // Raft answers first, and then says what it does.
+    // Raft responds before it updates its metrics.
     until_true("it reports the new term", || member.status().term == 99).await;
     member.shutdown().await;
 }
@@ -307,13 +307,13 @@ async fn entries_in_parts_are_taken_once_all_are_there() {
         asked(&mut pipe, Request::Part { of: 1, offset: 5 }, rest).await.0,
         Response::Have { offset: length }
     );
-    // They are read; nothing here goes before them.
+    // The entries are decoded, but their predecessor is not in the log.
     assert_eq!(asked(&mut pipe, all(1, length), &[]).await.0, Response::Conflict);
     assert!(
         matches!(asked(&mut pipe, all(1, length), &[]).await.0, Response::Unable(_)),
         "they were taken"
     );
-    // A version from before says nothing of parts: it sends none, and is sent none.
+    // An older version does not announce multipart support, so it neither sends nor receives parts.
     let mut before = connect(&member);
     before.tx.send(codec::frame(&Message::Hello(hello()), &[])).await.unwrap();
     assert!(matches!(next(&mut before).await, Some(Message::Hello(_))));
@@ -369,7 +369,7 @@ async fn long_answers_come_one_after_the_other() {
             codec::frame(&Message::Request(id, Request::Past { from: 0, end: u64::MAX }), &[]);
         pipe.tx.send(frame).await.unwrap();
     }
-    // All three wait for room.
+    // All three wait for channel capacity.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let mut ids: Vec<u64> = Vec::new();
     let mut whole = 0;
@@ -390,7 +390,8 @@ async fn long_answers_come_one_after_the_other() {
     member.shutdown().await;
 }
 
-/// Questions whose answers are large are not taken up without end where nobody takes the answers.
+/// Requests with large responses are not accepted indefinitely if the peer does not read the
+/// responses.
 #[tokio::test(start_paused = true)]
 async fn who_asks_for_history_and_does_not_read_it_is_not_read_either() {
     let (_folder, member) = member().await;
@@ -436,7 +437,7 @@ async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
     let mut pipe = greeted(&member).await;
     let not = |what: &str| Err(WriteError::NotAllowed { member: 9, command: what.into() });
     let numbered = |session| Command::add_once(1, session, 1);
-    assert_eq!(sent(&mut pipe, Command::add(1)).await, not("any command: it is no member"));
+    assert_eq!(sent(&mut pipe, Command::add(1)).await, not("any command: it is not a cluster member"));
     member.learner_add(9, "nine:1".into()).await.unwrap();
     assert_eq!(sent(&mut pipe, Command::add(1)).await, Ok(()));
     let before = (member.head().seq, member.head().members.clone());
@@ -448,7 +449,7 @@ async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
     ] {
         assert_eq!(sent(&mut pipe, Command::System(fact)).await, not("system"));
     }
-    assert_eq!(sent(&mut pipe, numbered(1)).await, not("a command under another's number"));
+    assert_eq!(sent(&mut pipe, numbered(1)).await, not("a command in another member's session"));
     let learner = Change::Learner { id: 10, address: "ten:1".into() };
     for change in [
         Change::Promote { id: 9 },
@@ -470,7 +471,7 @@ async fn what_a_member_may_not_ask_for_is_refused_and_changes_nothing() {
     member.shutdown().await;
 }
 
-/// Hands out one end of a connection; the other waits for the test.
+/// Hands out one end of a connection. The test holds the other end.
 struct Hand(Mutex<Vec<Pipe<Rt>>>);
 
 impl Dial<Rt> for Hand {
@@ -480,7 +481,7 @@ impl Dial<Rt> for Hand {
     }
 }
 
-/// Greets who dials.
+/// Answers the dialer's hello.
 async fn greets(mut theirs: Pipe<Rt>) -> Pipe<Rt> {
     assert!(matches!(next(&mut theirs).await, Some(Message::Hello(_))));
     let welcome = Hello { from: 1, to: 9, ..hello() };
@@ -582,7 +583,7 @@ async fn an_answer_to_an_append_counts_for_no_later_one() {
         entries,
         leader_commit: None,
     };
-    // The second one brings nothing but the news of what is committed.
+    // The second request only carries the commit index.
     let requests = [request(4, vec![entry(5)]), request(5, vec![]), request(5, vec![entry(6)])];
     let input = futures_util::stream::iter(requests);
     let option = RPCOption::new(PATIENCE);
@@ -601,7 +602,7 @@ async fn an_answer_to_an_append_counts_for_no_later_one() {
     assert_eq!(sending.await.unwrap(), [Some(log_id(1, 5)), Some(log_id(1, 6))]);
 }
 
-/// No job runs there.
+/// A disk that runs no jobs.
 struct Nowhere;
 
 impl Disk for Nowhere {

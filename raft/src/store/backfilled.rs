@@ -1,11 +1,12 @@
-//! History before the log's own: pieces that other members gave, checked before they come here.
+//! Stores backfilled history: chunks from other members that precede the local log. They are
+//! verified before they get here.
 //!
 //! ```text
 //! past/ 0…0.seg │ 0…700.seg │ 0…1500.seg │ log/: base, …          a file is named after its first entry's index
 //! ```
-//! The format is that of a segment, with that index as its number. A file is whole or not there: it
-//! is written beside, synced and renamed. The files follow each other up to the log's oldest entry.
-//! A file that does not, or cannot be read, is no history, nor is anything older: it is fetched
+//! A file has the format of a segment, numbered by its first index. It is written atomically: to a
+//! temporary file that is synced and renamed. The files are contiguous up to the log's oldest
+//! entry. A file that leaves a gap or is unreadable is ignored with everything older, and fetched
 //! again. Each backfilled file and each segment keeps one file descriptor open.
 
 use crate::disk::{File, Files};
@@ -24,7 +25,7 @@ use std::io;
 use std::sync::Arc;
 
 const FOLDER: &str = "past";
-/// A block is full at so many bytes: the index has a point for each.
+/// Target size of a block. The index has a point for each block.
 const BLOCK: u64 = 64 << 10;
 const PIECE: usize = 1 << 20;
 
@@ -33,7 +34,7 @@ pub(crate) fn past_name(first: u64) -> String {
     format!("{FOLDER}/{first:020}.seg")
 }
 
-/// Finds the files that the log goes on from.
+/// Opens the backfilled files that the log continues.
 pub(crate) fn open(
     files: &dyn Files,
     setup: &WalSetup,
@@ -52,7 +53,7 @@ pub(crate) fn open(
                 state.backfilled.insert(first, segment);
                 due = first;
             }
-            // From before another snapshot took the place of what follows.
+            // Stale: a later snapshot has replaced the entries that followed it.
             Ok(_) if setup.member.is_some() => files.remove(&name).map_err(OpenError::io(name))?,
             Ok(_) => {}
             // An offline check reports it; a member fetches the file again.
@@ -60,7 +61,7 @@ pub(crate) fn open(
                 return Err(OpenError::Damaged { record: name, detail: error.to_string() });
             }
             Err(error) => {
-                tracing::error!(file = name, %error, "history before entry {due} is not whole");
+                tracing::error!(file = name, %error, "history before entry {due} is incomplete");
                 break;
             }
         }
@@ -72,13 +73,13 @@ fn invalid(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
-/// Reads a file; the index after its last entry.
+/// Scans a file. Also returns the index after its last entry.
 fn scan(file: Arc<dyn File>, first: u64, probe: &Probe) -> io::Result<(Segment, u64)> {
     let len = file.len()?;
     let mut header = [0; SEGMENT_HEADER as usize];
     file.read_at(0, &mut header)?;
     if !matches!(segment_check(&header, first), Header::Good { .. }) {
-        return Err(invalid("its header is none"));
+        return Err(invalid("invalid segment header"));
     }
     let mut segment = Segment::new(file.clone(), len, SEGMENT_HEADER);
     let mut due = first;
@@ -87,7 +88,7 @@ fn scan(file: Arc<dyn File>, first: u64, probe: &Probe) -> io::Result<(Segment, 
         let block = match cursor.step()? {
             Step::Block(block) => block,
             Step::End if cursor.at == len && due > first => break,
-            Step::End => return Err(invalid("its end is missing")),
+            Step::End => return Err(invalid("the file is truncated")),
             Step::Bad(fault) => {
                 return Err(invalid(format!("at byte {}: {}", fault.at, fault.detail)));
             }
@@ -102,7 +103,7 @@ fn scan(file: Arc<dyn File>, first: u64, probe: &Probe) -> io::Result<(Segment, 
                         codec::entry(id, body, rest).map_err(|error| invalid(error.to_string()))?;
                     frame = frame.or(first_frame(&entry));
                 }
-                _ => return Err(invalid(format!("entry {due} is not where it should be"))),
+                _ => return Err(invalid(format!("entry {due} is missing or out of order"))),
             }
             due += 1;
         }
@@ -120,9 +121,8 @@ fn first_frame(entry: &Entry) -> Option<Frame> {
 }
 
 impl Wal {
-    /// Takes entries that come right before the oldest one here; on the disk's lane. False where
-    /// they do not any more: a snapshot has taken the place of what they came before. Durable once
-    /// it returns.
+    /// Durably prepends entries that directly precede the oldest one. Returns false if they no
+    /// longer do, because a snapshot has replaced their successors. Runs on the disk's lane.
     pub(crate) fn prepend(&self, files: &dyn Files, entries: &[Entry]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(false) };
         let (first, end) = (first.log_id.index, last.log_id.index + 1);
@@ -135,8 +135,8 @@ impl Wal {
             state.backfilled.keys().copied().collect()
         };
         files.make_folder(FOLDER)?;
-        // Files that an earlier backfill left behind. Behind a damaged file this also removes
-        // older, good files, before it is known that another member still has them.
+        // Files that an earlier backfill left behind. After a corrupt file this also removes older,
+        // good files, before it is known that another member still has them.
         for name in files.list(FOLDER)? {
             let known = name.strip_suffix(".seg").and_then(|first| first.parse().ok());
             if known.is_none_or(|first: u64| !there.contains(&first)) {
@@ -183,7 +183,7 @@ impl Wal {
             }
         }
         let file = files.create(name, 0)?;
-        // In pieces: the log's own syncs wait behind them in the disk's queue.
+        // Write in chunks, because the log's own syncs wait behind them in the disk's queue.
         let mut at = 0;
         for piece in bytes.chunks(PIECE / 2) {
             file.write_at(at, piece)?;

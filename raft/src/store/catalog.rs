@@ -1,5 +1,5 @@
-//! The catalog of the log's files: where blocks lie, which entries are void, and the marks that the
-//! records amount to.
+//! The catalog of the log's files: block offsets, truncated entries, and the marks that result from
+//! the records.
 
 use crate::disk::File;
 use crate::store::codec::Record;
@@ -7,7 +7,7 @@ use crate::types::{LogId, Vote};
 use cvlan_core::id::Seq;
 use std::sync::Arc;
 
-/// The index has a point every so many bytes of a segment.
+/// Distance in bytes between the points of the sparse index.
 const POINT_EVERY: u64 = 64 << 10;
 
 /// The newest vote and log positions.
@@ -35,16 +35,16 @@ impl Marks {
 pub(crate) struct Segment {
     pub(crate) file: Arc<dyn File>,
     pub(crate) len: u64,
-    /// Behind the last block that was written.
+    /// The offset after the last written block.
     pub(crate) end: u64,
     pub(crate) points: Vec<Point>,
-    /// Lowest index of its points.
+    /// The lowest entry index among its points.
     pub(crate) lowest: u64,
-    /// Highest index of an entry in it, void ones too.
+    /// The highest entry index in it, including truncated entries.
     pub(crate) highest: Option<u64>,
 }
 
-/// Where a block lies, by its first entry and first event (0 where it has none).
+/// The offset of a block, with its first entry and first event (0 if it has none).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Point {
     pub(crate) index: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Point {
     pub(crate) at: u64,
 }
 
-/// Entries that lie before this place and have an index above `after` are void.
+/// A truncation: entries before this offset with an index above `after` are void.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cut {
     pub(crate) segment: u64,
@@ -66,8 +66,8 @@ impl Segment {
         Self { file, len, end, points: Vec::new(), lowest: 0, highest: None }
     }
 
-    /// Notes where a block lies, if the last point is far enough away; only then is its first event
-    /// asked for.
+    /// Adds an index point for a block, if the last point is far enough away. Only then is `probe`
+    /// called for its first event.
     pub(crate) fn point(
         &mut self,
         index: u64,

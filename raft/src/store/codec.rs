@@ -1,5 +1,6 @@
-//! Records of ours in the log: bincode, behind a format version. They live as long as one format
-//! version; what must be readable for years (entries' events) rides behind the record, verbatim.
+//! Encodes log records with bincode, after a format version byte. Records need to be readable only
+//! within one format version. Events must stay readable for years, so they follow the record
+//! verbatim.
 //!
 //! ```text
 //! record = u8 format │ bincode(Record) │ an entry's frame, if it has one
@@ -11,10 +12,10 @@ use openraft::{BasicNode, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Version of the records; 1.
+/// The version of the record format.
 pub const RECORD_FORMAT: u8 = 1;
 
-/// Place of an entry.
+/// The log ID of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Id {
     pub(crate) term: u64,
@@ -22,7 +23,6 @@ pub(crate) struct Id {
     pub(crate) index: u64,
 }
 
-/// A vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Voted {
     term: u64,
@@ -38,7 +38,7 @@ pub(crate) enum Body {
     Members(Roster),
 }
 
-/// Members as they are stored.
+/// The stored form of the cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     voters: Vec<BTreeSet<u64>>,
@@ -50,17 +50,16 @@ pub(crate) struct Roster {
 pub(crate) enum Record {
     /// An entry of the Raft log.
     Entry(Id, Body),
-    /// A vote.
     Vote(Voted),
-    /// Entries above are void.
+    /// Entries after this one are void.
     Truncate { after: Option<Id> },
-    /// The purge marker: openraft sees no entry up to it; history keeps them.
+    /// The purge marker: entries up to it are hidden from openraft, but kept as history.
     Purge { upto: Id },
-    /// Known to be committed; written along, never on its own.
+    /// The commit index. It is written with other records, never on its own.
     Committed { upto: Id },
-    /// First in each segment: what earlier segments amount to.
+    /// The first record of each segment: the marks that result from the earlier segments.
     Start { vote: Option<Voted>, purged: Option<Id>, committed: Option<Id>, last: Option<Id> },
-    /// The member stopped in order: nothing before it may be taken for a torn tail.
+    /// The member shut down cleanly, so nothing before this record may be treated as a torn tail.
     Closed,
 }
 
@@ -73,7 +72,7 @@ pub(crate) struct SnapshotHead {
     pub(crate) seq: u64,
     /// Entries up to `last` that were skipped.
     pub(crate) skipped: Vec<u64>,
-    /// Bytes and SHA-256 of the saved head.
+    /// Size and SHA-256 of the serialized head.
     pub(crate) length: u64,
     pub(crate) digest: [u8; 32],
 }
@@ -90,19 +89,19 @@ impl SnapshotHead {
     }
 }
 
-/// Why bytes are no record.
+/// Why a record cannot be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum CodecError {
     /// A newer version wrote it.
     #[error("record format {0}")]
     Newer(u8),
-    /// It does not parse although its checksum is right.
-    #[error("the record does not parse: {0}")]
+    /// The checksum is valid, but the record does not parse.
+    #[error("malformed record: {0}")]
     Malformed(String),
 }
 
 impl CodecError {
-    /// Stable name.
+    /// The stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Newer(_) => "record_newer",
@@ -148,7 +147,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(Record, Bytes), CodecError> {
     Ok((record, bytes.slice(1 + length..)))
 }
 
-/// Puts an entry together.
+/// Assembles an entry from its decoded parts.
 pub(crate) fn entry(id: Id, body: Body, frame: Bytes) -> Result<Entry, CodecError> {
     let payload: Payload = match body {
         Body::Blank => EntryPayload::Blank,

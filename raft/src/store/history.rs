@@ -21,15 +21,15 @@ use std::sync::Arc;
 
 const PIECE: usize = 256 << 10;
 
-/// A stretch of a segment.
+/// A byte range of a segment.
 struct Leg {
-    /// Its number; of the past, the index that it begins with.
+    /// The segment number; for a backfilled file, its first entry index.
     segment: u64,
     file: Arc<dyn File>,
     from: u64,
     end: u64,
-    /// Entries below belong to what a snapshot took the place of; `None`: a file of the past, in
-    /// which all count.
+    /// Entries below this index were replaced by a snapshot. `None` for a backfilled file, in which
+    /// all entries are valid.
     least: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Plan {
     memory: Vec<Entry>,
 }
 
-/// Where to begin to look for something.
+/// The key of a search in the sparse index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sought {
     Seq(Seq),
@@ -49,7 +49,8 @@ pub(crate) enum Sought {
 }
 
 impl Wal {
-    /// How to read entries `range`, those below the purge marker too; ends at the last one.
+    /// Plans a read of the entries in `range`, including purged ones. The range is clamped to the
+    /// last entry.
     pub(crate) fn plan(&self, range: Range<u64>) -> Plan {
         let state = lock(&self.state);
         let end = range.end.min(index(&state.marks.last).map_or(0, |last| last + 1));
@@ -70,8 +71,8 @@ impl Wal {
         Plan { legs, cuts, disk, memory }
     }
 
-    /// Calls `each` with every entry of `range`, in order, until it returns false; on the disk's
-    /// lane.
+    /// Calls `callback` with every entry of `range`, in order, until it returns false. Runs on the
+    /// disk's lane.
     pub(crate) fn visit(
         &self,
         range: Range<u64>,
@@ -94,14 +95,14 @@ impl Wal {
         Ok(())
     }
 
-    /// Range that openraft may see: above the purge marker.
+    /// Clamps a range to what openraft may see: the entries above the purge marker.
     pub(crate) fn visible(&self, range: Range<u64>) -> Range<u64> {
         let state = lock(&self.state);
         let purged = index(&state.marks.purged).map_or(0, |purged| purged + 1);
         range.start.max(purged).max(state.base())..range.end
     }
 
-    /// The index from which on to look; the oldest here if the point lies before it.
+    /// The entry index at which to start scanning; the oldest entry if the target precedes it.
     pub(crate) fn locate(&self, sought: Sought) -> u64 {
         let state = lock(&self.state);
         let before = |point: &&Point| match sought {
@@ -119,8 +120,8 @@ impl Wal {
         found.or_else(|| last(&state.backfilled)).unwrap_or_default().max(state.oldest())
     }
 
-    /// The index from which on about `bytes` of entries lie before entry `end`; `None` where there
-    /// is none older.
+    /// The index that is about `bytes` of entries before entry `end`; `None` if there is no older
+    /// entry.
     pub(crate) fn before(&self, end: u64, bytes: u64) -> Option<u64> {
         let state = lock(&self.state);
         let (base, oldest) = (state.base(), state.oldest());
@@ -147,7 +148,7 @@ impl Wal {
         (found < end).then_some(found)
     }
 
-    /// The oldest entry here.
+    /// The index of the oldest local entry.
     pub(crate) fn oldest(&self) -> u64 {
         lock(&self.state).oldest()
     }
@@ -161,12 +162,12 @@ impl Wal {
 }
 
 impl WalState {
-    /// The oldest entry here.
+    /// The index of the oldest local entry.
     pub(crate) fn oldest(&self) -> u64 {
         self.backfilled.keys().next().copied().unwrap_or_else(|| self.base())
     }
 
-    /// The oldest entry of the log itself: the past ends before it.
+    /// The oldest entry of the log itself. Backfilled history ends before it.
     pub(crate) fn base(&self) -> u64 {
         let point = self
             .segments
@@ -178,8 +179,8 @@ impl WalState {
         oldest.unwrap_or_else(|| index(&self.marks.last).map_or(0, |last| last + 1)).max(self.floor)
     }
 
-    /// Cuts from place `known` on are new: points to what they void say no longer which event is
-    /// there. The same number is another one now, and may be in an earlier entry.
+    /// Clears the event numbers of index points that the truncations from position `first_new` on
+    /// have voided. The same number now belongs to another event, which may be in an earlier entry.
     pub(super) fn forget(&mut self, known: usize) {
         for cut in self.cuts.iter().skip(known) {
             let segments = self.segments.range_mut(..=cut.segment).rev();
@@ -198,8 +199,8 @@ impl WalState {
         }
     }
 
-    /// The past's files and the segments, from the last point at or below `from` on; all of them if
-    /// there is none.
+    /// The backfilled files and segments to read, starting at the last point at or below `from`;
+    /// all of them if there is none.
     fn legs(&self, from: u64) -> Vec<Leg> {
         let base = self.base();
         let past = if from < base {
@@ -238,7 +239,7 @@ impl WalState {
 }
 
 impl Plan {
-    /// True where the disk is not needed.
+    /// Returns true if no disk read is needed.
     pub(crate) fn in_memory(&self) -> bool {
         self.disk.is_empty()
     }
@@ -248,8 +249,7 @@ impl Plan {
         self.memory
     }
 
-    /// Reads at least one entry, and then as long as they are fewer than `bytes`; on the disk's
-    /// lane.
+    /// Reads entries until they reach `bytes`, but at least one. Runs on the disk's lane.
     pub(crate) fn read(mut self, _files: &dyn Files, bytes: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut room = bytes;
@@ -265,7 +265,7 @@ impl Plan {
         Ok(entries)
     }
 
-    /// Calls `each` with every entry of the disk's part, in order, until it returns false.
+    /// Calls `callback` with every entry of the on-disk part, in order, until it returns false.
     pub(crate) fn visit(&self, each: &mut dyn FnMut(Entry, usize) -> bool) -> io::Result<()> {
         let mut due = self.disk.start;
         for leg in &self.legs {
@@ -294,7 +294,7 @@ impl Plan {
                         continue;
                     }
                     if id.index != due {
-                        return Err(wrong(format!("entry {} where entry {due} was due", id.index)));
+                        return Err(wrong(format!("found entry {}, expected entry {due}", id.index)));
                     }
                     let entry =
                         codec::entry(id, body, rest).map_err(|error| wrong(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! The log as openraft wants it.
+//! Implements openraft's log storage traits on the WAL.
 
 use crate::disk::{Lane, on_disk};
 use crate::store::state::OnDurable;
@@ -14,10 +14,10 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
-/// Bytes of one read for replication.
+/// Maximum size of one read for replication.
 const REPLICATION_BYTES: usize = 1 << 20;
 
-/// The log, and a reader of it.
+/// The log storage, which is also its own reader.
 pub(crate) struct Log<RT>(pub(crate) Arc<Wal>, pub(crate) PhantomData<fn() -> RT>);
 
 impl<RT> Clone for Log<RT> {
@@ -41,7 +41,7 @@ impl<RT: AsyncRuntime> Log<RT> {
         push(Box::new(move |result| {
             let _ = tx.send(result);
         }))?;
-        rx.await.map_err(|_| io::Error::other("the disk is gone"))?
+        rx.await.map_err(|_| io::Error::other("the disk is closed"))?
     }
 }
 

@@ -8,18 +8,18 @@
 //! |---|---|
 //! | `codec`, `segment` | the format of a record, and of a segment's blocks |
 //! | `catalog`, `state` | the log in memory: its files, its newest entries, the block being filled |
-//! | `wal`, `preallocate` | writes blocks, and makes the next segment ahead |
-//! | `open` | reads a folder back |
+//! | `wal`, `preallocate` | writes blocks, and preallocates the next segment |
+//! | `open` | recovers the log from a directory |
 //! | `history`, `backfilled`, `trim` | older entries: reads them, adds those from other members, removes them |
-//! | `log` | the log as openraft wants it |
+//! | `log` | openraft's storage traits |
 //! | `snapshot` | saved heads |
-//! | `regressed` | the mark of an older copy |
+//! | `regressed` | the marker of a log restored from an older copy |
 //! | `fork_marker` | the marker of a log with events that the cluster lost |
 //! | `raw_log` | the log without Raft |
 //!
-//! Invariants: all writes, votes too, go through one queue in order. A caller hears of a record only
-//! after it and everything before it is synced. The log has no hole. A purge removes no entries; it
-//! only hides them from openraft.
+//! Invariants: all writes, including votes, go through one queue in order. A record is acknowledged
+//! only after it and everything before it is synced. The log has no gaps. A purge removes no
+//! entries; it only hides them from openraft.
 
 pub(crate) mod backfilled;
 pub(crate) mod catalog;

@@ -1,5 +1,5 @@
-//! Reads a log's folder back: every record of every segment is checked, a torn tail is cut, other
-//! damage is an error.
+//! Opens a log directory: verifies every record of every segment, and truncates a torn tail. Any
+//! other corruption is an error.
 
 use crate::disk::{File, Files, SLED};
 use crate::error::OpenError;
@@ -21,19 +21,19 @@ use std::sync::Arc;
 
 const PIECE: usize = 1 << 20;
 
-/// Reads the folder, or makes the first segment of an empty one. Scans every segment. An index file
-/// beside each sealed segment would save seconds for every 10 GB.
+/// Reads the directory, or creates the first segment of an empty one. Scans every segment. An index
+/// file beside each sealed segment would save seconds for every 10 GB.
 pub(crate) fn open(files: &dyn Files, setup: &WalSetup) -> Result<WalState, OpenError> {
     let mut state = WalState::default();
     let numbers = numbers(files, setup.member.is_some())?;
     let (Some(first), Some(last)) = (numbers.first().copied(), numbers.last().copied()) else {
         let Some(member) = setup.member else {
-            return Err(OpenError::Incomplete("there is no log".into()));
+            return Err(OpenError::Incomplete("no log found".into()));
         };
         is_new(files)?;
-        files.make_folder("log").map_err(OpenError::io("making log/"))?;
+        files.make_folder("log").map_err(OpenError::io("creating log/"))?;
         let segment = first_segment(files, setup.segment_bytes, member);
-        let segment = segment.map_err(OpenError::io("making the first segment"))?;
+        let segment = segment.map_err(OpenError::io("creating the first segment"))?;
         state.segments.insert(1, segment);
         state.block = 1;
         return Ok(state);
@@ -64,18 +64,18 @@ pub(crate) fn open(files: &dyn Files, setup: &WalSetup) -> Result<WalState, Open
     Ok(state)
 }
 
-/// A log in which nothing is has no snapshots either: before one is taken, the vote of the leader
-/// that sends it is durable.
+/// Fails if an empty log has snapshots. The vote for the leader that sends a snapshot is durable
+/// before the snapshot is installed.
 fn is_new(files: &dyn Files) -> Result<(), OpenError> {
     let there = snapshot::list(files).map_err(OpenError::io("reading snapshots/"))?;
     if there.is_empty() { Ok(()) } else { Err(OpenError::Lost) }
 }
 
-/// Numbers of the segments; files that were not completed are removed where `tidy`.
+/// Lists the segment numbers. With `clean_up`, it also removes incomplete files.
 fn numbers(files: &dyn Files, tidy: bool) -> Result<Vec<u64>, OpenError> {
     let mut numbers = Vec::new();
     let names = files.list("log").map_err(OpenError::io("reading log/"))?;
-    // Files beside a database are no log.
+    // The files next to a sled database are not a WAL.
     if names.iter().any(|name| Some(name.as_str()) == SLED.strip_prefix("log/")) {
         return Err(OpenError::OtherStore { found: LogStore::Sled, asked: LogStore::Wal });
     }
@@ -98,9 +98,9 @@ struct Scan<'a> {
     state: &'a mut WalState,
     setup: &'a WalSetup,
     number: u64,
-    /// The oldest segment here: what comes before it is not known.
+    /// This is the oldest segment, so the state before it is unknown.
     first: bool,
-    /// Where the newest block lies.
+    /// The offset of the newest block.
     newest: u64,
 }
 
@@ -123,7 +123,7 @@ impl Scan<'_> {
             Header::Bad => {
                 return Err(OpenError::Damaged {
                     record: name,
-                    detail: "its header is none".into(),
+                    detail: "invalid segment header".into(),
                 });
             }
         }
@@ -147,14 +147,15 @@ impl Scan<'_> {
         }
     }
 
-    /// Every segment begins with a block; whether one is missing at its end, the next segment's
-    /// number shows.
+    /// Every segment starts with a block. A block missing at its end is detected from the next
+    /// segment's first block number.
     fn sealed(&self, end: u64) -> Result<(), OpenError> {
-        let fault = Fault { segment: self.number, at: end, detail: "it has no block".into() };
+        let fault = Fault { segment: self.number, at: end, detail: "the segment has no blocks".into() };
         if end == SEGMENT_HEADER { Err(damaged(&fault)) } else { Ok(()) }
     }
 
-    /// The end of the log: a torn block is cut; one that a whole block follows had been synced.
+    /// Handles the end of the log. A torn block is truncated, unless an intact block follows it:
+    /// then it had been synced, and is corrupt.
     fn tail(&self, file: &dyn File, at: u64, len: u64, fault: &Fault) -> Result<(), OpenError> {
         if at == SEGMENT_HEADER {
             return Err(damaged(fault));
@@ -164,7 +165,7 @@ impl Scan<'_> {
         if let Some((later, number)) =
             later_block(file, self.number, at, len, torn).map_err(reading())?
         {
-            let detail = format!("{}; yet block {number} at byte {later} is whole", fault.detail);
+            let detail = format!("{}, but the later block {number} at byte {later} is intact", fault.detail);
             return Err(damaged(&Fault { detail, ..fault.clone() }));
         }
         let end = content_end(file, at, len).map_err(reading())?;
@@ -177,7 +178,7 @@ impl Scan<'_> {
                 at,
                 end,
                 why = fault.detail,
-                "cutting a torn tail"
+                "truncating a torn write at the end of the log"
             );
         }
         for from in (at..end).step_by(PIECE) {
@@ -187,7 +188,7 @@ impl Scan<'_> {
     }
 
     /// The last write may be in the page cache only: the process died before its sync, or the sync
-    /// failed and the kernel took the pages for clean. So it is written again and synced. One block
+    /// failed and the kernel marked the pages clean. So it is written again and synced. One block
     /// is in flight at a time, so only the newest block and the header can be affected.
     fn settle(&self, file: &dyn File, end: u64) -> io::Result<()> {
         for range in [0..SEGMENT_HEADER, self.newest..end] {
@@ -270,7 +271,7 @@ impl Scan<'_> {
                 };
                 if !self.first && marks != state.marks {
                     return Err(format!(
-                        "does not continue the segment before: {marks:?} after {:?}",
+                        "does not continue the previous segment: {marks:?} after {:?}",
                         state.marks
                     ));
                 }

@@ -1,4 +1,4 @@
-//! The next segment: made ahead as a file of zeros, and begun once the one before it is used up.
+//! Preallocates the next segment as a file of zeros, and starts it once the previous one is full.
 
 use crate::disk::{File, Files};
 use crate::store::catalog::{Marks, Segment};
@@ -21,7 +21,7 @@ pub(super) fn start_block(marks: &Marks) -> BlockBuf {
     block
 }
 
-/// Makes a file of zeros; what cannot be completed gives its room back.
+/// Creates a file of zeros. If that fails, the file is removed to free its space.
 pub(super) fn create(files: &dyn Files, name: String, len: u64) -> io::Result<Blank> {
     match files.create(&name, len).and_then(|file| file.sync().map(|()| file)) {
         Ok(file) => Ok(Blank { name, file, len }),
@@ -32,8 +32,8 @@ pub(super) fn create(files: &dyn Files, name: String, len: u64) -> io::Result<Bl
     }
 }
 
-/// Writes header and first block, syncs, and only then gives the file its name: a segment that is
-/// there is whole.
+/// Writes the header and first block, syncs, and only then renames the file, so that every visible
+/// segment is complete.
 pub(super) fn start_segment(
     files: &dyn Files,
     Blank { name, file, len }: Blank,
@@ -51,7 +51,7 @@ pub(super) fn start_segment(
     Ok(Segment::new(file, len, bytes.len() as u64))
 }
 
-/// The first segment of an empty folder.
+/// Creates the first segment in an empty directory.
 pub(crate) fn first_segment(files: &dyn Files, len: u64, member: u64) -> io::Result<Segment> {
     start_segment(
         files,

@@ -1,4 +1,4 @@
-//! The log without Raft: for benchmarks, and for what cuts the power under it.
+//! The log without Raft, for benchmarks and power-loss tests.
 
 use crate::clock::SystemClock;
 use crate::disk::{Disk, Files, Lane};
@@ -16,7 +16,7 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 
-/// The log of a folder. Its methods block; they are not for async code.
+/// The log in a directory. Its methods block, so they are not for async code.
 pub struct BareLog {
     disk: Arc<dyn Disk>,
     wal: Arc<Wal>,
@@ -24,7 +24,7 @@ pub struct BareLog {
 }
 
 impl BareLog {
-    /// Opens the log of a folder, or begins one: every record is read and checked.
+    /// Opens the log in a directory, or creates one. Every record is read and verified.
     pub fn open(
         disk: Arc<dyn Disk>,
         limits: &Limits,
@@ -53,13 +53,13 @@ impl BareLog {
         Ok(Self { disk, wal, next: Mutex::new(next) })
     }
 
-    /// Entries in it.
+    /// The number of entries.
     pub fn count(&self) -> u64 {
         *crate::sync::lock(&self.next)
     }
 
-    /// Appends entries, as one block with whatever else waits; `done` is told once they are
-    /// durable, or never will be.
+    /// Appends entries in one block with any other pending records. `done` is called once they are
+    /// durable, or have failed.
     pub fn append(
         &self,
         entries: impl IntoIterator<Item = Bytes>,
@@ -88,7 +88,7 @@ impl BareLog {
         })?
     }
 
-    /// Waits until everything is written, and for whatever the log still does on the disk.
+    /// Waits until everything is written and the log's background disk jobs have finished.
     pub fn close(self) -> io::Result<()> {
         let (tx, rx) = sync_channel(1);
         let done: OnDurable = Box::new(move |result| drop(tx.send(result)));
@@ -115,5 +115,5 @@ fn on_lane<T: Send + 'static>(
 }
 
 fn gone() -> io::Error {
-    io::Error::other("the disk is gone")
+    io::Error::other("the disk is closed")
 }

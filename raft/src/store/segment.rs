@@ -1,29 +1,29 @@
-//! The bytes of a segment: a header, then blocks, each one group commit; zeros after the last.
+//! The segment format: a header, then one block per group commit, then zeros.
 //!
 //! ```text
 //! segment = "CVLANSEG" │ u32 format │ u64 number │ u64 member │ u32 crc of these │ zeros up to 64 bytes │ block, block, …, zeros
 //! block   = "CVB1" │ u32 crc of what follows here │ u64 block number │ u32 bytes │ u32 records │ record, record, … │ zeros to a multiple of 8
 //! record  = u32 length │ u32 crc │ bytes                                               all numbers little-endian, CRC32C
 //! ```
-//! One block is in flight at a time: block n+1 is written only once block n is synced. So what a
-//! crash leaves is whole blocks and at most one torn one, at the end, of which nothing was
-//! acknowledged: it is cut. A bad block that a later block follows was whole once: that is damage,
-//! and an error.
+//! One block is in flight at a time: block n+1 is written only once block n is synced. A crash
+//! therefore leaves complete blocks and at most one torn, unacknowledged block at the end, which is
+//! truncated. A bad block that is followed by a later one was once intact: that is corruption, and
+//! an error.
 
 use crate::disk::File;
 use bytes::{Bytes, BytesMut};
 use std::io;
 
-/// Version of the layout above; 1.
+/// The version of the layout above.
 pub const SEGMENT_FORMAT: u32 = 1;
 
-/// Bytes before the first block.
+/// Size of the segment header.
 pub(crate) const SEGMENT_HEADER: u64 = 64;
 
-/// Bytes before a block's records.
+/// Size of a block header.
 pub(crate) const BLOCK_HEADER: usize = 24;
 
-/// Bytes before a record's own.
+/// Size of a record header.
 pub(crate) const RECORD_HEADER: usize = 8;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"CVLANSEG";
@@ -35,7 +35,7 @@ pub(crate) fn segment_name(number: u64) -> String {
     format!("log/{number:010}.seg")
 }
 
-/// A segment's header.
+/// Encodes a segment's header.
 pub(crate) fn segment_header(number: u64, member: u64) -> [u8; SEGMENT_HEADER as usize] {
     let mut header = [0; SEGMENT_HEADER as usize];
     let fields = [
@@ -55,19 +55,19 @@ pub(crate) fn segment_header(number: u64, member: u64) -> [u8; SEGMENT_HEADER as
 /// The result of reading a segment's header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Header {
-    /// This version's, of this member.
+    /// A valid header of this version.
     Good {
         /// The member that wrote it.
         member: u64,
     },
-    /// A newer version's.
+    /// Written by a newer version.
     Newer(u32),
-    /// None at all.
+    /// Not a valid header.
     Bad,
 }
 
-/// Reads a segment's header. Only a whole one says what it is: a flipped bit does not make a newer
-/// version.
+/// Parses a segment's header. The checksum is verified first, so that a flipped bit is not mistaken
+/// for a newer version.
 pub(crate) fn segment_check(header: &[u8], number: u64) -> Header {
     let mut from = Fields(header);
     let fields = (from.take::<8>(), from.u32(), from.u64(), from.u64(), from.u32());
@@ -84,11 +84,11 @@ pub(crate) fn segment_check(header: &[u8], number: u64) -> Header {
     if found == number { Header::Good { member } } else { Header::Bad }
 }
 
-/// A block that is being filled; its buffer is used again and again.
+/// A block that is being filled. Its buffer is reused.
 #[derive(Debug)]
 pub(crate) struct BlockBuf {
     bytes: Vec<u8>,
-    /// Behind the last record: once it is sealed, padding follows.
+    /// The offset after the last record. Padding follows once the block is sealed.
     end: usize,
     records: u32,
 }
@@ -119,12 +119,13 @@ impl BlockBuf {
         self.records == 0
     }
 
-    /// Bytes that the block takes in its segment.
+    /// The size of the block in its segment.
     pub(crate) fn len(&self) -> u64 {
         self.bytes.len().next_multiple_of(ALIGN) as u64
     }
 
-    /// Completes the header and gives the bytes to write. One that found no room is sealed again.
+    /// Completes the header and returns the bytes to write. A block that did not fit is sealed
+    /// again.
     pub(crate) fn seal(&mut self, segment: u64, number: u64) -> &[u8] {
         let body = (self.end - BLOCK_HEADER) as u32;
         self.bytes.resize(self.end.next_multiple_of(ALIGN), 0);
@@ -138,7 +139,7 @@ impl BlockBuf {
         &self.bytes
     }
 
-    /// Empties it; a buffer that one large block left behind is given back.
+    /// Empties the block, and shrinks a buffer that a large block has grown.
     pub(crate) fn clear(&mut self) {
         self.bytes.truncate(BLOCK_HEADER);
         self.bytes.shrink_to(4 << 20);
@@ -147,7 +148,8 @@ impl BlockBuf {
     }
 }
 
-/// The segment's number goes into the sum, so that a block copied from another one is none.
+/// The checksum includes the segment number, so that a block copied from another segment is
+/// invalid.
 fn block_crc(segment: u64, fields: &[u8]) -> u32 {
     crc32c::crc32c_append(segment as u32, fields)
 }
@@ -157,21 +159,21 @@ fn block_crc(segment: u64, fields: &[u8]) -> u32 {
 pub(crate) struct Block {
     pub(crate) number: u64,
     pub(crate) at: u64,
-    /// Offset in the segment, bytes.
+    /// The offset in the segment and the bytes of each record.
     pub(crate) records: Vec<(u64, Bytes)>,
 }
 
-/// The contents at a place where a block may begin.
+/// The contents at an offset where a block may start.
 #[derive(Debug)]
 pub(crate) enum Step {
     Block(Block),
     /// Zeros, or the segment's end.
     End,
-    /// Something that is no block.
+    /// Not a valid block.
     Bad(Fault),
 }
 
-/// Where and why bytes are no block.
+/// The location and cause of an invalid block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) segment: u64,
@@ -185,7 +187,7 @@ impl std::fmt::Display for Fault {
     }
 }
 
-/// Reads blocks one after the other.
+/// Reads blocks sequentially.
 pub(crate) struct Cursor<'f> {
     file: &'f dyn File,
     segment: u64,
@@ -198,12 +200,12 @@ pub(crate) struct Cursor<'f> {
 }
 
 impl<'f> Cursor<'f> {
-    /// From `at` up to `limit`, reading at least `piece` bytes at once.
+    /// From `at` up to `limit`, reading at least `read_ahead` bytes at once.
     pub(crate) fn new(file: &'f dyn File, segment: u64, at: u64, limit: u64, piece: usize) -> Self {
         Self { file, segment, at, limit, piece, chunk: Bytes::new(), chunk_at: 0 }
     }
 
-    /// The next block; stays where it is at the end and at something bad.
+    /// Reads the next block. The cursor does not advance at the end or at an invalid block.
     pub(crate) fn step(&mut self) -> io::Result<Step> {
         let at = self.at;
         let Some(header) = self.bytes(at, BLOCK_HEADER)? else { return Ok(Step::End) };
@@ -211,7 +213,7 @@ impl<'f> Cursor<'f> {
             return Ok(Step::End);
         }
         let Some((number, body, count)) = block_header(&header, self.segment) else {
-            return Ok(self.bad(at, "no block header".into()));
+            return Ok(self.bad(at, "invalid block header".into()));
         };
         let body_at = at + BLOCK_HEADER as u64;
         let Some(mut rest) = self.bytes(body_at, body as usize)? else {
@@ -223,7 +225,7 @@ impl<'f> Cursor<'f> {
             let Some(record) = take_record(&mut rest) else {
                 return Ok(self.bad(
                     record_at,
-                    format!("record {nth} of {count} in block {number} has a wrong checksum"),
+                    format!("record {nth} of {count} in block {number} has a bad checksum"),
                 ));
             };
             let next = record_at + (RECORD_HEADER + record.len()) as u64;
@@ -232,7 +234,7 @@ impl<'f> Cursor<'f> {
         }
         if !rest.is_empty() {
             return Ok(
-                self.bad(record_at, format!("block {number} has bytes behind its {count} records"))
+                self.bad(record_at, format!("block {number} has trailing bytes after its {count} records"))
             );
         }
         self.at = (body_at + u64::from(body)).next_multiple_of(ALIGN as u64);
@@ -243,7 +245,7 @@ impl<'f> Cursor<'f> {
         Step::Bad(Fault { segment: self.segment, at, detail })
     }
 
-    /// `len` bytes at `at`, a slice of what was read at once; `None` beyond the limit.
+    /// Returns `len` bytes at `at` from the read-ahead buffer; `None` beyond the limit.
     fn bytes(&mut self, at: u64, len: usize) -> io::Result<Option<Bytes>> {
         if at + len as u64 > self.limit {
             return Ok(None);
@@ -264,7 +266,7 @@ impl<'f> Cursor<'f> {
     }
 }
 
-/// Looks for a block with a number above `after` anywhere from `from` on.
+/// Searches for a block with a number above `after`, from offset `from` on.
 pub(crate) fn later_block(
     file: &dyn File,
     segment: u64,
@@ -292,7 +294,7 @@ pub(crate) fn later_block(
     Ok(None)
 }
 
-/// Where the last byte that is not zero lies, from `from` on; `from` if there is none.
+/// The offset after the last non-zero byte from `from` on; `from` if there is none.
 pub(crate) fn content_end(file: &dyn File, from: u64, limit: u64) -> io::Result<u64> {
     const PIECE: u64 = 1 << 20;
     let (mut at, mut end) = (from, from);
@@ -316,7 +318,7 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
 
-/// Number, bytes, records.
+/// Parses a block header into the block number, body size and record count.
 fn block_header(header: &[u8], segment: u64) -> Option<(u64, u32, u32)> {
     let fields = header.get(8..BLOCK_HEADER)?;
     let mut from = Fields(header);
@@ -429,7 +431,7 @@ mod tests {
             assert_eq!(records, [&b"one"[..], b"two two", b"three"]);
         }
         assert!(
-            read(&memory, 2, 64).2.contains("no block header"),
+            read(&memory, 2, 64).2.contains("invalid block header"),
             "a block of another segment is none"
         );
     }
@@ -443,7 +445,7 @@ mod tests {
                 let (numbers, _, fault) = read(&memory, 1, 64);
                 let later = later_block(&memory, 1, SEGMENT_HEADER, 4096, 5).unwrap();
                 memory.0.lock().unwrap()[at as usize] ^= 1 << bit;
-                // Padding between blocks carries nothing.
+                // Padding between blocks carries no data.
                 let padding = numbers == [5, 6] && fault.is_empty();
                 assert!(padding || !fault.is_empty(), "byte {at} bit {bit}: {numbers:?}");
                 if at < first_end {

@@ -1,12 +1,12 @@
-//! Snapshots: heads on disk, compressed, each with what it takes to check it.
+//! Snapshot files: compressed heads, each with the checksums to verify it.
 //!
 //! ```text
 //! file = "CVLANSNP" │ u32 format │ u32 length │ SnapshotHead │ u32 crc of these │ head, in frames of zstd
 //! ```
-//! It is named after its seq. Written under a temporary name, synced, renamed: one that is there is
-//! whole, unless the disk lost something, which its SHA-256 shows. A bad one is passed over: an
-//! older one and a longer replay do as well. Where history does not begin with the first event, the
-//! oldest one that its entries continue stays, whatever its age: history begins with it.
+//! A file is named after its seq. It is written under a temporary name, synced and renamed, so it
+//! is complete unless the disk lost data, which its SHA-256 reveals. A bad snapshot is skipped in
+//! favour of an older one and a longer replay. If history does not start at the first event, the
+//! oldest snapshot that its entries continue is always kept as the base snapshot.
 
 use crate::disk::Files;
 use crate::error::OpenError;
@@ -20,33 +20,33 @@ use sha2::{Digest, Sha256};
 use std::io;
 use std::sync::Arc;
 
-/// Version of the layout above; 1.
+/// The version of the layout above.
 pub const SNAPSHOT_FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"CVLANSNP";
 const FIXED: usize = 16;
-/// Half as quick again as level 1 for these rows, to pack and to read, and as small.
+/// For this data, 50% faster than level 1 to compress and decompress, at the same size.
 const LEVEL: i32 = -1;
-/// Bytes of a head that are one frame of zstd, about: packed at a stretch, without giving way.
+/// Approximate uncompressed size of one zstd frame, which is compressed without yielding.
 const FRAME: usize = 32 << 10;
-/// Bytes that are written and synced at once: the log's own syncs wait behind them in the disk's
+/// Number of bytes written and synced at once. The log's own syncs wait behind them in the disk's
 /// queue.
 const PIECE: usize = 128 << 10;
 
-/// A head and its place in the log.
+/// A head and its position in the log.
 pub(crate) struct Snapshot<S> {
     pub(crate) meta: SnapshotMeta,
     pub(crate) skipped: Vec<u64>,
     pub(crate) head: Head<S>,
 }
 
-/// The newest snapshot of this life.
+/// The newest snapshot since the process started.
 pub(crate) struct LatestSnapshot<S> {
     pub(crate) meta: SnapshotMeta,
     pub(crate) head: Arc<Head<S>>,
-    /// When it was made; `None` if it was found at the start.
+    /// When it was created; `None` if it was loaded at startup.
     pub(crate) made_us: Option<u64>,
-    /// It is on disk, too.
+    /// It has also been written to disk.
     pub(crate) written: bool,
 }
 
@@ -57,12 +57,12 @@ impl<S> Clone for LatestSnapshot<S> {
     }
 }
 
-/// Why a file is no snapshot.
+/// Why a snapshot file is unusable.
 #[derive(Debug)]
 enum Bad {
     Newer(u32),
     Damaged(String),
-    /// The disk did not give it: it may be one.
+    /// The read failed, so the file may still be valid.
     Unread(String),
 }
 
@@ -70,15 +70,16 @@ fn name(seq: u64) -> String {
     format!("snapshots/{seq:020}.snap")
 }
 
-/// A saved head, compressed.
+/// A serialized and compressed head.
 pub(crate) struct Saved {
-    /// Bytes that it has uncompressed, and their SHA-256.
+    /// The uncompressed size and SHA-256.
     pub(crate) length: u64,
     pub(crate) digest: [u8; 32],
     pub(crate) packed: Vec<u8>,
 }
 
-/// Saves a head, and never has it in memory uncompressed. It takes long: see [`Files::give_way`].
+/// Serializes and compresses a head without ever holding it uncompressed in memory. This is slow:
+/// see [`Files::give_way`].
 pub(crate) fn pack<M: Machine>(
     head: &Head<M::State>,
     give_way: &mut dyn FnMut(),
@@ -153,8 +154,8 @@ pub(crate) fn write<M: Machine>(
     files.sync_folder("snapshots")
 }
 
-/// Removes all but the newest `kept`, and the one that history begins with, whose first entry is
-/// `oldest`.
+/// Removes all snapshots except the newest `retained` and the base snapshot of a history whose
+/// first entry is `oldest`.
 pub(crate) fn thin(files: &dyn Files, kept: usize, oldest: u64) -> io::Result<()> {
     let mut base = oldest == 0;
     let seqs = list(files)?;
@@ -162,26 +163,26 @@ pub(crate) fn thin(files: &dyn Files, kept: usize, oldest: u64) -> io::Result<()
         match header(files, *seq) {
             Ok((head, _)) if !base && continued(&head.last.map(Into::into), oldest) => base = true,
             Ok(_) | Err(Bad::Damaged(_)) => files.remove(&name(*seq))?,
-            // It may be the one.
+            // It may be the base snapshot.
             Err(Bad::Newer(_) | Bad::Unread(_)) => {}
         }
     }
     Ok(())
 }
 
-/// Entries from `oldest` on leave no gap after one whose last entry is this.
+/// Returns true if the entries from `oldest` on leave no gap after a snapshot that ends at `last`.
 fn continued(last: &Option<LogId>, oldest: u64) -> bool {
     index(last).map_or(0, |last| last + 1) >= oldest
 }
 
-/// Sequence numbers of the snapshots here, oldest first.
+/// Sequence numbers of the local snapshots, oldest first.
 pub(crate) fn list(files: &dyn Files) -> io::Result<Vec<u64>> {
     let names = files.list("snapshots")?;
     Ok(names.iter().filter_map(|name| name.strip_suffix(".snap")?.parse().ok()).collect())
 }
 
-/// The newest good one that entries from `oldest` on continue. One of a newer version is an error:
-/// the folder is newer.
+/// The newest valid snapshot that the entries from `oldest` on continue. A snapshot of a newer
+/// format is an error: a newer version has written the directory.
 pub(crate) fn newest<M: Machine>(
     files: &dyn Files,
     oldest: u64,
@@ -190,8 +191,8 @@ pub(crate) fn newest<M: Machine>(
     Ok(first::<M>(files, seqs.into_iter().rev(), oldest, false)?.map(|read| read.snapshot))
 }
 
-/// The state that history begins with, where it begins with entry `oldest`: the oldest good one
-/// that it continues. `tidy`: those before it that are damaged go, so that it is fetched from
+/// The base snapshot of a history that starts at entry `oldest`: the oldest valid one that it
+/// continues. With `clean_up`, corrupt older ones are removed, so that they are fetched from
 /// another member.
 pub(crate) fn base<M: Machine>(
     files: &dyn Files,
@@ -214,21 +215,21 @@ fn first<M: Machine>(
                 return Ok(Some(read));
             }
             Ok(_) => {
-                tracing::warn!(file = name(seq), "passed over: the log does not go on from it")
+                tracing::warn!(file = name(seq), "skipping a snapshot that the log does not continue")
             }
             Err(Bad::Newer(found)) => {
                 return Err(OpenError::Newer { what: name(seq), found, known: SNAPSHOT_FORMAT });
             }
             Err(Bad::Damaged(why)) => {
-                tracing::warn!(file = name(seq), why, "passed over: a damaged snapshot");
+                tracing::warn!(file = name(seq), why, "skipping a corrupt snapshot");
                 if tidy {
                     files
                         .remove(&name(seq))
-                        .map_err(OpenError::io("removing a damaged snapshot"))?;
+                        .map_err(OpenError::io("removing a corrupt snapshot"))?;
                 }
             }
             Err(Bad::Unread(why)) => {
-                tracing::warn!(file = name(seq), why, "passed over: a snapshot that cannot be read")
+                tracing::warn!(file = name(seq), why, "skipping an unreadable snapshot")
             }
         }
     }
@@ -238,13 +239,13 @@ fn first<M: Machine>(
 impl From<io::Error> for Bad {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self::Damaged("cut off".into()),
+            io::ErrorKind::UnexpectedEof => Self::Damaged("truncated".into()),
             _ => Self::Unread(error.to_string()),
         }
     }
 }
 
-/// Reads the header of a file, and where its head begins.
+/// Reads the header of a file. Also returns the offset of the compressed head.
 fn header(files: &dyn Files, seq: u64) -> Result<(SnapshotHead, u64), Bad> {
     let damaged = |why: &str| Bad::Damaged(why.into());
     let file = files.open(&name(seq))?;
@@ -252,19 +253,19 @@ fn header(files: &dyn Files, seq: u64) -> Result<(SnapshotHead, u64), Bad> {
     file.read_at(0, &mut fixed)?;
     let [word_8, word_12] = [8, 12].map(|at| word(&fixed, at).unwrap_or_default());
     if !fixed.starts_with(MAGIC) {
-        return Err(damaged("no snapshot"));
+        return Err(damaged("not a snapshot file"));
     }
     let crc_at = FIXED as u64 + u64::from(word_12);
     if crc_at + 4 > file.len()? {
-        return Err(damaged("cut off"));
+        return Err(damaged("truncated"));
     }
     let mut bytes = vec![0; crc_at as usize + 4];
     file.read_at(0, &mut bytes)?;
     let fields = bytes.get(..crc_at as usize).unwrap_or_default();
     if word(&bytes, fields.len()) != Some(crc32c::crc32c(fields)) {
-        return Err(damaged("its header's checksum is wrong"));
+        return Err(damaged("bad header checksum"));
     }
-    // Only a whole header says what it is: a flipped bit does not make a newer version.
+    // The checksum is verified first, so that a flipped bit is not mistaken for a newer version.
     if word_8 > SNAPSHOT_FORMAT {
         return Err(Bad::Newer(word_8));
     }
@@ -280,10 +281,10 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
 /// A snapshot as it was read.
 pub(crate) struct Read<S> {
     pub(crate) snapshot: Snapshot<S>,
-    /// Bytes of the saved head, and their SHA-256.
+    /// Size and SHA-256 of the serialized head.
     pub(crate) length: u64,
     pub(crate) digest: [u8; 32],
-    /// The saved head, compressed.
+    /// The serialized head, compressed.
     pub(crate) packed: Vec<u8>,
 }
 
@@ -296,11 +297,11 @@ fn read<M: Machine>(files: &dyn Files, seq: u64) -> Result<Read<M::State>, Bad> 
     let snapshot = received::<M>(about, &packed).map_err(Bad::Damaged)?;
     match named {
         true => Ok(Read { snapshot, length, digest, packed }),
-        false => Err(Bad::Damaged("it is another one".into())),
+        false => Err(Bad::Damaged("its sequence number does not match its file name".into())),
     }
 }
 
-/// A head that was saved as so many bytes, with this SHA-256, and compressed.
+/// Decompresses a head of `length` bytes, verifies its SHA-256, and decodes it.
 pub(crate) fn unpack<M: Machine>(
     packed: &[u8],
     length: u64,
@@ -309,12 +310,12 @@ pub(crate) fn unpack<M: Machine>(
     let saved =
         zstd::bulk::decompress(packed, length as usize).map_err(|error| error.to_string())?;
     if <[u8; 32]>::from(Sha256::digest(&saved)) != *digest {
-        return Err("its digest is wrong".into());
+        return Err("digest mismatch".into());
     }
     Head::load::<M>(&saved).map_err(|error| error.to_string())
 }
 
-/// Describes the state that history begins with, and its compressed length, without reading it.
+/// The header and compressed size of the base snapshot, without reading its state.
 pub(crate) fn base_about(
     files: &dyn Files,
     oldest: u64,
@@ -330,7 +331,7 @@ pub(crate) fn base_about(
     Ok(None)
 }
 
-/// At most `limit` bytes of a packed state, from `offset` on.
+/// Reads at most `limit` bytes of a compressed state, from `offset` on.
 pub(crate) fn piece(files: &dyn Files, seq: u64, offset: u64, limit: usize) -> io::Result<Vec<u8>> {
     let (_, at) = header(files, seq).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
     let file = files.open(&name(seq))?;
@@ -340,14 +341,14 @@ pub(crate) fn piece(files: &dyn Files, seq: u64, offset: u64, limit: usize) -> i
     Ok(piece)
 }
 
-/// Decodes a header and a packed state from another member.
+/// Decodes a header and a compressed state from another member.
 pub(crate) fn received<M: Machine>(
     about: SnapshotHead,
     packed: &[u8],
 ) -> Result<Snapshot<M::State>, String> {
     let head = unpack::<M>(packed, about.length, &about.digest)?;
     if head.seq.0 != about.seq {
-        return Err("it is another one".into());
+        return Err("its sequence number does not match its header".into());
     }
     let members =
         about.members.try_into().map_err(|e: crate::store::codec::CodecError| e.to_string())?;
@@ -364,7 +365,7 @@ mod tests {
     use cvlan_core::id::Seq;
     use cvlan_core::machine::Once;
 
-    /// As versions before, which made one frame, read it: in one go.
+    /// Decompresses in one call, like earlier versions, which wrote a single frame.
     #[test]
     fn a_head_of_several_frames_is_read_back() {
         let mut head = Head::<Count>::default();

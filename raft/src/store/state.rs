@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-/// Called once a record is durable, or never will be.
+/// Called once a record is durable, or has failed.
 pub(crate) type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Number and time of the first event in a frame.
+/// Returns the number and time of the first event in a frame.
 pub(crate) type Probe = Arc<dyn Fn(&Frame) -> Option<(Seq, u64)> + Send + Sync>;
 
 /// The options that the log is opened with.
 #[derive(Clone)]
 pub(crate) struct WalSetup {
-    /// The member that the folder must belong to. `None`: any member's folder, and nothing in it is
-    /// changed.
+    /// The member that the directory must belong to. `None` opens any member's directory,
+    /// read-only.
     pub(crate) member: Option<u64>,
     pub(crate) segment_bytes: u64,
     pub(crate) tail_bytes: usize,
@@ -30,7 +30,7 @@ pub(crate) struct WalSetup {
     pub(crate) probe: Probe,
 }
 
-/// Newest entries, without a gap up to the last one.
+/// The newest entries, contiguous up to the last one.
 #[derive(Default)]
 pub(crate) struct Tail {
     pub(crate) entries: VecDeque<Entry>,
@@ -58,10 +58,10 @@ pub(crate) struct WalState {
     pub(crate) cuts: Vec<Cut>,
     /// Last entry of each leader.
     pub(crate) leaders: Vec<LogId>,
-    /// Entries below are no history of this log: some are missing, or were never committed.
+    /// Entries below this index are not part of history: some are missing, or were never committed.
     pub(crate) floor: u64,
-    /// Files from other members with the entries before the log's own, by the index of their first
-    /// entry; without a gap.
+    /// Contiguous files from other members with the entries before the local log, keyed by their
+    /// first entry index.
     pub(crate) backfilled: BTreeMap<u64, Segment>,
     /// The last applied entry when a snapshot replaced the ones after it.
     pub(super) applied: Option<Option<LogId>>,
@@ -74,13 +74,14 @@ pub(crate) struct WalState {
     pub(super) truncations: u64,
     /// Last entry that is on disk.
     pub(super) durable: Option<u64>,
-    /// A file of zeros that waits to become the next segment.
+    /// A preallocated file that will become the next segment.
     pub(super) ready: Option<Blank>,
     pub(super) preparing: bool,
-    /// Numbers such files: lanes work side by side, so no two ever have one name.
+    /// A counter for the names of preallocated files. Lanes run concurrently, so names must be
+    /// unique.
     pub(super) blanks: u64,
     pub(super) closed: Option<String>,
-    /// The member stops: full disks are not retried.
+    /// The member is stopping, so writes to a full disk are not retried.
     pub(super) given_up: bool,
 }
 
@@ -89,8 +90,8 @@ impl WalState {
         self.segments.last_key_value().map(|(number, segment)| (*number, segment))
     }
 
-    /// While the disk is `full`, at any filling: only a segment that could be made says that there
-    /// is room again.
+    /// While the disk is `full`, a file is wanted at any fill level: only a successful
+    /// preallocation shows that there is free space again.
     pub(super) fn wants_blank(&self, full: bool) -> bool {
         let idle = !self.preparing && self.ready.is_none() && self.closed.is_none();
         idle && (full || self.active().is_some_and(|(_, active)| active.end * 2 > active.len))
@@ -120,7 +121,7 @@ impl WalState {
         Ok(())
     }
 
-    /// The log never has a hole.
+    /// Checks that the entry leaves no gap in the log.
     pub(crate) fn continues(&self, id: &LogId) -> io::Result<()> {
         match &self.marks.last {
             Some(last) if id.index != last.index + 1 => Err(io::Error::new(
@@ -131,7 +132,7 @@ impl WalState {
         }
     }
 
-    /// An entry that is in the block being filled, or was read from one.
+    /// Records an entry that is in the block being filled, or was read from a block.
     pub(crate) fn add_entry(&mut self, entry: Entry) {
         self.led(entry.log_id);
         self.marks.last = Some(entry.log_id);
@@ -139,7 +140,7 @@ impl WalState {
         self.tail.entries.push_back(entry);
     }
 
-    /// Notes the newest entry of its leader.
+    /// Records the newest entry of its leader.
     pub(super) fn led(&mut self, id: LogId) {
         match self.leaders.last_mut() {
             Some(last) if last.leader_id == id.leader_id => *last = id,
@@ -147,7 +148,7 @@ impl WalState {
         }
     }
 
-    /// Every entry so far was read from the disk.
+    /// Marks all entries as durable, because they were read from the disk.
     pub(crate) fn all_durable(&mut self) {
         self.durable = index(&self.marks.last);
     }
@@ -189,7 +190,7 @@ impl WalState {
         self.marks.purged = Some(upto);
     }
 
-    /// The block to write: what was filled since the last one.
+    /// Takes the batch of records that were added since the last write.
     pub(super) fn take(&mut self) -> Batch {
         if self.marks.committed != self.written.committed
             && let Some(upto) = self.marks.committed
@@ -233,7 +234,7 @@ impl WalState {
         self.evict(setup.tail_bytes);
     }
 
-    /// Gives the oldest entries to the disk alone.
+    /// Evicts the oldest durable entries from memory.
     pub(crate) fn evict(&mut self, tail_bytes: usize) {
         while self.tail.bytes > tail_bytes
             && self.tail.entries.len() > 1

@@ -1,8 +1,8 @@
-//! The log against a disk that loses what was not synced, crashes at any call, tears writes and
-//! runs full.
+//! Tests the log against a disk that loses unsynced data, crashes at any call, tears writes and
+//! fills up.
 //!
-//! Each seed runs random operations; a model keeps what the log should hold after each. After the
-//! crash the log must be that of some operation, none before the last one that was reported
+//! Each seed runs random operations, and a model records what the log should hold after each. After
+//! the crash the log must match the model of some operation, no earlier than the last one reported
 //! durable.
 
 use crate::clock::SystemClock;
@@ -49,7 +49,7 @@ struct Content {
 struct Room {
     /// Calls until the crash.
     left: u64,
-    /// Bytes that files may take; fewer is a full disk.
+    /// Free space in bytes. A write that needs more finds the disk full.
     bytes: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ type Node = Arc<Mutex<Content>>;
 /// Files in memory; jobs run when they are pumped.
 struct Memory {
     names: Mutex<BTreeMap<String, Node>>,
-    /// What a folder was synced to hold.
+    /// The directory entries that were synced.
     synced: Mutex<BTreeMap<String, Node>>,
     room: Arc<Mutex<Room>>,
     jobs: Mutex<VecDeque<Job>>,
@@ -127,8 +127,8 @@ impl Memory {
         any
     }
 
-    /// What is there after the crash: synced names (others perhaps), synced bytes, and any sectors
-    /// of the others.
+    /// The files after a crash: synced names and perhaps others, synced bytes, and any subset of
+    /// the unsynced sectors.
     fn crash(&self, rng: &mut Rng) -> BTreeMap<String, Node> {
         let mut names = self.synced.lock().unwrap().clone();
         for (name, node) in self.names.lock().unwrap().iter() {
@@ -264,7 +264,7 @@ struct Life<'a> {
 }
 
 impl Life<'_> {
-    /// `done` of an operation says that the log is at least what it is now.
+    /// A callback that records that the log is durable at least up to its current state.
     fn done(&self) -> OnDurable {
         let (durable, now) = (self.durable.clone(), self.models.len() - 1);
         Box::new(move |result| {
@@ -340,17 +340,16 @@ impl Life<'_> {
     }
 }
 
-/// Of entries.
+/// Entry sizes.
 #[derive(Clone, Copy, PartialEq)]
 enum Sizes {
     /// Up to 700 bytes, up to three at once.
     Small,
-    /// 1 byte to 64 KiB, small ones as often as large ones, each a batch; longer than a segment is,
-    /// too.
+    /// 1 byte to 64 KiB, small as often as large, each in its own batch. Some exceed a segment.
     Batches,
 }
 
-/// Several lives on one disk, each ended by a crash; an error says what was lost.
+/// Several runs on one disk, each ended by a crash. An error describes what was lost.
 fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
     let mut rng = Rng(seed);
     let mut names = BTreeMap::new();
@@ -389,7 +388,7 @@ fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
             Err(_) => {}
         }
         names = disk.crash(&mut rng);
-        // What the next life finds, on a disk that does not crash.
+        // What the next run recovers, on a disk that does not crash.
         let disk = Memory::new(names, u64::MAX);
         let wal = open_log(&disk, faults)
             .map_err(|error| format!("life {life}: after the crash: {error}"))?;
@@ -408,7 +407,7 @@ fn run(seed: u64, faults: FaultInjection, sizes: Sizes) -> Result<(), String> {
     Ok(())
 }
 
-/// Reading may be what the crash hits.
+/// The crash may also hit a read.
 fn holds_unless_crashed(wal: &Wal, disk: &Memory) -> Option<Model> {
     let left = std::mem::replace(&mut disk.room.lock().unwrap().left, u64::MAX);
     let found = holds(wal);
@@ -426,7 +425,7 @@ fn whatever_was_reported_durable_is_there_after_a_crash_at_any_call_at_scale() {
     }
 }
 
-/// Four cuts a seed.
+/// Four power cuts per seed.
 #[test]
 fn the_power_goes_100_times_under_batches_from_1_byte_to_64_kib_and_nothing_acknowledged_is_lost() {
     for seed in 1000..1025 {
@@ -493,7 +492,7 @@ fn a_full_disk_holds_writes_up_and_nothing_is_hurt() {
     assert_eq!(holds(&wal).entries, entries);
 }
 
-/// What was cut off had other events under the same numbers: nothing is looked for there.
+/// Truncated entries had other events with the same numbers, so a lookup must not start there.
 #[test]
 fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
     let event = |seq: u64, bytes: usize| {
@@ -521,7 +520,7 @@ fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
         while disk.pump() {}
     };
     append(1, 0, event(1, 10));
-    // An event each, two in a file.
+    // One event per entry, two entries per file.
     (1..5).for_each(|index| append(1, index, event(1 + index, 1500)));
     wal.truncate(Some(id(1, 0)), Box::new(|_| {})).unwrap();
     // Events 2 to 9 in one entry.
@@ -535,8 +534,7 @@ fn an_event_is_not_looked_for_where_the_log_was_cut_off() {
     assert_eq!(found(&open_log(&disk)), [true; 6]);
 }
 
-/// A snapshot took the place of what followed: files from before it are of no use, and go once the
-/// disk has that.
+/// Files from before an installed snapshot are obsolete, and are removed once the purge is durable.
 #[test]
 fn what_a_snapshot_took_the_place_of_is_removed() {
     let disk = Memory::new(BTreeMap::new(), u64::MAX);

@@ -11,14 +11,15 @@ use crate::types::index;
 use std::io;
 
 impl Wal {
-    /// Files that hold nothing but entries before `bound`, which is not above the purge marker.
+    /// The number of files that hold only entries before `bound`, which must not be above the purge
+    /// marker.
     pub(crate) fn trimmable(&self, bound: u64) -> usize {
         let state = lock(&self.state);
         let (past, own) = state.before(bound);
         past.len() + own.len()
     }
 
-    /// The oldest entry that is left without those files; `None` where none would go.
+    /// The oldest entry that remains after trimming to `bound`; `None` if no file would be removed.
     pub(crate) fn oldest_after(&self, bound: u64) -> Option<u64> {
         let state = lock(&self.state);
         let (past, own) = state.before(bound);
@@ -31,11 +32,12 @@ impl Wal {
             .then(|| kept.unwrap_or_else(|| point().unwrap_or(state.base()).max(state.base())))
     }
 
-    /// Removes them, oldest first, durably; returns how many. On the disk's lane.
+    /// Durably removes those files, oldest first, and returns their number. Runs on the disk's
+    /// lane.
     pub(crate) fn trim(&self, files: &dyn Files, bound: u64) -> io::Result<usize> {
         let (past, own) = lock(&self.state).before(bound);
-        // Each is gone for good before the next one goes: what is left follows each other, whatever
-        // happens.
+        // Each removal is durable before the next one, so the remaining files stay contiguous after
+        // a crash.
         for first in &past {
             gone(files.remove(&past_name(*first)))?;
             files.sync_folder("past")?;
@@ -45,8 +47,8 @@ impl Wal {
         Ok(past.len() + own.len())
     }
 
-    /// Removes what a snapshot has taken the place of: it is no history any more. On the disk's
-    /// lane.
+    /// Removes the segments that a snapshot has replaced: they are no longer part of history. Runs
+    /// on the disk's lane.
     pub(crate) fn bury(&self, files: &dyn Files) -> io::Result<()> {
         let dead = lock(&self.state).dead();
         self.remove(files, &dead)
@@ -65,7 +67,7 @@ impl Wal {
     }
 }
 
-/// A file that is not there was removed before, when its folder could not be synced.
+/// A missing file was removed by an earlier attempt that failed to sync the directory.
 fn gone(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -74,8 +76,8 @@ fn gone(removed: io::Result<()>) -> io::Result<()> {
 }
 
 impl WalState {
-    /// Files, by their names' numbers, that hold nothing but entries before `bound`: of the past;
-    /// then, once it is gone, of the log.
+    /// The numbers of the backfilled files and of the segments that hold only entries before
+    /// `bound`. Segments are included only if all backfilled files are.
     fn before(&self, bound: u64) -> (Vec<u64>, Vec<u64>) {
         let base = self.base();
         let ends = self.backfilled.keys().skip(1).copied().chain([base]);

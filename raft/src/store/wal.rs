@@ -1,4 +1,4 @@
-//! The write-ahead log: one ordered queue of records, written as blocks, one write and one sync
+//! The write-ahead log: an ordered queue of records, written in blocks with one write and one sync
 //! each.
 //!
 //! ```text
@@ -7,8 +7,8 @@
 //!                        ▲    │ too long for the segment: rotate (a segment is prepared ahead, off the path)
 //!                        └────┘ disk full: the block waits, `tick` tries again
 //! ```
-//! A failed write or sync closes the log for good: what the disk holds is then unknown (after a
-//! failed fsync the kernel drops the pages), and only a restart may find out.
+//! A failed write or sync closes the log permanently. The disk contents are then unknown (the
+//! kernel drops the pages after a failed fsync), and only a restart can determine them.
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Files, Lane, no_room};
@@ -25,27 +25,26 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// A block takes milliseconds to write; one that took this long, µs, may never come to an end: a
-/// stalled disk says nothing.
+/// A write that takes this many µs counts as stalled. Writes normally take milliseconds, and a
+/// stalled disk reports no error.
 const STALL_US: u64 = 5_000_000;
 
-/// The log.
 pub(crate) struct Wal {
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     stats: Arc<Stats>,
     setup: WalSetup,
     pub(super) state: Mutex<WalState>,
-    /// The log has no room to grow.
+    /// The disk has no free space for the log.
     full: AtomicBool,
-    /// When the block that is being written was begun, own monotonic time; 0 where none is.
+    /// Monotonic time at which the current block write started, or 0 if idle.
     writing_us: AtomicU64,
-    /// A block waits for room.
+    /// A block is waiting for free space.
     waits: AtomicBool,
 }
 
 impl Wal {
-    /// Takes the log as it was read from a folder; [`Wal::prepare`] makes it ready to grow.
+    /// Wraps a log that was read from a directory. Call [`Wal::prepare`] before appending.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
@@ -83,12 +82,12 @@ impl Wal {
         lock(&self.state).marks.clone()
     }
 
-    /// The purge marker, as it is on disk.
+    /// Returns the purge marker as stored on disk.
     pub(crate) fn purged(&self) -> Option<LogId> {
         lock(&self.state).written.purged
     }
 
-    /// Appends entries; they are readable on return, and `done` is called in any case.
+    /// Appends entries. They are readable on return, and `done` is always called.
     pub(crate) fn append(
         self: &Arc<Self>,
         entries: impl IntoIterator<Item = Entry>,
@@ -113,7 +112,7 @@ impl Wal {
         self.send(state, done)
     }
 
-    /// Voids the entries above `last`.
+    /// Discards the entries after `last`.
     pub(crate) fn truncate(
         self: &Arc<Self>,
         last: Option<LogId>,
@@ -126,15 +125,15 @@ impl Wal {
         self.send(state, done)
     }
 
-    /// A snapshot takes the place of what follows `applied`, the last entry that this member has
-    /// itself applied.
+    /// Records that a snapshot replaces everything after `applied`, the last entry that this member
+    /// applied itself.
     pub(crate) fn superseded(&self, applied: Option<LogId>) {
         lock(&self.state).applied = Some(applied);
     }
 
-    /// Moves the purge marker. If it goes past the last entry, a snapshot has replaced that part of
-    /// the log. Entries that this member has not applied may then be of another history, and are
-    /// void. History begins anew after the marker.
+    /// Moves the purge marker. A marker past the last entry means that a snapshot has replaced that
+    /// part of the log. Unapplied entries may then belong to a different history and are discarded.
+    /// History restarts after the marker.
     pub(crate) fn purge(self: &Arc<Self>, upto: LogId, done: OnDurable) -> io::Result<()> {
         let mut state = lock(&self.state);
         let (last, committed) = (state.marks.last, state.marks.committed);
@@ -152,12 +151,12 @@ impl Wal {
         self.send(state, done)
     }
 
-    /// Notes what is committed; written along with the next block.
+    /// Records the commit index, which is written with the next block.
     pub(crate) fn committed(&self, upto: Option<LogId>) {
         lock(&self.state).marks.committed = upto;
     }
 
-    /// Writes the commit index if no block is on its way. Fork detection needs it after a restart.
+    /// Writes the commit index if no block is in flight. Fork detection needs it after a restart.
     pub(crate) fn sync_committed(self: &Arc<Self>) {
         let state = lock(&self.state);
         if state.marks.committed > state.written.committed && !state.in_flight && !self.full() {
@@ -166,14 +165,14 @@ impl Wal {
         }
     }
 
-    /// Writes what is left and says that the log ends in order.
+    /// Flushes pending records and marks the log as cleanly closed.
     pub(crate) fn close(self: &Arc<Self>, done: OnDurable) {
         let mut state = lock(&self.state);
         state.push(&Record::Closed);
         let _ = self.send(state, done);
     }
 
-    /// Lets go of the log's files, after [`Wal::close`]: nothing is read or written any more.
+    /// Releases the log's files after [`Wal::close`]. No further reads or writes are possible.
     pub(crate) fn let_go(&self) {
         let mut state = lock(&self.state);
         let (segments, ready) = (std::mem::take(&mut state.segments), state.ready.take());
@@ -182,7 +181,7 @@ impl Wal {
         drop((segments, ready, backfilled));
     }
 
-    /// Retries the block that waits for room.
+    /// Retries the block that is waiting for free space.
     pub(crate) fn tick(self: &Arc<Self>) {
         let waiting = lock(&self.state).waiting.take();
         if let Some(batch) = waiting {
@@ -192,7 +191,7 @@ impl Wal {
         self.prepare();
     }
 
-    /// Fails the block that waits for room, so that Raft, which may wait for it, can stop.
+    /// Fails the block that is waiting for free space, so that Raft is unblocked and can stop.
     pub(crate) fn give_up(&self) {
         let waiting = {
             let mut state = lock(&self.state);
@@ -204,28 +203,29 @@ impl Wal {
         }
     }
 
-    /// True while the log has no room to grow.
+    /// Returns true while the disk has no free space for the log.
     pub(crate) fn full(&self) -> bool {
         self.full.load(Relaxed)
     }
 
-    /// True while the disk neither takes the newest block nor refuses it.
+    /// Returns true while the write of the newest block neither completes nor fails.
     pub(crate) fn stalled(&self) -> bool {
         let since_us = self.writing_us.load(Relaxed);
         since_us > 0 && self.clock.monotonic_us().saturating_sub(since_us) > STALL_US
     }
 
-    /// True while nothing gets to the disk. Leaders should keep their entries until then.
+    /// Returns true while no write reaches the disk. Leaders should hold back their entries in the
+    /// meantime.
     pub(crate) fn held_up(&self) -> bool {
         self.waits.load(Relaxed) || self.stalled()
     }
 
-    /// Why the log is closed.
+    /// Returns why the log is closed, if it is.
     pub(crate) fn closed(&self) -> Option<String> {
         lock(&self.state).closed.clone()
     }
 
-    /// Bytes and number of the segments.
+    /// Returns the total size in bytes and the number of segments.
     pub(crate) fn size(&self) -> (u64, u64) {
         let state = lock(&self.state);
         let all = || state.segments.values().chain(state.backfilled.values());
@@ -261,7 +261,7 @@ impl Wal {
         Ok(())
     }
 
-    /// On the log's lane: writes one block, then queues itself again if there is more.
+    /// Writes one block on the log's lane, and requeues itself if more is pending.
     fn flush(self: &Arc<Self>, files: &dyn Files) {
         let batch = lock(&self.state).take();
         self.move_block(files, batch);
@@ -288,7 +288,7 @@ impl Wal {
         }
     }
 
-    /// Writes and syncs one block; returns where it lies and its length.
+    /// Writes and syncs one block. Returns its segment, offset and length.
     fn write(
         self: &Arc<Self>,
         files: &dyn Files,
@@ -322,12 +322,12 @@ impl Wal {
             let mut state = lock(&self.state);
             state.wrote(&mut batch, (number, at, length), &self.setup);
             state.spare = batch;
-            // The block that waited for room is written. Whether there is more room shows when the
-            // next segment is made.
+            // The block that waited for space is written. Creating the next segment will show
+            // whether more space is available.
             self.full.fetch_and(state.ready.is_none(), Relaxed);
             let more = !state.filling.block.is_empty();
             state.in_flight = more;
-            // On a full disk the next tick tries again.
+            // On a full disk, the next tick retries.
             (more, !self.full() && state.wants_blank(false))
         };
         for done in done {
@@ -343,7 +343,7 @@ impl Wal {
     }
 
     fn fail(&self, mut batch: Batch, error: &io::Error) {
-        tracing::error!(%error, "the log is closed: a write failed");
+        tracing::error!(%error, "a write failed; closing the log");
         let mut state = lock(&self.state);
         state.closed = Some(format!("writing the log failed: {error}"));
         batch.done.append(&mut state.filling.done);
@@ -353,13 +353,13 @@ impl Wal {
         }
     }
 
-    /// Goes on in the next segment, one with room for `length` bytes.
+    /// Switches to a new segment with space for `length` bytes.
     fn rotate(self: &Arc<Self>, files: &dyn Files, length: u64) -> io::Result<()> {
         let (number, block, marks, needed, ready) = {
             let mut state = lock(&self.state);
             let number = state.active().map_or(0, |(number, _)| number) + 1;
             let needed = SEGMENT_HEADER + start_block(&state.written).len() + length;
-            // A file that is too small stays for the next time.
+            // A preallocated file that is too small is kept for the next rotation.
             let ready =
                 state.ready.take_if(|ready| ready.len >= needed).ok_or_else(|| state.blank_name());
             (number, state.block + 1, state.written.clone(), needed, ready)
@@ -375,7 +375,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Has the next segment made, off the path, once this one is half full.
+    /// Preallocates the next segment in the background once the current one is half full.
     pub(crate) fn prepare(self: &Arc<Self>) {
         let name = {
             let mut state = lock(&self.state);
@@ -401,7 +401,7 @@ impl Wal {
                         let full = no_room(&error);
                         // Log a full disk once.
                         if !wal.full.fetch_or(full, Relaxed) || !full {
-                            tracing::warn!(%error, "the next segment cannot be made");
+                            tracing::warn!(%error, "failed to create the next segment");
                         }
                     }
                 }

@@ -1,4 +1,4 @@
-//! History that a snapshot took the place of comes back from the others.
+//! History that a snapshot replaced is backfilled from the other members.
 
 use crate::common::{Cluster, Counting, EPOCH};
 use cvlan_core::id::Seq;
@@ -8,7 +8,7 @@ use cvlan_raft::counter::{Command, Counter};
 use cvlan_testkit::until_true;
 use std::path::{Path, PathBuf};
 
-/// Pieces are small, so that there are many.
+/// Chunks are small, so that there are many.
 async fn cluster() -> Cluster {
     Cluster::with(1, |options| {
         options.limits.purge_behind = 10;
@@ -79,7 +79,7 @@ async fn items(member: &Counting) -> Vec<String> {
     all
 }
 
-/// What one member has is what the other has, and both prove it.
+/// Asserts that both members have the same history, and that both can prove it.
 async fn same(first: &Counting, second: &Counting) {
     assert_eq!(frames(second).await, frames(first).await);
     assert_eq!(items(second).await, items(first).await);
@@ -110,7 +110,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     whole(&cluster, 2).await;
     same(&first, &cluster.member(2)).await;
     let there = files(&folder(&cluster, 2));
-    // 2.4 MB, in pieces of 96 KiB and what their first block has before.
+    // 2.4 MB, in chunks of 96 KiB plus the earlier entries of their first block.
     assert!((5..=25).contains(&there.len()), "{there:?}");
     cluster.write(2, 5).await;
 
@@ -120,7 +120,8 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     cluster.same().await;
     same(&first, &cluster.member(2)).await;
 
-    // A damaged file ends history there, says so, and is fetched again, with what came before it.
+    // A corrupt file truncates history at that point. It is reported, and fetched again with
+    // everything before it.
     cluster.stop(2).await;
     let (middle, len) =
         (&there[there.len() / 2], |path: &Path| std::fs::metadata(path).unwrap().len());
@@ -139,7 +140,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     cluster.start(2).await;
     whole(&cluster, 2).await;
     same(&first, &cluster.member(2)).await;
-    // Cut short, or gone.
+    // Truncated or missing.
     cluster.stop(2).await;
     let there = files(&folder(&cluster, 2));
     let newest = there.last().unwrap();
@@ -150,7 +151,7 @@ async fn a_member_that_came_by_a_snapshot_gets_what_came_before_and_keeps_it() {
     same(&first, &cluster.member(2)).await;
     drop(first);
 
-    // The first one is lost: its history is not.
+    // The first member is lost, but its history survives.
     cluster.member(1).promote(2).await.unwrap();
     cluster.member(1).transfer(Some(2)).await.unwrap();
     cluster.member(2).member_remove(1).await.unwrap();

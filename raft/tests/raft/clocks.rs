@@ -22,7 +22,7 @@ async fn a_leader_whose_clock_is_ahead_uses_the_others_time_and_hands_over() {
     if before != 2 {
         cluster.member(before).transfer(Some(2)).await.unwrap();
     }
-    // Through whoever leads by now: the one that is ahead, or the next.
+    // Write through the current leader: the one that is ahead, or its successor.
     for by in 1..=20 {
         cluster.write(2, by).await;
     }

@@ -22,7 +22,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
             assert_eq!(answer.checkpoint.epoch, EPOCH);
             sum += by;
         }
-        // Read your own writes: everywhere, once it was asked for.
+        // Read-your-writes holds on every member, on request.
         for reader in [1, 2, 3, 4] {
             cluster.member(reader).linearize().await.unwrap();
             assert_eq!(
@@ -44,7 +44,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     let nothing = Command::Add { by: 1, times: 0, note: Default::default(), once: None };
     let answer = cluster.member(other).write(nothing).await.unwrap();
     assert_eq!((answer.events.len(), answer.first_seq), (0, Seq(0)));
-    // Not every command comes from one that follows.
+    // A follower may not forward every kind of command.
     let not_allowed =
         |command: &str| Some(WriteError::NotAllowed { member: 4, command: command.into() });
     assert_eq!(cluster.member(4).write(Command::Refuse).await.err(), not_allowed("refuse"));
@@ -64,7 +64,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     assert_eq!(attested.checkpoint.seq.0, seq.0 + 1);
     assert!(cluster.member(leader).status().not_allowed >= 4);
     cluster.same().await;
-    // Clocks are compared, and everybody is heard.
+    // Clocks are compared, and all members are in contact.
     until_true("every member hears every other", || {
         let all = cluster.ids().into_iter().flat_map(|id| cluster.member(id).status().peers);
         all.into_iter()
@@ -83,7 +83,7 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
-    // Numbered, so that whoever is in doubt asks again.
+    // Commands are numbered, so that a caller can retry after an unknown outcome.
     let writers: Vec<_> = others
         .iter()
         .flat_map(|id| [(*id, 0), (*id, 1)])
@@ -119,7 +119,7 @@ async fn a_leader_is_lost_and_nothing_acknowledged_with_it() {
     }
     for id in &others {
         cluster.member(*id).linearize().await.unwrap();
-        // Once each, however often they were sent.
+        // Each is applied once, however often it was sent.
         assert_eq!(cluster.member(*id).head().machine.sum, 1 + written);
     }
     cluster.start(leader).await;
@@ -174,7 +174,7 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let old = cluster.member(leader);
     cluster.cut(leader);
-    // It does not know yet that it leads nobody.
+    // It does not know yet that it was deposed.
     let nothing = || Command::Add { by: 1, times: 0, note: Default::default(), once: None };
     let quiet = tokio::spawn({
         let old = old.clone();
@@ -189,7 +189,8 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
     assert_eq!(answer, Err(WriteError::NoLeader));
     assert_eq!(refused.err(), Some(WriteError::NoLeader));
     assert_eq!(old.linearize().await, Err(MemberError::NoLeader));
-    // Nor does it call a change of members done: to it, one that came since was never there.
+    // Nor does it report a membership change as done: it does not know of a member that joined
+    // since.
     let changes = tokio::join!(
         old.member_remove(99),
         old.transfer(Some(leader)),
@@ -199,10 +200,10 @@ async fn a_deposed_leader_answers_nothing_from_its_old_head() {
         changes,
         (Err(MemberError::NoLeader), Err(MemberError::NoLeader), Err(MemberError::NoLeader))
     );
-    // The others go on.
+    // The others make progress.
     cluster.write(other, 5).await;
-    // A write of the one that is cut off is lost, or in doubt, and comes back with the truth once
-    // it is healed.
+    // A write on the partitioned member fails or has an unknown outcome. After the partition heals,
+    // a retry returns the true result.
     cluster.heal();
     cluster.same().await;
     old.linearize().await.unwrap();
@@ -230,7 +231,8 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
         first.history(Seq(1), 10).await.unwrap()
     );
     assert_eq!(cluster.member(2).status().history_from, 1);
-    // Who does not vote has no say in who does, itself included; a voter may be asked twice.
+    // A learner cannot change the set of voters, not even for itself. Promoting a voter again is
+    // allowed.
     for refused in [cluster.member(2).promote(2).await, cluster.member(2).member_remove(1).await] {
         assert_eq!(refused, Err(MemberError::NotAllowed(2)));
     }
@@ -243,7 +245,7 @@ async fn a_learner_catches_up_by_the_log_and_is_promoted() {
     until_true("both vote", || cluster.voters(1) == [1, 2] && cluster.voters(2) == [1, 2]).await;
     cluster.write(2, 7).await;
 
-    // Whoever is asked, it is the leader that knows.
+    // The leader decides, whichever member gets the request.
     cluster.join(3).await;
     let at_both = async || [first.promotable(3).await, cluster.member(2).promotable(3).await];
     assert_eq!(at_both().await, [Ok(()), Ok(())]);
@@ -290,7 +292,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
         second.history(Seq(1), 10).await.unwrap_err().to_string(),
         format!("history starts at event {from}")
     );
-    // A replay begins with the state that it was brought forward with.
+    // A replay starts from the snapshot that it caught up with.
     let replayed = second.log_verify(None).await.unwrap();
     assert_eq!((replayed.from.0, replayed.root), (from, second.head().root));
     assert_eq!(second.log_verify(Some(Seq(from - 2))).await.unwrap_err().code(), "history_gone");
@@ -302,7 +304,8 @@ async fn a_learner_catches_up_by_a_snapshot_and_says_from_when_it_can_read() {
         second.history(Seq(from), 100).await.unwrap(),
         first.history(Seq(from), 100).await.unwrap()
     );
-    // What lies before it cannot tell apart; from where it begins it proves as the first does.
+    // It cannot prove individual events before the snapshot. From there on, its proofs match the
+    // first member's.
     let old = second.head().seq;
     assert_eq!(second.prove(old, None, None).await.unwrap().root, second.head().root);
     for _ in 0..20 {
@@ -346,7 +349,8 @@ async fn members_are_removed_the_leader_too_and_notice() {
     let third =
         cluster.ids().into_iter().find(|id| *id != leader && *id != asked && *id != 4).unwrap();
     assert_eq!(cluster.voters(asked), cluster.voters(third));
-    // One of two is away: without the other nothing could be decided; the last one stays.
+    // One of two members is down, so the other alone has no quorum. The last member cannot be
+    // removed.
     cluster.kill(third).await;
     until_true("it is missed", || {
         cluster
@@ -375,7 +379,7 @@ async fn one_that_was_removed_while_it_was_away_is_told() {
     cluster.start(away).await;
     until_true("it is told", || cluster.member(away).status().removed).await;
     assert_eq!(cluster.member(leader).status().term, term, "it disturbs nobody");
-    // Its address is known again: it is taken back.
+    // Its address is known again, because it was added back.
     cluster.member(leader).learner_add(away, Cluster::address(away)).await.unwrap();
     until_true("it is a member again", || !cluster.member(away).status().removed).await;
 }
@@ -385,7 +389,7 @@ async fn a_removal_that_is_not_committed_ends_nobody() {
     let cluster = Cluster::of(3).await;
     cluster.join(4).await;
     let leader = cluster.leader().await;
-    // The other voters answer heartbeats, and take no entries.
+    // The other voters answer heartbeats, but accept no entries.
     let hold = |held| {
         for id in (1..=3).filter(|id| *id != leader) {
             cluster.faults(id).log_held.store(held, SeqCst);
@@ -397,7 +401,7 @@ async fn a_removal_that_is_not_committed_ends_nobody() {
     let removal = tokio::spawn(async move { member.member_remove(4).await });
     until_true("its entry is in the log", || cluster.member(leader).status().last_index > last)
         .await;
-    // Some pings: each asks whether the one that asks is known.
+    // Wait for some pings: each asks whether the sender is still a member.
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(!cluster.member(4).status().removed);
@@ -427,7 +431,7 @@ async fn the_leadership_is_handed_over_on_request_and_at_a_stop() {
     let next = cluster.member(leader).transfer(None).await.unwrap();
     assert_ne!(next, to);
     cluster.write(4, 1).await;
-    // Writes go on over a stop in order.
+    // Writes continue across a clean shutdown.
     let member = cluster.member(4);
     let writer = tokio::spawn(async move {
         for _ in 0..100 {
@@ -456,7 +460,7 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
         peer.answered_ms.is_none_or(|ms| ms > 2_500) && peer.heard_ms.is_some_and(|ms| ms <= 2_500)
     })
     .await;
-    // And knows that nothing comes to it, though the leader answers.
+    // It also knows that it receives nothing, although the leader responds.
     let told = cluster.member(deaf).status();
     assert!(told.led_ms.is_none_or(|ms| ms > 2_000), "{told:?}");
     assert!(
@@ -470,7 +474,7 @@ async fn one_that_asks_but_cannot_be_asked_is_not_believed_in() {
         matches!(lead.transfer(Some(deaf)).await, Err(MemberError::Behind { id, .. }) if id == deaf)
     );
     assert_eq!(lead.member_remove(other).await, Err(MemberError::Quorum(other)));
-    // The leader leads on.
+    // The leader stays the leader.
     cluster.write(leader, 1).await;
     assert_eq!(lead.transfer(None).await, Ok(other));
     cluster.heal();
@@ -483,7 +487,7 @@ async fn where_the_one_that_is_to_lead_dies_of_it_another_one_leads() {
     let leader = cluster.leader().await;
     let to = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.write(leader, 1).await;
-    // One that is gone already is not asked, and nothing changes.
+    // A transfer to a member that is already down is not attempted, and nothing changes.
     cluster.cut(to);
     let term = cluster.member(leader).status().term;
     assert!(matches!(
@@ -524,7 +528,7 @@ async fn an_address_is_mended_and_a_member_that_moved_is_found_again() {
     first.learner_add(2, "elsewhere".into()).await.unwrap();
     first.learner_add(2, Cluster::address(2)).await.unwrap();
     until_true("it is found", || cluster.member(2).head().seq == first.head().seq).await;
-    // The way back, by the first one's mended address.
+    // The reverse direction works through the first member's corrected address.
     cluster.write(2, 4).await;
     cluster.same().await;
 }
@@ -556,8 +560,8 @@ async fn the_only_voter_leads_at_once_after_a_restart_and_one_of_three_does_not(
     assert_eq!(three.member(leader).status().term, term, "it waits for the leader");
 }
 
-/// An entry of several MiB takes a slow link seconds: it gets there, and nobody takes the leader
-/// for lost meanwhile.
+/// An entry of several MiB takes seconds on a slow link. It arrives, and no member starts an
+/// election in the meantime.
 #[tokio::test(start_paused = true)]
 async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
     let cluster = Cluster::with(3, |options| {
@@ -582,7 +586,7 @@ async fn a_long_entry_passes_a_slow_link_and_heartbeats_pass_it() {
     cluster.member(follower).write(long(3 << 20)).await.unwrap();
     assert_eq!(cluster.member(leader).status().term, term, "nobody wanted to lead");
 
-    // Likewise for a member that was away, while others write.
+    // Likewise for a member that was offline, during concurrent writes.
     let away = follower;
     cluster.cut(away);
     for _ in 0..3 {

@@ -1,5 +1,5 @@
-//! Commands and refusals of the real machine survive the way to another member, which is a format
-//! without names.
+//! Commands and rejections of the real state machine survive the wire format between members, which
+//! has no field names.
 
 use bincode::config::standard;
 use cvlan_core::generator::{Generator, KINDS};

@@ -28,7 +28,7 @@ pub fn single(disk: Arc<dyn Disk>) -> Options<Counter> {
     Options { clock: TokioClock::exact(), limits, ..Options::single(disk) }
 }
 
-/// Frames that a connection holds in each direction.
+/// Number of frames that a connection buffers in each direction.
 const DEPTH: usize = 64;
 
 /// Both ends of a connection.
@@ -41,11 +41,11 @@ pub fn pipes() -> (Pipe<Rt>, Pipe<Rt>) {
 struct Wires {
     members: BTreeMap<u64, Up>,
     cut: BTreeSet<u64>,
-    /// Who cannot connect to whom; the other way goes.
+    /// Blocked connection attempts, as (from, to). The reverse direction still works.
     blocked: BTreeSet<(u64, u64)>,
-    /// Bytes that a connection carries in a second, one way.
+    /// The bandwidth of a connection in bytes per second, in each direction.
     rate: Option<u64>,
-    /// It is cut off by the request to take the leadership, which is lost.
+    /// The member that is partitioned by a leadership transfer request, which is itself lost.
     dies_of_transfer: Option<u64>,
 }
 
@@ -72,7 +72,7 @@ impl Net {
         }
     }
 
-    /// Moves frames while nobody is cut off; then they are lost without a word, as on a real
+    /// Forwards frames unless an end is partitioned. Then they are dropped silently, as on a real
     /// network.
     async fn carry(self, to: u64, mut from: Rx<Rt, Bytes>, into: Tx<Rt, Bytes>) {
         while let Some(frame) = from.recv().await {
@@ -141,7 +141,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// So many voters, bootstrapped.
+    /// Bootstraps a cluster with this many voters.
     pub async fn of(voters: u64) -> Self {
         Self::with(voters, |_| {}).await
     }
@@ -174,7 +174,7 @@ impl Cluster {
         cluster
     }
 
-    /// Opens a member and takes it in as a learner.
+    /// Opens a member and adds it as a learner.
     pub async fn join(&self, id: u64) {
         self.open(id, |_| {}).await;
         let leader = self.leader().await;
@@ -198,7 +198,7 @@ impl Cluster {
         self.wires.lock().unwrap().members[&id].member.clone()
     }
 
-    /// What a member is opened with, on its folder, which is kept.
+    /// The options to open a member on its existing directory.
     pub async fn options(&self, id: u64) -> Options<Counter> {
         self.folders.lock().unwrap().entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
         let disk = TestDisk::open(&self.path(id)).await;
@@ -224,7 +224,7 @@ impl Cluster {
         self.faults.lock().unwrap()[&id].clone()
     }
 
-    /// A member's folder.
+    /// A member's data directory.
     pub fn path(&self, id: u64) -> std::path::PathBuf {
         self.folders.lock().unwrap()[&id].path().to_owned()
     }
@@ -242,25 +242,25 @@ impl Cluster {
         self.open(id, |_| {}).await;
     }
 
-    /// Ends a member's process where it stands.
+    /// Kills a member's process immediately.
     pub async fn kill(&self, id: u64) {
         let up = self.wires.lock().unwrap().members.remove(&id).unwrap();
         up.process.kill().await;
     }
 
-    /// Stops a member in order.
+    /// Shuts a member down cleanly.
     pub async fn stop(&self, id: u64) {
         let up = self.wires.lock().unwrap().members.get(&id).cloned().unwrap();
         up.process.spawn(async move { up.member.shutdown().await }).await.unwrap();
         self.kill(id).await;
     }
 
-    /// Nothing gets to or from a member.
+    /// Partitions a member from all others.
     pub fn cut(&self, id: u64) {
         self.wires.lock().unwrap().cut.insert(id);
     }
 
-    /// Connections carry so many bytes a second from now on.
+    /// Limits connections to `rate` bytes per second from now on.
     pub fn slow(&self, rate: u64) {
         self.wires.lock().unwrap().rate = Some(rate);
     }
@@ -271,12 +271,12 @@ impl Cluster {
         wires.blocked.clear();
     }
 
-    /// One cannot connect to the other any more, and what it had is lost; the other one still can.
+    /// Blocks and drops the connections from `from` to `to`. The reverse direction still works.
     pub fn block(&self, from: u64, to: u64) {
         self.wires.lock().unwrap().blocked.insert((from, to));
     }
 
-    /// As soon as this one is asked to lead, nothing gets to or from it.
+    /// Partitions this member as soon as leadership is transferred to it.
     pub fn dies_of_transfer(&self, id: u64) {
         self.wires.lock().unwrap().dies_of_transfer = Some(id);
     }
@@ -285,7 +285,7 @@ impl Cluster {
         self.wires.lock().unwrap().cut.contains(&id)
     }
 
-    /// Who leads, as somebody who is not cut off knows.
+    /// The leader, according to a member that is not partitioned.
     pub async fn leader(&self) -> u64 {
         let mut leader = None;
         until_true("somebody leads", || {
@@ -298,12 +298,12 @@ impl Cluster {
         leader.unwrap()
     }
 
-    /// Voters as a member knows them.
+    /// The voters, according to one member.
     pub fn voters(&self, id: u64) -> Vec<u64> {
         self.member(id).head().members.voters.iter().flatten().copied().collect()
     }
 
-    /// Adds, through a member. Waits for a leader; any other error fails the test.
+    /// Writes an addition through a member. Waits for a leader; any other error fails the test.
     pub async fn write(&self, id: u64, by: u64) {
         self.submit(id, Command::add(by)).await;
     }
@@ -319,12 +319,12 @@ impl Cluster {
         .await;
     }
 
-    /// The sum as the leader has it.
+    /// The sum in the leader's state.
     pub fn sum(&self) -> u64 {
         self.ids().into_iter().map(|id| self.member(id).head().machine.sum).max().unwrap()
     }
 
-    /// Every member comes to one and the same state.
+    /// Waits until all members have the same state.
     pub async fn same(&self) {
         until_true("all members are the same", || {
             let heads: Vec<_> = self.ids().into_iter().map(|id| self.member(id).head()).collect();

@@ -1,5 +1,5 @@
-//! Data folders that are locked, newer, another member's, cut, flipped, full: a clear error that
-//! names what is wrong, or the same state as before; never something in between.
+//! Data directories that are locked, newer, another member's, truncated, corrupt or full. The
+//! result is a clear error or the same state as before, never anything in between.
 
 use crate::common::{Cluster, Counting, single};
 use crate::disk::{Gate, TestDisk};
@@ -34,7 +34,7 @@ async fn open(folder: &Path) -> Result<Counting, OpenError> {
     open_with(TestDisk::open(folder).await, |_| {}).await
 }
 
-/// A folder with `n` commands in it, and the digest of its head.
+/// A directory with `n` commands in it, and the digest of its head.
 async fn filled(n: u64) -> (tempfile::TempDir, [u8; 32]) {
     let folder = tempfile::tempdir().unwrap();
     let member = open(folder.path()).await.unwrap();
@@ -56,7 +56,7 @@ fn segments(folder: &Path) -> Vec<PathBuf> {
     names
 }
 
-/// Behind the last byte that is not zero.
+/// The offset after the last non-zero byte.
 fn end(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
@@ -67,7 +67,7 @@ fn flip(path: &Path, at: usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Opens as it is and expects `code`, and `words` in the message.
+/// Opens the directory, and expects the error `code` with `words` in its message.
 async fn refuses(folder: &Path, code: &str, words: &str) {
     let error = open(folder).await.err().expect("an error");
     assert_eq!(error.code(), code, "{error}");
@@ -108,8 +108,8 @@ async fn another_members_or_a_newer_folder_is_refused() {
     refuses(folder.path(), "data_folder_newer", "has format 2").await;
 }
 
-/// Of nothing there is no snapshot: beside a log without a vote or an entry it would say that the
-/// log is gone.
+/// An empty state gets no snapshot: next to a log without a vote or an entry, it would imply that
+/// the log was lost.
 #[tokio::test(start_paused = true)]
 async fn a_new_member_asked_for_a_snapshot_opens_again() {
     let folder = tempfile::tempdir().unwrap();
@@ -148,7 +148,7 @@ async fn a_torn_tail_is_cut_and_writing_goes_on() {
     let last = segments(folder.path()).pop().unwrap();
     let whole = std::fs::read(&last).unwrap();
     let whole_end = end(&whole);
-    // Half of a block that was never completed: any piece of an older one, or noise.
+    // Half of a block that was never completed: any part of an older one, or noise.
     for (torn, what) in [
         (whole[100..400].to_vec(), "a piece"),
         (vec![0xff; 5], "noise"),
@@ -164,7 +164,7 @@ async fn a_torn_tail_is_cut_and_writing_goes_on() {
         drop(member);
         std::fs::write(&last, &whole).unwrap();
     }
-    // The end itself torn: the marker of an orderly stop, and what was written with it, go.
+    // The end itself is torn: the clean shutdown marker is lost, with everything in its block.
     let mut bytes = whole.clone();
     bytes[whole_end - 1] ^= 1;
     std::fs::write(&last, &bytes).unwrap();
@@ -218,7 +218,7 @@ async fn snapshots_without_their_log_are_refused_and_no_other_is_begun() {
         refuses(folder.path(), "data_folder_log_gone", "this member's log is gone").await;
         assert!(!folder.path().join("log").exists(), "nothing was begun");
     }
-    // One was begun, and nothing came into it.
+    // A log was created, but nothing was written to it.
     let other = tempfile::tempdir().unwrap();
     let options = Options { initialize: false, ..single(TestDisk::open(other.path()).await) };
     Counting::open(options, NoTransport).await.unwrap().shutdown().await;
@@ -284,7 +284,7 @@ async fn a_block_that_waited_for_room_is_read_back() {
     disk.faults.copy_on_write.store(true, SeqCst);
     let member = Arc::new(open_with(disk.clone(), |_| {}).await.unwrap());
     member.bootstrap(Epoch([7; 16]), Command::add(1)).await.unwrap();
-    // Blocks of every length beside their padding.
+    // Blocks of every length modulo their padding.
     for n in 0..8 {
         disk.faults.full.store(true, SeqCst);
         let (writer, note) = (member.clone(), Bytes::from(vec![1; n]));
@@ -315,7 +315,7 @@ async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
         {
             Ok(_) => due += 1,
             Err(WriteError::DiskFull | WriteError::NoLeader) => {}
-            // It was on its way while the leadership went.
+            // It was in flight during the leadership transfer.
             Err(WriteError::OutcomeUnknown) => unknown += 1,
             Err(error) => panic!("{error}"),
         }
@@ -325,7 +325,7 @@ async fn a_leader_whose_disk_is_full_hands_over_and_writes_go_on() {
         [1, 2, 3].into_iter().any(|id| id != before && cluster.member(id).status().writable)
     })
     .await;
-    // More than what is left of its segment: it stops following, and the others do not wait for it.
+    // More than fits into its segment: it stops replicating, and the others do not wait for it.
     for _ in 0..200 {
         let note = Bytes::from(vec![1; 500]);
         cluster
@@ -353,7 +353,7 @@ async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
     let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.faults(full).full.store(true, SeqCst);
     let last = |id| cluster.member(id).status().last_index;
-    // A first part of its segment is left, and then nothing is.
+    // At first some of its segment is free, and then none.
     let mut written = 0;
     while !cluster.member(full).status().disk_full || written < 300 {
         let note = Bytes::from(vec![1; 500]);
@@ -365,7 +365,7 @@ async fn a_member_whose_log_has_no_room_left_can_be_stopped() {
         written += 1;
         assert!(written < 1_000, "it is never full");
     }
-    // Its Raft hears of another term, which has to be on its disk before it says a word.
+    // Its Raft core sees a new term, which it must persist before it sends anything.
     cluster.member(leader).transfer(Some(other)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(last(full) < last(other), "there was room");
@@ -549,7 +549,7 @@ async fn an_event_of_an_unknown_kind_stops_the_member() {
     assert!(open(folder.path()).await.is_ok(), "the newer version goes on");
 }
 
-/// A member on this disk that keeps history for half a second, and none of it goes yet.
+/// A member on this disk that retains history for half a second, with nothing trimmed yet.
 async fn trimming(disk: Arc<dyn Disk>) -> Counting {
     let member = open_with(disk, |options| {
         let limits = &mut options.limits;
@@ -559,7 +559,7 @@ async fn trimming(disk: Arc<dyn Disk>) -> Counting {
     member.await.unwrap()
 }
 
-/// Writes until there is history to let go of, in files of its own.
+/// Writes until whole files of history are old enough to be trimmed.
 async fn aged(member: &Counting) {
     for by in 0..80 {
         let note = Bytes::from(vec![by as u8; 1000]);
@@ -588,7 +588,7 @@ async fn write_until(member: &Counting, what: &str, holds: impl Fn() -> bool) {
     .await;
 }
 
-/// All that is left is there, and is what the log came to.
+/// Asserts that all remaining history is readable and matches the log's root.
 async fn is_whole(member: &Counting) -> Seq {
     // Prevents a trim between two reads.
     let _reading = member.history_reading(Seq(1));
@@ -619,15 +619,15 @@ async fn history_stays_until_the_state_that_is_left_begins_with_can_be_written()
         assert_eq!(is_whole(&member).await, Seq(1), "no room in {room}");
         disk.faults.full.store(false, SeqCst);
         until_true("history is trimmed", || member.status().history_from > 1).await;
-        // What was said to go goes after that.
+        // The pending trim completes afterwards.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(is_whole(&member).await > Seq(1));
         member.shutdown().await;
     }
 }
 
-/// History may go, and the gate holds up this job from now on; false where all that goes went
-/// before it.
+/// Allows a trim, and holds this job at the gate. Returns false if the trim finished before that
+/// job.
 async fn held_up(member: &Counting, gate: &Gate, job: i64) -> bool {
     let from = member.status().history_from;
     gate.close_at(job);
@@ -643,8 +643,8 @@ async fn held_up(member: &Counting, gate: &Gate, job: i64) -> bool {
     member.status().history_from == from
 }
 
-/// It is stopped while a trim reads, folds, writes the state and removes files: at each of its jobs
-/// in turn.
+/// Stops the member at each job of a trim in turn: reading, folding, writing the snapshot and
+/// removing files.
 #[tokio::test(start_paused = true)]
 async fn a_stop_in_the_middle_of_a_trim_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
@@ -708,8 +708,8 @@ async fn what_somebody_reads_stays_until_they_are_through() {
     member.shutdown().await;
 }
 
-/// Somebody begins to read while a trim is on its way, at each of its jobs in turn: it is told that
-/// it is gone, or all of it stays.
+/// A read starts at each job of a trim in turn. It either fails because the history is gone, or all
+/// of it stays readable.
 #[tokio::test(start_paused = true)]
 async fn who_begins_to_read_in_the_middle_of_a_trim_is_told_or_has_it() {
     let folder = tempfile::tempdir().unwrap();

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 /// Simulated duration of a job.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// Error numbers of Linux.
+/// Linux error numbers.
 const EMFILE: i32 = 24;
 const EDQUOT: i32 = 122;
 

@@ -1,5 +1,5 @@
-//! A majority is lost for good: one member goes on alone, in an epoch of its own, with all that it
-//! has.
+//! Recovery from permanent quorum loss: one member continues alone in a new epoch, with its whole
+//! log.
 
 use crate::common::{Cluster, Counting, EPOCH};
 use crate::runtime::Rt;
@@ -30,7 +30,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
         cluster.stop(id).await;
     }
 
-    // A look changes nothing, and neither does the wrong epoch.
+    // A dry run changes nothing, and neither does the wrong epoch.
     for from in [None, Some(Epoch([1; 16]))] {
         let found = force(&cluster, 2, from).await;
         assert_eq!((found.epoch, found.seq, found.done), (EPOCH, before.seq, false));
@@ -50,7 +50,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     cluster.write(2, 1_000).await;
     alone.checkpoint().await.unwrap();
 
-    // The others are there again, and are a majority of the old cluster; here they are nobody.
+    // The others return and form a majority of the old cluster, but the new epoch rejects them.
     cluster.start(1).await;
     cluster.start(3).await;
     until_true("the old majority leads its own log", || {
@@ -63,7 +63,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     cluster.stop(1).await;
     cluster.stop(3).await;
 
-    // The history is one, over both epochs, for whoever comes next as well.
+    // The history is continuous across both epochs, also for members that join later.
     cluster.join(4).await;
     cluster.same().await;
     let report = cluster.member(4).log_verify(None).await.unwrap();
@@ -78,7 +78,7 @@ async fn the_last_one_goes_on_with_all_it_has_and_the_others_never_come_back() {
     assert!(cluster.member(2).writable(PATIENCE).await);
 }
 
-/// Whichever write was its last: the old log is as it was, or the new one takes writes.
+/// Whichever write it crashes at, either the old log is unchanged or the new one accepts writes.
 #[tokio::test(start_paused = true)]
 async fn one_that_dies_on_the_way_is_forced_again_or_goes_on() {
     let cluster = Cluster::of(3).await;
@@ -121,12 +121,12 @@ async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
         cluster.kill(id).await;
     }
     let member = cluster.member(leader);
-    // It is in this member's log alone; whoever asked is not told that it was done.
+    // It is only in this member's log, and the caller got no acknowledgement.
     let unknown = tokio::time::timeout(Duration::from_secs(30), member.write(Command::add(777)))
         .await
         .unwrap();
     assert!(matches!(unknown.err(), Some(WriteError::OutcomeUnknown | WriteError::NoLeader)));
-    // Nor does anybody wait for ever who comes later.
+    // Later callers do not wait forever either.
     let late =
         tokio::time::timeout(Duration::from_secs(30), member.write(Command::add(1))).await.unwrap();
     assert_eq!(late.err(), Some(WriteError::NoLeader));
@@ -145,7 +145,7 @@ async fn what_was_appended_and_not_known_to_be_committed_is_kept() {
     );
 }
 
-/// The log was not told yet of a snapshot that came when the process ended.
+/// The process exited after a snapshot had arrived, but before the log recorded it.
 #[tokio::test(start_paused = true)]
 async fn it_begins_behind_a_snapshot_that_is_ahead_of_the_log() {
     let cluster = Cluster::of(3).await;

@@ -1,5 +1,5 @@
-//! A voter that is rolled back to an older disk elects a leader without an acknowledged write.
-//! The member that still has the write stops, keeps it and names it.
+//! A voter that is rolled back to an older disk elects a leader without an acknowledged write. The
+//! member that still has the write stops, keeps it and reports it.
 
 use crate::common::{Cluster, Counting, EPOCH};
 use crate::older_copy::copy;
@@ -24,7 +24,7 @@ struct Case {
     writes: u64,
     /// The new leader purges its log, and so sends a snapshot.
     snapshot: bool,
-    /// Member 3 leads the same term in both histories, so the log ids are equal.
+    /// Member 3 is the leader of the same term in both histories, so the log ids are equal.
     same_term: bool,
 }
 

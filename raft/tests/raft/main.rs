@@ -1,5 +1,5 @@
-//! Members on real files, most of them on a simulated clock.
-//! One program: openraft is compiled for a machine once.
+//! Tests of members on real files, mostly on a simulated clock. They are one program, so that
+//! openraft is compiled only once per state machine.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod backfill;

@@ -1,5 +1,4 @@
-//! One member on real files: what is acknowledged is there after a stop, a kill, damage to
-//! snapshots.
+//! One member on real files: acknowledged writes survive a stop, a kill and corrupt snapshots.
 //!
 //! The `multi_thread` tests cover the races between real threads, in real time. They start their
 //! checkpoints themselves, and their commands have no short time limit.
@@ -211,7 +210,7 @@ fn a_killed_member_has_lost_nothing() {
             add(&member, 8, 20).await;
             sum = member.head().machine.sum;
         });
-        // Every task is dropped where it stands.
+        // Every task is dropped at its current `await`.
         drop(runtime);
     }
     assert_eq!(sum, 1 + 5 * 160);
@@ -359,7 +358,7 @@ async fn a_checkpoint_is_attested_and_the_log_replays_to_it() {
     let mut attested = Vec::new();
     for _ in 0..3 {
         attested.push(member.checkpoint().await.unwrap());
-        // Up to there it is what was attested, whatever follows in the same entry.
+        // The digest up to that event matches the attested one, whatever follows in the same entry.
         let at = attested.last().unwrap();
         let report = member.log_verify(Some(at.checkpoint.seq)).await.unwrap();
         assert_eq!(
@@ -431,7 +430,7 @@ async fn checkpoints_follow_changes_by_themselves() {
     let attested = async |seq: u64| {
         until_true("a checkpoint is attested", || member.head().seq.0 >= seq).await;
     };
-    // Opened and attested once; then nothing changes, and nothing more comes.
+    // One checkpoint is opened and attested. Without further changes, no other follows.
     attested(3).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(member.head().seq, Seq(3));

@@ -1,5 +1,5 @@
-//! A member that starts on an older copy of its folder, as a snapshot of a virtual machine gives it
-//! back: it has forgotten entries that it had acknowledged.
+//! A member that starts on an older copy of its directory, as after restoring a VM snapshot. It has
+//! lost entries that it had acknowledged.
 
 use crate::common::Cluster;
 use cvlan_raft::counter::Command;
@@ -53,7 +53,7 @@ async fn a_voter_on_an_older_copy_does_not_count_and_does_not_vote() {
     .await;
     cluster.write(leader, 1).await;
     assert!(cluster.member(old).head().machine.sum < cluster.sum(), "it takes no entries");
-    // With the leader alone there is no majority, and the others never make one without it.
+    // The leader alone has no quorum, and the others never form one without it.
     cluster.kill(leader).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     for id in [old, other] {

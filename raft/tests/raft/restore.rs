@@ -1,4 +1,4 @@
-//! A log comes back out of its entries: the same history, a new epoch, this member alone.
+//! Restores a log from its entries: the same history, a new epoch, and this member as the only one.
 
 use crate::common::{Counting, EPOCH, single};
 use crate::disk::TestDisk;
@@ -25,7 +25,7 @@ async fn open(folder: &Path, member: u64) -> Counting {
     log
 }
 
-/// In pages of that many entries.
+/// Reads in pages of `limit` entries.
 async fn all_of(log: &Counting, limit: usize) -> Vec<Restored> {
     all_from(log, Seq(1), limit).await
 }
@@ -99,7 +99,7 @@ async fn history_comes_back_in_a_new_epoch() {
     let report = verify_dir::<Counter, Rt>(TestDisk::open(new.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.events, report.checkpoints.len()), (NEXT, head.seq.0 + 2, 1));
 
-    // A log of two epochs, once more.
+    // Restore a log of two epochs again.
     let third = tempfile::tempdir().unwrap();
     let mut items = two_epochs.iter().cloned();
     let next = || Ok(items.next());
@@ -116,7 +116,7 @@ async fn history_comes_back_in_a_new_epoch() {
     let report = verify_dir::<Counter, Rt>(TestDisk::open(third.path()).await).await.unwrap();
     assert_eq!((report.epoch, report.events), (Epoch([11; 16]), head.seq.0 + 2));
 
-    // Not over what is there; not where the state does not fit; an error of the file is said.
+    // A restore fails over an existing log, with a state that does not match, and on a read error.
     assert!(matches!(again(new.path(), 6, &all, Ok(())).await, Err(OpenError::Incomplete(_))));
     let none = tempfile::tempdir().unwrap();
     let refused = again(none.path(), 6, &all, Err("another cluster's".into())).await;
@@ -128,7 +128,7 @@ async fn history_comes_back_in_a_new_epoch() {
     assert!(failed.unwrap_err().to_string().contains("cut off"));
 }
 
-/// The same state, but for the last byte of what it counts: it is one that the log never came to.
+/// The same state except for its last byte: a state that the log never reached.
 fn forged(base: &Base) -> Base {
     let mut saved = zstd::bulk::decompress(&base.packed, base.length as usize).unwrap();
     let last = saved.len() - 17;
@@ -160,7 +160,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     let not_attested = all_from(&log, Seq(unsaid.seq.0 + 1), 10).await;
     log.checkpoint().await.unwrap();
     log.write(Command::add(5)).await.unwrap();
-    // What is old enough to go says so, in an event of its own: all of this is of one moment.
+    // A separate event records the trim, because all events here have the same time.
     let (head, base, history_from, all, report) = until("the log is at rest", async || {
         let (head, history_from) = (log.head(), log.status().history_from);
         let base = log.backup_base().await.unwrap().unwrap();
@@ -218,7 +218,7 @@ async fn trimmed_history_comes_back_behind_the_state_before_it() {
     let cases = [
         ("attested", forged(&base), &all),
         ("no checkpoint after it", unsaid, &not_attested),
-        ("its digest is wrong", other(&|base| base.digest[0] ^= 1), &all),
+        ("digest mismatch", other(&|base| base.digest[0] ^= 1), &all),
         ("of another history", other(&|base| base.seq.0 += 1), &all),
         ("bytes long", other(&|base| base.length = u64::MAX), &all),
         (

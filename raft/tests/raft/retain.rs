@@ -1,5 +1,5 @@
-//! History that need not be kept goes, in whole files, and nothing else with it; levels of features
-//! rise when all know them.
+//! Expired history is trimmed in whole files, without affecting anything else. The feature level
+//! rises once all members support it.
 
 use crate::common::{Cluster, Counting};
 use cvlan_core::id::Seq;
@@ -33,10 +33,10 @@ async fn snapshots(cluster: &Cluster) {
     }
 }
 
-/// A replay, once it begins where history does: files go right after history is said to begin
-/// later, and another state comes in time.
+/// Replays the log once the replay starts where history does. Files are removed right after the
+/// start of history moves, and the new base snapshot follows later.
 async fn replayed(member: &Counting) -> VerifyReport {
-    // Time goes on: nothing more goes meanwhile.
+    // Time passes, and nothing more is trimmed in the meantime.
     let _reading = member.history_reading(Seq(1));
     until("a replay begins where history does", async || {
         let report = member.log_verify(None).await.unwrap();
@@ -48,7 +48,8 @@ async fn replayed(member: &Counting) -> VerifyReport {
     .await
 }
 
-/// What is left can be read to the end, is proven, and nothing before it can be read.
+/// Asserts that the remaining history is readable and provable, and that nothing before it is
+/// readable.
 async fn holds(member: &Counting) {
     let _reading = member.history_reading(Seq(1));
     let (from, head) = (member.status().history_from, member.head());
@@ -60,10 +61,10 @@ async fn holds(member: &Counting) {
         assert_eq!(page[0].0, Seq(next));
         next = page.last().unwrap().0.0 + 1;
     }
-    // A replay begins with the state that is kept, right before.
+    // A replay starts from the base snapshot, which directly precedes it.
     let report = replayed(member).await;
     assert!(report.seq >= head.seq);
-    // Also what is gone.
+    // Proofs also cover trimmed events.
     for event in [1, from - 1, from, head.seq.0] {
         let old = Seq(1 + event / 2);
         let proof = member.prove(head.seq, Some(Seq(event)), Some(old)).await.unwrap();
@@ -105,7 +106,7 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     until_true("it is not held any more", || cluster.member(3).status().history_from > 60).await;
     cluster.same().await;
 
-    // Each opens again, with what it has; a fresh one gets what is kept, and no more.
+    // Each member reopens with its history. A new member gets only the retained history.
     for id in [3, 2, 1] {
         let from = cluster.member(id).status().history_from;
         cluster.stop(id).await;
@@ -127,7 +128,7 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
         from >= least && from <= trimmed().max(least)
     })
     .await;
-    // It proves from where its history begins.
+    // It can prove events from the start of its history.
     let late = async |id: u64| {
         let (member, head) = (cluster.member(id), cluster.member(id).head());
         let from = Seq(member.status().history_from);
@@ -142,7 +143,7 @@ async fn history_goes_where_the_log_says_so_and_stays_where_it_is_held() {
     fill(&cluster, 20).await;
     cluster.same().await;
     let fourth = late(4).await;
-    // It fetches the state before that, and can be backed up like the others.
+    // It fetches the base snapshot, and can be backed up like the others.
     cluster.member(1).checkpoint().await.unwrap();
     cluster.same().await;
     let report = replayed(&cluster.member(4)).await;
@@ -166,7 +167,7 @@ async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
     let member = cluster.member(1);
     cluster.faults(1).work_ms.store(20, SeqCst);
     fill(&cluster, 60).await;
-    // One after the other: whenever the trim comes to the disk, the next one waits behind it.
+    // Take snapshots back to back, so that one is always queued behind the trim's disk job.
     let end = tokio::time::Instant::now() + PATIENCE;
     while member.status().history_from == 1 {
         assert!(tokio::time::Instant::now() < end, "history is not trimmed");
@@ -177,7 +178,7 @@ async fn snapshots_beside_the_first_trim_leave_what_history_begins_with() {
         fill(&cluster, 1).await;
         member.snapshot().await.unwrap();
     }
-    // There is nobody to fetch it from.
+    // There is no other member to fetch it from.
     replayed(&member).await;
 }
 
@@ -187,13 +188,15 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
     let new: fn(&mut cvlan_raft::Options<Counter>) = |options| options.limits.level = Some(2);
     let cluster = Cluster::with(3, old).await;
     let level = |id: u64| cluster.member(id).head().feature_level;
-    // One by one, the leader too; and one goes back: nothing has changed yet.
+    // Upgrade the members one by one, including the leader, and roll one back. Nothing has changed
+    // yet.
     for (id, edit) in [(2, new), (3, new), (2, old), (1, new)] {
         cluster.stop(id).await;
         cluster.open(id, edit).await;
         cluster.write(cluster.leader().await, 1).await;
         cluster.same().await;
-        // Whichever version leads, and whichever asks: the older one does not know the question.
+        // The older version does not support the request, whichever version is the leader or sends
+        // it.
         for member in cluster.ids() {
             let asked =
                 tokio::time::timeout(Duration::from_secs(5), cluster.member(member).promotable(1))
@@ -216,7 +219,7 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
         .await;
     cluster.same().await;
 
-    // Now there is no way back: it says why.
+    // A rollback is now impossible, and the error explains why.
     cluster.stop(3).await;
     let mut options = cluster.options(3).await;
     old(&mut options);
@@ -227,7 +230,7 @@ async fn the_level_rises_once_every_member_knows_it_and_an_older_version_stops_t
         refused.code()
     );
     cluster.open(3, new).await;
-    // Nor for one that never was there.
+    // A new member of the older version cannot join either.
     cluster.open(4, old).await;
     cluster.member(cluster.leader().await).learner_add(4, Cluster::address(4)).await.unwrap();
     until_true("it stops", || cluster.member(4).status().fatal.is_some()).await;

@@ -16,12 +16,12 @@ use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
 use tokio::time::Instant;
 
-/// The zero of all clocks. It is earlier than the start of any test's runtime.
+/// The origin of all clocks. It is earlier than the start of any test's runtime.
 static ORIGIN: LazyLock<Instant> =
     LazyLock::new(|| Instant::from_std(std::time::Instant::now() - Duration::from_secs(3600)));
 const ORIGIN_WALL_MS: u64 = 1_700_000_000_000;
 
-/// Tokio's clock, readable also from the threads of a disk.
+/// Tokio's clock, also readable from disk threads.
 pub struct TokioClock {
     runtime: Handle,
     ahead_ms: u64,

@@ -1,4 +1,4 @@
-//! The tree: what it proves is true, after a restart too, and whatever became of its files.
+//! The Merkle tree's proofs stay valid after a restart and after any damage to its files.
 
 use crate::common::{Counting, EPOCH, single};
 use crate::disk::TestDisk;
@@ -11,7 +11,7 @@ use cvlan_raft::counter::Command;
 use cvlan_testkit::PATIENCE;
 use std::path::Path;
 
-/// One full file has so many leaves.
+/// Number of leaves in a full tile file.
 const FILE: u64 = 1 << 16;
 
 async fn open(folder: &Path) -> Counting {
@@ -25,10 +25,10 @@ async fn closed(member: Counting) {
     member.shutdown().await;
 }
 
-/// The leaf of each event, and the roots that follow from the leaves alone.
+/// The reference tree: each event's leaf, and the roots computed from the leaves alone.
 struct Truth {
     leaves: Vec<Hash>,
-    /// The tree after every 256 leaves, from the empty one on.
+    /// The tree after every 256 leaves, starting with the empty tree.
     trees: Vec<CompactRange>,
     /// The hashes of tile levels 1 and 2.
     upper: [Vec<Hash>; 2],
@@ -59,7 +59,7 @@ impl Truth {
         Self { leaves, trees, upper: [first, second] }
     }
 
-    /// The root of the first `size` events.
+    /// Returns the root of the first `size` events.
     fn root(&self, size: u64) -> Hash {
         let (tiles, size) = (size as usize / 256, size as usize);
         grown(self.trees[tiles].clone(), &self.leaves[tiles * 256..size]).root()
@@ -118,7 +118,7 @@ async fn holds(member: &Counting, truth: &Truth) {
         }
         assert_eq!(tree.size(), to);
     }
-    // In the files, behind them, across, and above.
+    // Sizes within the files, after them, across file boundaries and at higher levels.
     for (level, index, width) in [
         (0, 0, 256),
         (0, 255, 256),
@@ -163,7 +163,7 @@ async fn holds(member: &Counting, truth: &Truth) {
     );
 }
 
-/// A name, and a change of the first tile file.
+/// A named corruption of the first tile file.
 type Harm = (&'static str, fn(&Path));
 
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
@@ -193,14 +193,14 @@ async fn proofs_are_true_although_a_hash_in_a_tile_file_is_wrong() {
     .await;
 }
 
-/// Fills two tile files, and checks all proofs again after each harm and a restart.
+/// Fills two tile files, and rechecks all proofs after each corruption and a restart.
 async fn check(harms: &[Harm]) {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path()).await;
     member.bootstrap(EPOCH, Command::add(1)).await.unwrap();
     let few = Truth::of(&member).await;
     assert_eq!(member.prove(Seq(1), Some(Seq(1)), None).await.unwrap().root, few.root(1));
-    // In pieces that end in no full file.
+    // Write in batches that do not end on a file boundary.
     let many = Command::Add { by: 1, times: 13_000, note: Bytes::new(), once: None };
     for n in 0..11 {
         member.write(many.clone()).await.unwrap();
@@ -209,12 +209,12 @@ async fn check(harms: &[Harm]) {
             assert_eq!(member.prove(seq, None, None).await.unwrap().root, root);
         }
     }
-    // An entry that begins behind the last file, and says what comes before it.
+    // An entry that starts after the last file and carries the preceding root.
     member.write(Command::add(1)).await.unwrap();
     let truth = Truth::of(&member).await;
     assert!(truth.leaves.len() as u64 > 2 * FILE);
     holds(&member, &truth).await;
-    // Spares each start below a replay of all events.
+    // This saves each restart below from replaying all events.
     member.snapshot().await.unwrap();
     closed(member).await;
 

@@ -1,5 +1,5 @@
-//! A small HTTP/1.1 client over TLS: one connection, one request at a time. The torture needs to
-//! know whether a request was sent, and the benchmarks need a client that costs little.
+//! A small HTTP/1.1 client over TLS: one connection, one request at a time. The torture test needs
+//! to know whether a request was sent, and the benchmarks need a lightweight client.
 
 use anyhow::{Context, anyhow, bail};
 use rustls::pki_types::pem::PemObject;
@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The longest answer that is read.
+/// Maximum size of a response body, in bytes.
 const ANSWER_MAX: usize = 512 << 10;
 
-/// TLS to servers whose certificate is of the CA in file `ca`; `own` are certificate and key that
-/// this side shows (PEM).
+/// A TLS connector for servers whose certificate is issued by the CA in file `ca`. `identity` is
+/// the client certificate and key (PEM).
 pub fn connector(
     ca: &Path,
     own: Option<(&Path, &Path)>,
@@ -53,7 +53,7 @@ pub async fn tls_open(
     Ok(tls.connect(ServerName::try_from("localhost")?, tcp).await?)
 }
 
-/// Where requests go.
+/// An HTTPS server.
 #[derive(Clone)]
 pub struct Target {
     address: SocketAddr,
@@ -61,7 +61,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// A server whose certificate is of the CA in file `ca` and for `localhost`, too.
+    /// A server whose certificate is issued by the CA in file `ca`, and is also valid for
+    /// `localhost`.
     pub fn new(address: SocketAddr, ca: &Path) -> anyhow::Result<Self> {
         Ok(Self { address, tls: connector(ca, None, b"http/1.1")? })
     }
@@ -78,14 +79,11 @@ pub struct Connection {
     buffer: Vec<u8>,
 }
 
-/// An answer.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// HTTP status.
     pub status: u16,
     /// Status line and headers.
     pub head: String,
-    /// The body.
     pub body: Vec<u8>,
 }
 
@@ -96,7 +94,7 @@ impl Answer {
         fields.find(|(given, _)| given.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
     }
 
-    /// The body, which is an error where the answer is no success.
+    /// Returns the body, or an error if the status is not 2xx.
     pub fn success(self) -> anyhow::Result<Vec<u8>> {
         if !(200..300).contains(&self.status) {
             bail!("{}: {}", self.status, String::from_utf8_lossy(&self.body));
@@ -106,13 +104,13 @@ impl Answer {
 }
 
 impl Connection {
-    /// Over a connection that is open.
+    /// Wraps an open stream.
     pub fn over(stream: TlsStream<TcpStream>) -> Self {
         Self { stream, buffer: vec![0; ANSWER_MAX] }
     }
 
-    /// One request with JSON, one answer; `headers` = whole lines. After an error the connection is
-    /// of no use, and whether the request was received is not known.
+    /// Sends one JSON request and reads the response. `headers` are complete lines. After an error
+    /// the connection is unusable, and the request may or may not have been received.
     pub async fn ask(
         &mut self,
         method: &str,
@@ -132,7 +130,7 @@ impl Connection {
                 .buffer
                 .get_mut(have..)
                 .filter(|b| !b.is_empty())
-                .context("the answer is too long")?;
+                .context("the response is too long")?;
             let n = self.stream.read(free).await?;
             if n == 0 {
                 bail!("the connection was closed");
@@ -150,7 +148,8 @@ impl Connection {
         }
     }
 
-    /// One GET, whose answer may have any length: its size with its head. The connection ends with it.
+    /// Sends one GET and closes the connection. Returns the size of the response with its head,
+    /// which may have any length.
     pub async fn read_whole(mut self, path: &str, headers: &str) -> anyhow::Result<usize> {
         let head =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");

@@ -1,7 +1,7 @@
 //! Tests and measurements that need real processes, disks and networks.
 //!
-//! [`bench`] measures the product beside its peers. [`torture`] injects faults into a cluster under
-//! load, and cuts the power of its disks.
+//! [`bench`] measures the product against comparable software. [`torture`] injects faults into a
+//! cluster under load, and cuts the power of its disks.
 
 #![cfg_attr(
     test,

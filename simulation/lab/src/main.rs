@@ -1,4 +1,4 @@
-//! `cvlan-lab`: runs the benchmarks, the torture and the power cuts.
+//! `cvlan-lab`: runs the benchmarks, the torture test and the power-loss test.
 
 use clap::{Parser, Subcommand};
 use cvlan_core::version;
@@ -21,14 +21,15 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Measure the real log on real files: prints a table and one CVLAN_BENCH line per figure.
+    /// Run the benchmarks with the real log on real files: prints a table and one CVLAN_BENCH line
+    /// per result.
     Bench(bench::Options),
-    /// Break three real controllers and the network between them while others write, and prove that
-    /// nothing was lost.
+    /// Inject faults into three real controllers and their network under write load, and verify
+    /// that no write was lost.
     Torture(torture::Options),
     /// Cut the power of a log's disk during writes, and check that no acknowledged entry is lost.
     Cut(torture::cut::Options),
-    /// The process that writes, for `cut`.
+    /// The writer process of `cut`.
     #[command(hide = true)]
     CutWriter(torture::cut::Writer),
     /// An HTTPS listener with an empty handler, for `bench`.

@@ -1,5 +1,5 @@
-//! Agents: each follows the network map of one node through any member. The server's half of the
-//! session is core's, the agent's half is that of `cvlan-link`.
+//! Simulated agents, each following one node's network map through any member. The server side of
+//! the session comes from core, and the agent side from `cvlan-link`.
 //!
 //! ```text
 //! asleep ─► an old copy restored? ─► a member ─► hello ─► maps, deltas ─► checked against the state they come from
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// A stream that has nothing to do looks for changes this often, µs.
+/// Poll interval of an idle stream, µs.
 const LOOK_US: u64 = 40_000;
 
 /// The map that an agent stores.
@@ -38,16 +38,17 @@ pub(super) struct Local {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The process, or the agent's patience.
+    /// The process died, or the stream timed out.
     Cut,
-    /// Nothing has moved for a while.
+    /// Nothing has changed for a while.
     Quiet,
-    /// The node may not talk.
+    /// The node is not allowed to connect.
     Refused,
 }
 
 impl Local {
-    /// Takes an effect, and the peers that it gives other labels alone. `None` if one of them is unknown here.
+    /// Applies an effect and the label-only peer updates. Returns `None` if an updated peer is
+    /// unknown.
     fn take(&mut self, mut effect: Effect, relabelled: Vec<v1::RelabelledPeer>) -> Option<()> {
         if let Effect::Patch { upserts, .. } = &mut effect {
             for v1::RelabelledPeer { node_id, labels } in relabelled {
@@ -75,7 +76,7 @@ impl Local {
 }
 
 impl Cluster {
-    /// Runs an agent until all is calm, and returns its map.
+    /// Runs an agent until the faults have stopped, and returns its map.
     pub(super) async fn agent(self: Arc<Self>, agent: u64) -> Option<Local> {
         let mut local = Local::default();
         let mut old = Local::default();
@@ -112,7 +113,7 @@ impl Cluster {
             .or(Some(NodeId::default()))
     }
 
-    /// Runs one stream until it is cut, refused, or quiet after the agent's patience.
+    /// Runs one stream until it is cut, rejected, or idle after its minimum duration.
     async fn stream(&self, agent: u64, up: &Up, local: &mut Local, patience_us: u64) -> End {
         let now_ms = || now_us() / 1000;
         let until = now_us() + patience_us;
@@ -125,7 +126,7 @@ impl Cluster {
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
             hello.features.extend(prefixes_feature(local.own.as_ref()));
         }
-        // An agent's own frames always make sense.
+        // An agent's own frames are always valid.
         let _ = server.handle(now_ms(), hello);
         let (mut seen, mut still_us) = (0, 0);
         while !self.over() {
@@ -142,7 +143,7 @@ impl Cluster {
             while let Some(output) = server.poll_shared(now_ms(), view, &up.peers) {
                 let frame = match output {
                     SharedOutput::Map(part) => {
-                        // What does not decode is no frame, and refused by the agent.
+                        // An undecodable part becomes an empty frame, which the agent rejects.
                         SyncFrame::decode_length_delimited(part.as_slice()).unwrap_or_default()
                     }
                     SharedOutput::Other(Output::Send(frame)) if self.setup.lost_tombstone => {
@@ -161,7 +162,7 @@ impl Cluster {
                     Ok(Some(effect)) => {
                         let relabelled = std::mem::take(&mut client.relabelled);
                         if local.take(effect, relabelled).is_none() {
-                            let text = format!("agent {agent} on s{}: labels of no peer", up.at);
+                            let text = format!("agent {agent} on s{}: labels for an unknown peer", up.at);
                             self.ledger.broken(text);
                         }
                         self.count(|c| c.one("maps_and_deltas"));
@@ -178,7 +179,7 @@ impl Cluster {
             }
             still_us = if moved || head.seq.0 != seen { 0 } else { still_us + LOOK_US };
             if now_us() > until {
-                // Twice the time that changes are gathered for.
+                // Twice the interval over which changes are batched.
                 if still_us > 2 * LOOK_US && local.have.is_some_and(|have| have.seq <= head.seq) {
                     self.check_map(agent, up, local, &head);
                     return End::Quiet;
@@ -187,8 +188,8 @@ impl Cluster {
                     return End::Cut;
                 }
             }
-            // A node that may not talk any more has no scope to be woken by: its own end is looked
-            // for.
+            // A node that may no longer connect has no scope to be woken by, so always wake its
+            // session to end it.
             let wake = node_view(&head.machine, local.node).map_or(true, |here| {
                 let scope = (here.tenant.record.id, here.cvlan.record.id);
                 self.machines.get(up.at).is_some_and(|machine| machine.woken(scope) > seen)
@@ -202,7 +203,7 @@ impl Cluster {
         End::Cut
     }
 
-    /// An agent's endpoints become a command of its own.
+    /// Submits an agent's endpoints as a command from that node.
     async fn endpoints(&self, up: &Up, node: NodeId, endpoints: Vec<String>) {
         let head = up.member.head();
         let Ok(here) = node_view(&head.machine, node) else { return };
@@ -213,13 +214,14 @@ impl Cluster {
             id: node,
             endpoints,
         });
-        // The agent reports its endpoints again when it connects again.
+        // The agent reports its endpoints again when it reconnects.
         if self.tell(up, CommandEnvelope { meta, command }).await {
             self.count(|c| c.one("endpoints"));
         }
     }
 
-    /// A node that may not connect gets no frame. Peers are nodes of its own CVLAN only.
+    /// Checks that a node that may not connect gets no frame, and that all peers are in its own
+    /// CVLAN.
     fn check_frame(&self, node: NodeId, state: &State, frame: &SyncFrame) {
         let peers = match &frame.frame {
             Some(Frame::Map(map)) => &map.peers,
@@ -229,10 +231,10 @@ impl Cluster {
         let Ok(here) = node_view(state, node) else {
             return self
                 .ledger
-                .broken(format!("node {node} is sent a map although it may not talk"));
+                .broken(format!("node {node} was sent a map although it may not connect"));
         };
         let stranger = peers.iter().find(|peer| {
-            // A node that was deleted after the map was begun is no stranger.
+            // A node that was deleted after the map was started is not a foreign peer.
             let id = NodeId::of(&peer.node_id);
             let other = state.node_find(id).filter(|(_, other)| other.status == Status::Active);
             other.is_some_and(|(tenant, other)| {
@@ -241,7 +243,7 @@ impl Cluster {
         });
         if let Some(stranger) = stranger {
             self.ledger
-                .broken(format!("node {node} is told of {}, of another network", stranger.node_id));
+                .broken(format!("node {node} was sent peer {}, which is in another network", stranger.node_id));
         }
     }
 
@@ -278,7 +280,7 @@ impl Cluster {
         Some(fresh)
     }
 
-    /// Every agent, through any member, from whatever it has.
+    /// Checks that every agent converges through any member from its current map.
     pub(super) async fn agents_converge(&self, agents: Vec<Local>) -> Result<(), String> {
         for (agent, mut local) in (0..).zip(agents) {
             for _ in 0..20 {
@@ -286,7 +288,7 @@ impl Cluster {
                 match self.stream(agent, &up, &mut local, 200_000).await {
                     End::Cut => continue,
                     End::Refused if node_view(&up.member.head().machine, local.node).is_ok() => {
-                        return Err(format!("agent {agent} is refused although its node may talk"));
+                        return Err(format!("agent {agent} was rejected although its node may connect"));
                     }
                     End::Quiet | End::Refused => break,
                 }
@@ -296,7 +298,7 @@ impl Cluster {
     }
 }
 
-/// The planted bug.
+/// The injected bug.
 fn without_tombstones(mut frame: SyncFrame) -> SyncFrame {
     if let Some(Frame::Delta(delta)) = &mut frame.frame {
         delta.removed.clear();

@@ -1,6 +1,6 @@
-//! The checks once all is calm. Every member has the same log and the same state, and the events
-//! lead to that state. Views are rows of the state. Agents have the map that a fresh session gives.
-//! Removed members have stopped. A node is online where it has a stream.
+//! The final checks, once the faults have stopped. Every member has the same log and state, and the
+//! events produce that state. Views match the state. Agents have the same map as a new session.
+//! Removed members have stopped. A node is online if it has a stream.
 
 use super::agent::Local;
 use super::machine::{Called, Up};
@@ -18,23 +18,24 @@ use cvlan_projections::{Query, Views};
 use cvlan_raft::{Head, HistoryError, Proof, Role, VerifyError, VerifyReport, verify_dir};
 use std::sync::Arc;
 
-/// All members are at the leader's head within this, ms.
+/// Timeout for all members to reach the leader's head, ms.
 const CONVERGE_MS: u64 = 20_000;
 
-/// History that one member has is on all of them within this, ms.
+/// Timeout for one member's history to be backfilled to all, ms.
 const BACKFILL_MS: u64 = 60_000;
 
-/// A log that moves on by itself, a checkpoint a minute, is read anew so often.
+/// Maximum number of attempts to read a log that advances by itself, with a checkpoint every
+/// minute.
 const STILL_TRIES: u32 = 5;
 
-/// A machine whose folder is read does not start its member again, ms.
+/// Restart delay that keeps a member down while its directory is read, ms.
 const REST_MS: u64 = 3_600_000;
 
-/// Events that a view takes at once.
+/// Events per fold of a view.
 const FOLD: usize = 64;
 
 impl Cluster {
-    /// The last checks.
+    /// Runs the final checks.
     pub(super) async fn finish(&self, agents: Vec<Option<Local>>) -> Result<(), String> {
         self.presence_settles().await?;
         self.histories_whole().await?;
@@ -95,7 +96,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every machine's member is open and has applied all there is.
+    /// Waits until every machine's member is open and has applied its whole log.
     async fn converged(&self) -> Result<Vec<Up>, String> {
         let until = now_us() + CONVERGE_MS * 1000;
         loop {
@@ -118,7 +119,7 @@ impl Cluster {
                 let all: Vec<String> =
                     up.iter().map(|up| format!("s{} {:?}", up.at, at(up))).collect();
                 return Err(format!(
-                    "{leads} lead, {} of {due} members are open: {}",
+                    "{leads} leaders, {} of {due} members are open: {}",
                     up.len(),
                     all.join(", ")
                 ));
@@ -127,7 +128,7 @@ impl Cluster {
         }
     }
 
-    /// Where one member has all that is kept, every other one gets it from it.
+    /// Checks that all members backfill the retained history if any one member has it.
     async fn histories_whole(&self) -> Result<(), String> {
         let until = now_us() + BACKFILL_MS * 1000;
         let mut late = 0;
@@ -147,15 +148,16 @@ impl Cluster {
             }
             if now_us() > until {
                 return Err(format!(
-                    "history stays cut off on some members (machine, first event): {from:?}"
+                    "history remains incomplete on some members (machine, first event): {from:?}"
                 ));
             }
             sleep_us(200_000).await;
         }
     }
 
-    /// All members at one head, and all of their history read. Checkpoints come by themselves: a
-    /// log that moved on meanwhile is read again. Until the next wait nothing moves.
+    /// Waits until all members are at the same head, and reads all their history. If an automatic
+    /// checkpoint advanced the log meanwhile, it is read again. Nothing changes until the next
+    /// await.
     async fn still(&self) -> Result<(Vec<Up>, Arc<Head<State>>), String> {
         for _ in 0..STILL_TRIES {
             let members = self.converged().await?;
@@ -167,10 +169,10 @@ impl Cluster {
                 return Ok((members, head));
             }
         }
-        Err(format!("the log moved on by itself {STILL_TRIES} times while it was read"))
+        Err(format!("the log advanced by itself {STILL_TRIES} times while it was being read"))
     }
 
-    /// Every member's history, as far back as it has it.
+    /// Reads every member's history, as far back as it goes.
     async fn read_back(&self, members: &[Up], upto: u64) -> Result<(), String> {
         let mut whole: Vec<&Up> = members.iter().collect();
         whole.sort_by_key(|up| up.member.status().history_from);
@@ -199,7 +201,7 @@ impl Cluster {
                         return Err(format!("s{} at event {from}: {error}", up.at));
                     }
                     Called::Gone | Called::Late => {
-                        return Err(format!("s{} does not read event {from}", up.at));
+                        return Err(format!("s{} did not return event {from}", up.at));
                     }
                 }
             }
@@ -207,7 +209,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A fresh replay of a member's log leads to the same head, where it goes back far enough.
+    /// Checks that replaying a member's log yields the same head, if the log goes back far enough.
     async fn replays(&self, up: &Up, head: &Head<State>) -> Result<(), String> {
         let seq = head.seq;
         let verified =
@@ -223,13 +225,13 @@ impl Cluster {
                 Ok(())
             }
             Called::Done(Err(error)) => Err(format!("log verify on s{}: {error}", up.at)),
-            Called::Gone | Called::Late => Err(format!("log verify on s{} does not end", up.at)),
+            Called::Gone | Called::Late => Err(format!("log verify on s{} did not finish", up.at)),
         }
     }
 
-    /// A replay on a machine has led to this head, past checkpoints that are as they were. The digest
-    /// has the membership of Raft in it, which changes without an event: it is compared where the
-    /// membership has been at rest since the last event.
+    /// Checks that a replay produced this head and the known checkpoint roots. The digest includes
+    /// the Raft membership, which changes without an event. It is therefore compared only if the
+    /// membership has been stable since the last event.
     pub(super) fn leads_to(
         &self,
         at: usize,
@@ -252,17 +254,17 @@ impl Cluster {
         let mut checkpoints = report.checkpoints.iter();
         match checkpoints.find(|c| known(c.seq).is_some_and(|root| root != c.root)) {
             Some(wrong) => {
-                Err(format!("a replay on s{at} finds another root at checkpoint {}", wrong.seq))
+                Err(format!("a replay on s{at} found a different root at checkpoint {}", wrong.seq))
             }
             None => Ok(()),
         }
     }
 
-    /// The only member stops in order and its machine loses power: its folder, read without the
-    /// member, still leads to its last head.
+    /// Stops the only member gracefully and cuts its power. Its directory, verified offline, must
+    /// still yield its last head.
     async fn folder_verifies(&self, up: &Up) -> Result<(), String> {
         let Some(machine) = self.machines.get(up.at) else { return Ok(()) };
-        // After a checkpoint nothing is left that the member would write by itself.
+        // After a checkpoint, the member has nothing left to write on its own.
         up.call(CALL_LIMIT, |member| async move { member.checkpoint().await.is_ok() }).await;
         self.stop(machine, true, REST_MS).await;
         while machine.now().disk.is_some() {
@@ -274,12 +276,12 @@ impl Cluster {
             SimDisk::start(up.at, medium, process, self.trace.clone(), rng, Faults::default());
         let report = verify_dir::<Rules, NodeRt>(disk.clone()).await;
         disk.end();
-        let report = report.map_err(|error| format!("the folder does not verify: {error}"))?;
+        let report = report.map_err(|error| format!("the directory failed verification: {error}"))?;
         self.leads_to(up.at, &report, &up.member.head(), true)
     }
 
-    /// Every member gives the same proofs, also of events that it has trimmed. A member that never
-    /// had all of history proves the part that it has.
+    /// Checks that every member returns the same proofs, even for trimmed events. A member that
+    /// never had the full history proves the part that it has.
     async fn proves(&self, members: &[Up], head: &Head<State>) -> Result<(), String> {
         let seq = head.seq;
         let (event, old) = (Seq(1 + self.draw(seq.0)), Seq(1 + self.draw(seq.0)));
@@ -295,17 +297,17 @@ impl Cluster {
                     continue;
                 }
                 Called::Done(Err(error)) => {
-                    return Err(format!("s{} proves nothing: {error}", up.at));
+                    return Err(format!("s{} failed to return a proof: {error}", up.at));
                 }
                 Called::Gone | Called::Late => {
-                    return Err(format!("s{} does not answer with a proof", up.at));
+                    return Err(format!("s{} did not respond with a proof", up.at));
                 }
             };
             if !sound(&proof, head, (event, old))
                 || first.get_or_insert_with(|| proof.clone()) != &proof
             {
                 return Err(format!(
-                    "s{} proves event {event} and size {old} otherwise than they are",
+                    "s{} returned a wrong proof for event {event} and size {old}",
                     up.at
                 ));
             }
@@ -315,8 +317,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A tree that begins late proves its events from there on. It proves its head alone if the
-    /// tree of the first event could not be kept.
+    /// Checks that a tree that starts from a base proves the events after it. If the base could not
+    /// be saved, it proves only its head.
     async fn proves_late(&self, up: &Up, head: &Head<State>) -> Result<(), String> {
         let (seq, from) = (head.seq, up.member.status().history_from.min(head.seq.0));
         let (event, old) =
@@ -352,7 +354,7 @@ impl Cluster {
         }
     }
 
-    /// A removed member does not run, and no other member counts it in.
+    /// Checks that no removed member is running or still in another member's membership.
     fn removed_stopped(&self) -> Result<(), String> {
         for (id, _) in lock(&self.gone).iter().filter(|(_, out)| **out) {
             let runs = self.machines.iter().find(|machine| machine.now().member == Some(*id));
@@ -363,28 +365,27 @@ impl Cluster {
             if let Some(up) =
                 known.into_iter().find(|up| up.member.head().members.addresses.contains_key(id))
             {
-                return Err(format!("member {id} was removed, and s{} still counts it in", up.at));
+                return Err(format!("member {id} was removed, but s{} still lists it as a member", up.at));
             }
         }
         Ok(())
     }
 }
 
-/// The proof is of this head, and proves both.
+/// Returns true if the proof is for this head and proves both inclusion and consistency.
 fn sound(proof: &Proof, head: &Head<State>, (event, old): (Seq, Seq)) -> bool {
     let Proof { root, inclusion: Some(is), consistency: Some(was) } = proof else { return false };
     let is_in = included(is.leaf, event.0 - 1, head.seq.0, root, &is.path);
     is_in && continued(old.0, &was.root, head.seq.0, root, &was.path) && *root == head.root
 }
 
-/// A view that was kept, folded in steps as the log grew, is the view that is made anew from the
-/// last state.
+/// Checks that a view folded incrementally equals a view rebuilt from the final state.
 fn views(events: &[cvlan_proto::v1::Event], head: &Head<State>) -> Result<(), String> {
     let said =
         |what: &'static str| move |error: cvlan_projections::Error| format!("{what}: {error}");
-    let folder = tempfile::tempdir().map_err(|error| format!("a folder for views: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("creating a directory for views: {error}"))?;
     let open = |name: &str| Views::open(folder.path().join(name)).map_err(said("opening a view"));
-    let (kept, anew) = (open("kept")?, open("anew")?);
+    let (kept, anew) = (open("kept")?, open("rebuilt")?);
     let mut state = State::default();
     kept.rebuild(&state, Checkpoint { epoch: head.epoch, seq: Seq(0) })
         .map_err(said("an empty view"))?;
@@ -392,18 +393,18 @@ fn views(events: &[cvlan_proto::v1::Event], head: &Head<State>) -> Result<(), St
         step.iter().for_each(|event| Rules::apply(&mut state, event));
         kept.fold(&state, &step.iter().collect::<Vec<_>>()).map_err(said("folding"))?;
     }
-    anew.rebuild(&head.machine, head.checkpoint()).map_err(said("a view anew"))?;
+    anew.rebuild(&head.machine, head.checkpoint()).map_err(said("rebuilding a view"))?;
     let tenants: Vec<TenantId> = head.machine.tenants.keys().copied().collect();
     for tenant in tenants.into_iter().chain([TenantId::default()]) {
         let of = |views: &Views| rows(views, tenant, head.time_ms).map_err(said("listing"));
         if of(&kept)? != of(&anew)? {
-            return Err(format!("the view of tenant {tenant} is not what the state gives"));
+            return Err(format!("the view of tenant {tenant} does not match the state"));
         }
     }
     Ok(())
 }
 
-/// Everything that lists show of a tenant.
+/// Returns everything that the lists show for a tenant.
 fn rows(views: &Views, tenant: TenantId, now_ms: u64) -> Result<String, cvlan_projections::Error> {
     let mut query = Query { limit: cvlan_projections::LIMIT_MAX, now_ms, ..Query::default() };
     let mut all = format!("{:?}", views.tenants(Some(tenant), &query)?.items);

@@ -1,5 +1,5 @@
-//! Small jobs on any member while faults happen: checkpoints, snapshots, replays, and questions
-//! about the past.
+//! Background jobs that run on random members during faults: checkpoints, snapshots, replays and
+//! history queries.
 
 use super::machine::{Called, Up};
 use super::{CALL_LIMIT, Cluster};
@@ -10,7 +10,7 @@ use cvlan_raft::{HistoryError, Member};
 use std::sync::Arc;
 
 impl Cluster {
-    /// Such jobs, one after the other, until all is calm.
+    /// Runs random jobs one at a time until fault injection stops.
     pub(super) async fn chores(self: Arc<Self>) {
         while !self.is_calm() && !self.over() {
             sleep_us(1_000_000 + self.draw(6_000_000)).await;
@@ -32,7 +32,7 @@ impl Cluster {
             self.count(|c| c.one("checkpoints"));
             let seq = attested.checkpoint.seq.0;
             if self.ledger.root_at(seq).is_some_and(|root| root != attested.root) {
-                self.ledger.broken(format!("the checkpoint at event {seq} has another root"));
+                self.ledger.broken(format!("the checkpoint at event {seq} has a different root"));
             }
         }
     }
@@ -43,8 +43,8 @@ impl Cluster {
         self.count(|c| c.add("snapshots", u64::from(matches!(made, Called::Done(true)))));
     }
 
-    /// A member replays its log to the head that it shows. A log that a fault has damaged, or that
-    /// was trimmed, cannot be replayed; the last checks say whether it is whole again.
+    /// Replays a member's log up to its current head. A damaged or trimmed log cannot be replayed;
+    /// the final checks verify that it has recovered.
     async fn replay(&self, up: &Up) {
         let head = up.member.head();
         let seq = head.seq;
@@ -58,10 +58,10 @@ impl Cluster {
         }
     }
 
-    /// A time leads to the last event at or before it.
+    /// Checks that a timestamp resolves to the last event at or before it.
     async fn ask_time(&self, up: &Up) {
         let head = up.member.head().seq.0;
-        // A member that has just joined knows no event yet.
+        // A member that has just joined has no events yet.
         if head == 0 {
             return;
         }
@@ -69,7 +69,7 @@ impl Cluster {
         let ask =
             move |member: Member<Rules, NodeRt>| async move { member.seq_at_time(time).await };
         let Called::Done(Ok(Seq(found))) = up.call(CALL_LIMIT, ask).await else { return };
-        // The member may have applied more meanwhile than the ledger knows without a gap.
+        // The member may by now be ahead of the ledger's contiguous prefix.
         if found > self.ledger.last() {
             return;
         }

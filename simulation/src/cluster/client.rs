@@ -1,5 +1,5 @@
-//! Clients that write and read through any member. A client repeats a command under the same number
-//! until its outcome is known.
+//! Clients that write and read through random members. A client retries a command with the same
+//! sequence number until its outcome is known.
 
 use super::machine::{Called, Up};
 use super::{CALL_LIMIT, Cluster, PROGRESS_MS, WRITE_LIMIT};
@@ -18,21 +18,21 @@ use std::sync::Arc;
 
 type Sent = Called<Result<Answer<Rules>, WriteError<Rejection>>>;
 
-/// The meaning of an answer for one attempt.
+/// The outcome of one write attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
-    /// It was carried out.
+    /// The command was applied.
     Done,
-    /// It was refused, or changes nothing.
+    /// The command was rejected or had no effect.
     Nothing,
-    /// It was not carried out, for certain.
+    /// The command was definitely not applied.
     Not,
-    /// Nothing: it may have been, or may yet be.
+    /// The command may have been applied, or may still be.
     Open,
 }
 
-/// The superadmin, for commands that a person gives: a member may not forward them as its own.
-/// Commands of members are sent again until one reaches the leader.
+/// Returns the superadmin as the actor of user commands, which a member may not forward as its own.
+/// Commands of members are retried until one reaches the leader.
 pub(super) fn person(state: &State, command: &CommandEnvelope) -> Option<Actor> {
     let commands = match &command.command {
         Command::Node(c) => !matches!(c, NodeCommand::Register(_) | NodeCommand::Endpoints { .. }),
@@ -48,7 +48,7 @@ pub(super) fn person(state: &State, command: &CommandEnvelope) -> Option<Actor> 
 }
 
 impl Cluster {
-    /// Sends a command for each ticket.
+    /// Sends one command per ticket.
     pub(super) async fn client(self: Arc<Self>, session: u64) {
         let mut n = 0;
         while self.ticket().await && !self.over() {
@@ -57,14 +57,14 @@ impl Cluster {
             if let Some(command) = self.next_command(session, n) {
                 self.outcome(&command, highest).await;
             }
-            // In bursts, or one after the other.
+            // Either back to back or with a pause.
             if self.one_in(2) {
                 sleep_us(self.draw(40_000)).await;
             }
         }
     }
 
-    /// Drawn against the state of some member, which may be behind.
+    /// Generates a command from the state of a random member, which may be stale.
     fn next_command(&self, session: u64, n: u64) -> Option<CommandEnvelope> {
         let head = self
             .any()
@@ -79,18 +79,18 @@ impl Cluster {
         Some(Generator::numbered(command, session, n))
     }
 
-    /// Sends a command until its outcome is known; false where the seed ended before.
+    /// Retries a command until its outcome is known. Returns false if the seed ended first.
     pub(super) async fn outcome(&self, command: &CommandEnvelope, highest: u64) -> bool {
         let (since, mut first) = (now_us(), true);
-        // An attempt without an answer may still be carried out: then a refusal of another one is
-        // not the last word.
+        // An attempt without a response may still be applied, so the rejection of another attempt
+        // is not final.
         let mut open = false;
         while !self.over() {
             if let Some(up) = self.any() {
                 if !std::mem::take(&mut first) {
                     self.count(|c| c.one("retries"));
                 }
-                // Now and then twice at once, through two members.
+                // Occasionally send it through two members concurrently.
                 let mut told = Vec::new();
                 match self.any().filter(|_| self.one_in(12)) {
                     Some(other) => {
@@ -137,7 +137,7 @@ impl Cluster {
             Called::Gone => return Told::Open,
             Called::Late => {
                 self.ledger.broken(format!(
-                    "command {id} had no answer from s{} for {WRITE_LIMIT:?}",
+                    "command {id} got no response from s{} for {WRITE_LIMIT:?}",
                     up.at
                 ));
                 return Told::Open;
@@ -164,7 +164,7 @@ impl Cluster {
                 Told::Nothing
             }
             Err(error) => {
-                self.trace.line(format_args!("s{} answers {id} with {}", up.at, error.code()));
+                self.trace.line(format_args!("s{} responds to {id} with {}", up.at, error.code()));
                 let (expected, told) = match &error {
                     WriteError::NoLeader => ("no_leader", Told::Not),
                     WriteError::Busy => ("busy", Told::Not),
@@ -176,7 +176,7 @@ impl Cluster {
                     _ => ("", Told::Not),
                 };
                 if expected.is_empty() {
-                    self.ledger.broken(format!("command {id} was answered with {}", error.code()));
+                    self.ledger.broken(format!("command {id} failed with unexpected error {}", error.code()));
                 } else {
                     self.count(|c| c.one(expected));
                 }
@@ -185,7 +185,7 @@ impl Cluster {
         }
     }
 
-    /// With nothing wrong, a write must have an outcome within a bound.
+    /// Checks liveness: in a healthy cluster, a write must have an outcome within a deadline.
     pub(super) async fn probe(&self, session: u64) -> Result<(), String> {
         let (since, highest) = (now_us(), self.ledger.highest());
         let Some(command) = self.next_command(session, 1) else {
@@ -195,12 +195,13 @@ impl Cluster {
         let took_ms = (now_us() - since) / 1000;
         self.count(|c| c.most("slowest_probe_ms", took_ms));
         if known && took_ms > PROGRESS_MS {
-            return Err(format!("a write took {took_ms} ms, with nothing wrong any more"));
+            return Err(format!("a write took {took_ms} ms although all faults were healed"));
         }
         self.level_was_raised()
     }
 
-    /// Reads, and checks that the state is no older than any answer before the question.
+    /// Checks that reads are linearizable: the state is no older than any response received before
+    /// the read began.
     pub(super) async fn reader(self: Arc<Self>) {
         while !self.is_calm() && !self.over() {
             sleep_us(self.draw(2_000_000)).await;
@@ -215,19 +216,20 @@ impl Cluster {
                     self.trace.mark(Some(up.at), Sign::Answer(since), format_args!("read {seq}"));
                     if seq < highest {
                         self.ledger.broken(format!(
-                            "a linearized read on s{} showed event {seq}, yet {highest} was known before it began",
+                            "a linearizable read on s{} returned event {seq}, but event \
+                             {highest} was known before the read began",
                             up.at
                         ));
                     }
                     self.ledger.seen(seq);
                 }
                 Called::Done(Err(code)) => {
-                    self.trace.line(format_args!("s{} does not linearize: {code}", up.at))
+                    self.trace.line(format_args!("s{} failed a linearizable read: {code}", up.at))
                 }
                 Called::Gone => {}
                 Called::Late => {
                     self.ledger
-                        .broken(format!("a read on s{} had no answer for {CALL_LIMIT:?}", up.at));
+                        .broken(format!("a read on s{} got no response for {CALL_LIMIT:?}", up.at));
                 }
             }
         }

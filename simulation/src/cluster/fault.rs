@@ -1,4 +1,4 @@
-//! Carries out the schedule.
+//! Injects the faults of the schedule.
 
 use super::Cluster;
 use super::machine::Machine;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Carries out one fault of the schedule, with a burst of commands around it.
+    /// Injects one fault of the schedule, with a burst of commands around it.
     pub(super) async fn fault(self: Arc<Self>, place: usize) {
         let Some(fault) = self.faults.get(place).copied() else { return };
         let burst = 1 + self.setup.commands / self.faults.len().max(1) as u64;
@@ -36,7 +36,7 @@ impl Cluster {
         self.carry_out(fault).await;
     }
 
-    /// Where the picture shows it.
+    /// Returns the timeline lane in which the fault is drawn.
     fn lane(&self, what: What) -> Option<usize> {
         let who = match what {
             What::CrashAtCall(who, ..)
@@ -61,7 +61,7 @@ impl Cluster {
         self.find(who).map(|machine| machine.at)
     }
 
-    /// The machine that a fault hits now.
+    /// Resolves a fault's target to a machine.
     pub(super) fn find(&self, who: Who) -> Option<Arc<Machine>> {
         let living: Vec<_> =
             self.machines.iter().filter(|m| m.now().member.is_some()).cloned().collect();
@@ -75,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// The machine whose member leads in the highest term.
+    /// The machine whose member is the leader with the highest term.
     pub(super) fn leader(&self) -> Option<Arc<Machine>> {
         let leads = self.machines.iter().filter_map(|machine| {
             let status = machine.up()?.member.status();
@@ -162,7 +162,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a member in order; then its process ends, with the machine's power or not.
+    /// Shuts a member down gracefully, then kills its process, with a power loss if `power` is set.
     pub(super) async fn stop(&self, machine: &Machine, power: bool, rest_ms: u64) {
         let Some(up) = machine.up() else { return };
         machine.now().stopping = true;
@@ -190,7 +190,7 @@ impl Cluster {
         disk.plan(|_, faults| (faults.slow_until, faults.fail_at) = (0, None));
     }
 
-    /// A group of machines is parted from the others.
+    /// Partitions a group of machines from the others.
     pub(super) async fn part(&self, group: BTreeSet<usize>, way: Way, for_us: u64) {
         let others: BTreeSet<usize> =
             (0..self.machines.len()).filter(|at| !group.contains(at)).collect();
@@ -212,8 +212,8 @@ impl Cluster {
         }
     }
 
-    /// Cuts a member off with entries that it has not replicated. The others go on and purge the
-    /// entries that it would need. Then it comes back, restarted or not.
+    /// Isolates a member that has unreplicated entries. The others continue and purge the entries
+    /// that it needs. It then rejoins, possibly after a restart.
     async fn left_behind(&self, who: Who, for_us: u64) {
         let Some(victim) = self.find(who) else { return };
         let group = BTreeSet::from([victim.at]);

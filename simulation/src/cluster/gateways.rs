@@ -1,10 +1,10 @@
-//! Gateways with two vrouters: an operator who sets them, what goes wrong with the vrouters, and the checks.
+//! Gateways with two vrouters: the operator that configures them, vrouter faults, and the checks.
 //!
 //! ```text
 //!  while faults happen: two vrouters may play one gateway at the same time only for as long as it takes the first to notice
 //!  once all is calm:    a vrouter falls silent ─► its gateway moves ─► the vrouter is back, and stands by
 //! ```
-//! `takeover.rs` checks each move, and `vrouter.rs` each list of gateways.
+//! `takeover.rs` checks each failover, and `vrouter.rs` each list of gateways.
 
 use super::Cluster;
 use super::machine::Up;
@@ -24,39 +24,39 @@ use openraft::AsyncRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The tenant of the operator's CVLANs. Clients change it like any other.
+/// The tenant of the operator's CVLANs. Clients modify it like any other tenant.
 pub(super) const TENANT: &str = "edge";
 
 /// The CVLANs that have gateways.
 pub(super) const CVLANS: [&str; 2] = ["shared0", "shared1"];
 
-/// Between two looks for vrouters that play the same gateway, µs.
+/// Interval of the check for two active vrouters of one gateway, µs.
 const LOOK_US: u64 = 200_000;
 
-/// Two vrouters may play one gateway for so long, ms. A leader that is cut off notices that after 3 s, and
-/// the vrouter that it heard knows 2.5 s later that another one may have taken over. The other one has
-/// played for about 2.6 s by then.
+/// Maximum time that a gateway may have two active vrouters, ms. An isolated leader notices after 3
+/// s, and its vrouter learns 2.5 s later that a failover may have happened. By then the other
+/// vrouter has been active for about 2.6 s.
 const OVERLAP_MS: u64 = 5_000;
 
-/// What goes wrong with vrouters begins within this much of a round, ms. The longest of it is over before
-/// the round's write.
+/// Vrouter faults start within this time from the start of a round, ms. The longest one ends before
+/// the round's probe write.
 const FAULTS_MS: u64 = 34_000;
 
-/// The leader and a vrouter are alone for so long, µs.
+/// How long the leader and a vrouter are isolated together, µs.
 const ALONE_US: u64 = 11_000_000;
 
-/// With nothing wrong any more, there are gateways with two vrouters within this, ms.
+/// Deadline for a gateway to have two vrouters once all faults are healed, ms.
 const READY_MS: u64 = 40_000;
 
-/// The leader has heard all vrouters within this, µs.
+/// Time within which the leader has seen all vrouters, µs.
 const HEARD_US: u64 = 3_000_000;
 
-/// A gateway has left a silent vrouter within this, ms: usually it takes 3 s, and twice that if the leader
-/// changes meanwhile.
+/// Deadline for failover from an unresponsive vrouter, ms. It usually takes 3 s, or twice that if
+/// the leader changes meanwhile.
 const TAKEOVER_MS: u64 = 10_000;
 
 impl Cluster {
-    /// The vrouters run, if this seed has some.
+    /// Starts the vrouters, if this seed has any.
     pub(super) fn vrouters_start(self: &Arc<Self>) {
         if !self.vrouters.present {
             return;
@@ -76,14 +76,15 @@ impl Cluster {
         }
     }
 
-    /// Does the next thing that the operator wants. Returns true if there is none.
+    /// Performs the operator's next step. Returns true if nothing is left to do.
     async fn gateways_mend(&self, up: &Up) -> bool {
         let Some(command) = self.gateways_lack(&up.member.head().machine) else { return true };
         self.write_as_person(up, command).await;
         false
     }
 
-    /// What the operator still wants: two CVLANs with a gateway each, which two vrouters play.
+    /// Returns the next command towards the desired state: two CVLANs, each with a gateway on two
+    /// vrouters.
     fn gateways_lack(&self, state: &State) -> Option<Command> {
         let rng = &mut *lock(&self.vrouters.rng);
         let known =
@@ -106,7 +107,7 @@ impl Cluster {
             if gateway.is_some_and(|gateway| gateway.standby().is_some()) {
                 continue;
             }
-            // A vrouter may have no room for the gateway's number.
+            // A vrouter may have no free slot for the gateway's number.
             if gateway.is_some() && rng.one_in(8) {
                 return Some(Command::Gateway(GatewayCommand::Unset { tenant, cvlan }));
             }
@@ -119,7 +120,7 @@ impl Cluster {
         None
     }
 
-    /// A gateway whose second vrouter can take over, and the vrouter that plays it.
+    /// Returns a gateway whose standby vrouter can take over, and its active vrouter.
     fn gateway_ready(&self, state: &State) -> Option<(CvlanId, Arc<Vrouter>)> {
         let is_ready = |gateway: &&Arc<Gateway>| {
             let mut vrouters = gateway.vrouters.iter();
@@ -130,7 +131,7 @@ impl Cluster {
         Some((gateway.cvlan, self.vrouters.all.iter().find(plays)?.clone()))
     }
 
-    /// Vrouters stop, sleep, are cut off, and cannot play.
+    /// Injects vrouter faults: restarts, pauses, partitions and failures to host a gateway.
     async fn vrouter_faults(self: Arc<Self>) {
         while !self.is_calm() && !self.over() {
             sleep_us(1_000_000 + self.vrouters.draw_below(4_000_000)).await;
@@ -160,7 +161,7 @@ impl Cluster {
             }
             4 => {
                 vrouter.fail(for_us);
-                "cannot play"
+                "cannot host gateways"
             }
             _ => return self.leader_alone().await,
         };
@@ -168,19 +169,19 @@ impl Cluster {
         self.trace.line(format_args!("{} {what} for {for_us} µs", vrouter.name));
     }
 
-    /// The leader is cut off from the other members, and reaches a vrouter that plays a gateway. The others
-    /// elect a leader, and another vrouter takes over.
+    /// Partitions the leader and an active vrouter from the other members. Those elect a new
+    /// leader, and the gateway fails over.
     async fn leader_alone(&self) {
         let found = self.ledger.head().and_then(|head| self.gateway_ready(&head.machine));
         let (Some((cvlan, vrouter)), Some(leader)) = (found, self.leader()) else { return };
         self.count(|c| c.one("leaders_alone"));
         let (at, name) = (leader.at, &vrouter.name);
-        self.trace.line(format_args!("s{at} is alone with {name}, the gateway of {cvlan}"));
+        self.trace.line(format_args!("s{at} is isolated with {name}, the active vrouter of {cvlan}"));
         vrouter.cut_off_with(at, ALONE_US);
         self.part(BTreeSet::from([at]), Way::Both, ALONE_US).await;
     }
 
-    /// Checks that two vrouters do not play one gateway for long.
+    /// Checks that no gateway has two active vrouters for long.
     async fn overlaps_watch(self: Arc<Self>) {
         let mut since: BTreeMap<CvlanId, u64> = BTreeMap::new();
         while self.has_vrouters() {
@@ -199,7 +200,8 @@ impl Cluster {
                 self.count(|c| c.most("longest_overlap_ms", overlap_ms));
                 if overlap_ms > OVERLAP_MS {
                     self.ledger.broken(format!(
-                        "{} have both played the gateway of CVLAN {cvlan} for {overlap_ms} ms",
+                        "{} have both been active for the gateway of CVLAN {cvlan} for \
+                         {overlap_ms} ms",
                         names.join(" and ")
                     ));
                 }
@@ -207,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until this is true of the newest state; false if it takes longer.
+    /// Waits until the latest state satisfies `is_true`. Returns false on timeout.
     pub(super) async fn comes_true(
         &self,
         within_ms: u64,
@@ -223,7 +225,8 @@ impl Cluster {
         true
     }
 
-    /// A vrouter falls silent, another one takes over, and the first one stands by once it is back.
+    /// Checks failover: the active vrouter stops responding, another takes over, and the first
+    /// becomes standby when it returns.
     pub(super) async fn gateways_follow(&self) -> Result<(), String> {
         if !self.vrouters.present {
             return Ok(());
@@ -233,7 +236,8 @@ impl Cluster {
         let (cvlan, silent) = loop {
             if now_us() > until {
                 return Err(format!(
-                    "for {READY_MS} ms no gateway had two vrouters with its key, with nothing wrong any more"
+                    "no gateway had two vrouters with its key for {READY_MS} ms although all \
+                     faults were healed"
                 ));
             }
             sleep_us(200_000).await;
@@ -254,7 +258,8 @@ impl Cluster {
         };
         if !self.comes_true(TAKEOVER_MS, has_moved).await {
             return Err(format!(
-                "{name} was silent for {TAKEOVER_MS} ms, and still plays the gateway of CVLAN {cvlan}"
+                "{name} was unresponsive for {TAKEOVER_MS} ms but is still the active vrouter of \
+                 CVLAN {cvlan}"
             ));
         }
         silent.heal();
@@ -262,7 +267,8 @@ impl Cluster {
         while silent.plays(cvlan) {
             if now_us() > until {
                 return Err(format!(
-                    "{name} is back for {OVERLAP_MS} ms, and plays the gateway of CVLAN {cvlan}, which has moved"
+                    "{name} returned {OVERLAP_MS} ms ago and still hosts the gateway of CVLAN \
+                     {cvlan}, which has failed over"
                 ));
             }
             sleep_us(50_000).await;
@@ -272,7 +278,7 @@ impl Cluster {
     }
 }
 
-/// The names of two vrouters; the first is the one with the id `stays`, if there is one.
+/// Picks the names of two vrouters. The first is `stays`, if given.
 fn pair(known: &[&Arc<VRouter>], stays: Option<VRouterId>, rng: &mut Rng) -> Option<Vec<String>> {
     let first = match stays {
         Some(id) => known.iter().find(|vrouter| vrouter.id == id)?,

@@ -1,4 +1,5 @@
-//! A machine of the cluster: a disk, a clock, power, and the lives of the member that runs on it.
+//! A simulated host of the cluster: its disk, clock and power, and the process lifecycle of its
+//! member.
 //!
 //! ```text
 //! idle ─► a member is assigned ─► boot ─► open ─► up, watched ─► ended: killed, at a call, stopped, removed
@@ -34,12 +35,12 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// An idle machine looks this often for a member to run, µs.
+/// How often an idle machine checks for a member to run, µs.
 const IDLE_LOOK_US: u64 = 50_000;
 
 /// A machine, with or without a member.
 pub struct Machine {
-    /// Its index, which is also its seat and its address.
+    /// The machine's index, which also determines its slot and address.
     pub at: usize,
     /// The contents of its disk.
     pub medium: Arc<Mutex<Medium>>,
@@ -47,44 +48,43 @@ pub struct Machine {
     now: Mutex<Now>,
 }
 
-/// The state of a machine.
+/// The mutable state of a machine.
 #[derive(Default)]
 pub struct Now {
     /// The member that runs here.
     pub member: Option<u64>,
     pub voter: bool,
-    /// The member, from open to end.
+    /// The member's handle while it is open.
     pub up: Option<Up>,
-    /// The disk, from boot to end.
+    /// The disk while the process runs.
     pub disk: Option<Arc<SimDisk>>,
     /// The machine does not boot before this time, µs.
     pub rests_until_us: u64,
-    /// At its next end the power goes too.
+    /// Whether the next process exit is also a power loss.
     pub power: Option<bool>,
-    /// Its next process ends at this call of its disk, while it recovers; with the machine's power
-    /// or not.
+    /// The next process crashes at this disk call during recovery, with or without a power loss.
     pub recovery_ends: Option<(u64, bool)>,
-    /// Its log was damaged on purpose, so the member may not open.
+    /// The log was corrupted on purpose, so the member may fail to open.
     pub damaged: bool,
-    /// The member does not open any more and has to be replaced.
+    /// The member can no longer open and must be replaced.
     pub lost: bool,
-    /// The member is being stopped in order.
+    /// The member is shutting down gracefully.
     pub stopping: bool,
-    /// Its member is being replaced: no other member may start here.
+    /// The member is being replaced, so no other member may start here.
     pub reserved: bool,
-    /// Its member has joined and can be removed: no request to add it is still under way.
+    /// The member has joined and can be removed: no request to add it is still in flight.
     pub joined: bool,
     /// The older version is installed.
     pub older: bool,
-    /// The process that runs has the older version.
+    /// The running process is the older version.
     pub(super) runs_older: bool,
     /// The history of its member, as observed from outside.
     pub(super) history: History,
-    /// Scopes with their last event, for the streams of agents.
+    /// The last event of each scope, for the agents' streams.
     woken: BTreeMap<(TenantId, CvlanId), u64>,
     /// The streams of agents.
     pub(super) stays: Stays,
-    /// The last event of a snapshot that was installed: it concerns all scopes.
+    /// The last event of an installed snapshot, which affects all scopes.
     installed: u64,
 }
 
@@ -93,27 +93,26 @@ pub struct Now {
 pub struct Up {
     /// The machine's index.
     pub at: usize,
-    /// The member.
     pub member: Member<Rules, NodeRt>,
     pub process: Arc<Process>,
-    /// What the streams of this process share.
+    /// State shared by the streams of this process.
     pub peers: Arc<SharedPeers>,
-    /// What this process has heard of vrouters.
+    /// The vrouter liveness that this process has observed.
     pub(super) vrouters: Arc<Mutex<HeardVrouters>>,
 }
 
 /// The outcome of a call.
 pub enum Called<T> {
-    /// It was answered.
+    /// The call returned.
     Done(T),
-    /// The process ended before.
+    /// The process exited first.
     Gone,
-    /// It was not answered within the limit.
+    /// The call timed out.
     Late,
 }
 
 impl Up {
-    /// Calls the member as a part of its process, so that nothing of the call outlives that.
+    /// Runs a call inside the member's process, so that the call cannot outlive it.
     pub async fn call<T, F>(
         &self,
         limit: Duration,
@@ -127,13 +126,13 @@ impl Up {
         let (gone, late) = (pin!(self.process.gone()), pin!(self.late(limit)));
         match select(answered, select(gone, late)).await {
             Either::Left((Ok(done), _)) => Called::Done(done),
-            // A panic; the hook has it.
+            // A panic, which the hook has recorded.
             Either::Left((Err(_), _)) | Either::Right((Either::Left(_), _)) => Called::Gone,
             Either::Right((Either::Right(_), _)) => Called::Late,
         }
     }
 
-    /// Done once the process has run for so long without a pause.
+    /// Completes once the process has run for `limit` without being paused.
     async fn late(&self, limit: Duration) {
         let (limit_us, mut since) = (limit.as_micros() as u64, now_us());
         loop {
@@ -147,7 +146,7 @@ impl Up {
 }
 
 impl Machine {
-    /// A machine with an empty disk, on which nothing runs.
+    /// Creates an idle machine with an empty disk.
     pub fn new(at: usize, drift_ppm: i64) -> Self {
         Self {
             at,
@@ -157,7 +156,6 @@ impl Machine {
         }
     }
 
-    /// Its state.
     pub fn now(&self) -> MutexGuard<'_, Now> {
         lock(&self.now)
     }
@@ -167,7 +165,8 @@ impl Machine {
         self.now().up.clone()
     }
 
-    /// Ends the process now, with the machine's power or not; it rests for a while.
+    /// Kills the process, with a power loss if `power` is set. The machine stays down for
+    /// `rest_ms`.
     pub fn kill(&self, net: &Net, power: bool, rest_ms: u64) {
         let disk = {
             let mut now = self.now();
@@ -183,7 +182,7 @@ impl Machine {
         }
     }
 
-    /// Ends the process and empties the disk. Returns the member that ran here.
+    /// Kills the process and wipes the disk. Returns the member that ran here.
     pub fn wipe(&self, net: &Net) -> Option<u64> {
         self.kill(net, true, 0);
         let mut now = self.now();
@@ -193,7 +192,7 @@ impl Machine {
         now.member.take()
     }
 
-    /// Nothing runs here any more; for the end of the seed.
+    /// Drops the member and disk handles at the end of the seed.
     pub fn forget(&self) {
         let (up, disk) = {
             let mut now = self.now();
@@ -202,7 +201,7 @@ impl Machine {
         drop((up, disk));
     }
 
-    /// A new member runs here from now on.
+    /// Assigns a new member to this machine.
     pub fn assign(&self, member: u64) {
         let mut now = self.now();
         (now.member, now.reserved, now.joined) = (Some(member), false, false);
@@ -210,7 +209,7 @@ impl Machine {
         now.rests_until_us = now_us();
     }
 
-    /// The last event that concerned a scope here.
+    /// The last event applied here that affected a scope.
     pub fn woken(&self, scope: (TenantId, CvlanId)) -> u64 {
         let now = self.now();
         now.woken.get(&scope).copied().unwrap_or_default().max(now.installed)
@@ -230,7 +229,7 @@ impl Machine {
         }
     }
 
-    /// The member to start now, or the time until the next look, µs.
+    /// Returns the member to start now, or the time until the next check, µs.
     fn boots(&self) -> Result<u64, u64> {
         let now = self.now();
         let rests_us = now.rests_until_us.saturating_sub(now_us());
@@ -243,7 +242,7 @@ impl Machine {
 }
 
 impl Cluster {
-    /// The lives of one machine, until the seed is over.
+    /// Boots and reboots one machine until the seed ends.
     pub(super) async fn run_machine(self: Arc<Self>, machine: Arc<Machine>) {
         while !self.over() {
             match machine.boots() {
@@ -306,12 +305,12 @@ impl Cluster {
         self.trace.mark(
             Some(at),
             Sign::Down,
-            format_args!("m{member} ended: {why}, power: {power}"),
+            format_args!("m{member} exited: {why}, power loss: {power}"),
         );
         if power {
             let unsynced = lock(&machine.medium).power_cut(&mut Rng(self.draw(u64::MAX)));
             self.trace.line(format_args!(
-                "s{at} {unsynced} files and folders had something that was not synced"
+                "s{at} {unsynced} files and directories had unsynced changes"
             ));
             self.count(|c| c.add("unsynced", unsynced as u64));
         }
@@ -331,7 +330,7 @@ impl Cluster {
         let open = match opened {
             Ok(Ok(open)) => open,
             Ok(Err(error)) => {
-                self.trace.line(format_args!("s{} m{member} does not open: {error}", machine.at));
+                self.trace.line(format_args!("s{} m{member} failed to open: {error}", machine.at));
                 if error.code() == "data_folder_newer"
                     && self.older_refuses(machine, "older_refused")
                 {
@@ -345,13 +344,13 @@ impl Cluster {
                 } else if !full && !disk.has_failed() {
                     drop(now);
                     self.ledger.broken(format!(
-                        "member {member} does not open: {}: {error}",
+                        "member {member} failed to open: {}: {error}",
                         error.code()
                     ));
                 }
                 return "not opened";
             }
-            // A panic; the hook has it.
+            // A panic, which the hook has recorded.
             Err(_) => return "panic",
         };
         if let Some(from) = self.retention.holds(machine) {
@@ -370,7 +369,7 @@ impl Cluster {
             member: open.clone(),
             process: process.clone(),
             peers: Arc::default(),
-            // Another name for each process.
+            // Each process gets a unique name.
             vrouters: Arc::new(Mutex::new(HeardVrouters::new(format!("m{member} {}", now_us())))),
         };
         machine.now().up = Some(up.clone());
@@ -381,7 +380,7 @@ impl Cluster {
             let _kept = process.spawn(self.clone().gateways_keep(up.clone()));
         }
         let _told = NodeRt::spawn(self.clone().presence(up, MemberId(member)));
-        // No observer has shown events that were committed when all members went down at once.
+        // Events committed while all members went down at once never reached an observer.
         while !self.ledger.is_closed() && self.ledger.last() < open.head().seq.0 {
             match open.history(Seq(self.ledger.last() + 1), 200).await {
                 Ok(events) if !events.is_empty() => self.ledger.read_back(&events),
@@ -391,7 +390,7 @@ impl Cluster {
         self.watch(machine, &open, disk).await
     }
 
-    /// Watches a member from outside; returns why it has ended.
+    /// Monitors a member from outside and returns why it exited.
     async fn watch(
         &self,
         machine: &Machine,
@@ -445,7 +444,7 @@ impl Cluster {
                         .broken(format!("member {} stopped: {:?}", status.member, status.fatal));
                 }
                 machine.now().rests_until_us = now_us() + 300_000;
-                return "stopped of itself";
+                return "stopped by itself";
             }
         }
     }
@@ -453,7 +452,7 @@ impl Cluster {
     fn check_bounds(&self, status: &Status) {
         if let Some(seq) = status.diverged {
             self.ledger.broken(format!(
-                "member {} found at event {seq} that its state differs",
+                "member {} detected state divergence at event {seq}",
                 status.member
             ));
         }
@@ -461,15 +460,15 @@ impl Cluster {
         if status.feature_level > status.known_level {
             let (level, known) = (status.feature_level, status.known_level);
             self.ledger.broken(format!(
-                "member {} runs at level {level}, and knows {known}",
+                "member {} runs at level {level} but supports only {known}",
                 status.member
             ));
         }
-        // Commands that were in flight may have to wait again.
+        // In-flight commands may be queued again.
         let waiting = self.limits.queue + (self.limits.in_flight + 1) * self.limits.entry_commands;
         if status.queue > waiting || status.in_flight > self.limits.in_flight {
             self.ledger.broken(format!(
-                "member {} has {} commands that wait and {} entries in flight",
+                "member {} has {} queued commands and {} entries in flight",
                 status.member, status.queue, status.in_flight
             ));
         }
@@ -483,7 +482,7 @@ impl Cluster {
         let mut limits = self.limits.clone();
         limits.level = machine.now().runs_older.then_some(versions::OLDER);
         // Each disk call and frame draws random numbers. Seeds without a rollback omit those of
-        // fork detection, so that the corpus and the planted bugs keep their histories.
+        // fork detection, so that the corpus and the injected bugs keep their histories.
         let mut faults = self.setup.faults;
         faults.passive_fork_checks |= !self.setup.rollback;
         Options {

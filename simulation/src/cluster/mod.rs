@@ -1,5 +1,5 @@
-//! One seed: a cluster of one member or of several on simulated machines, with an operator,
-//! clients, readers, agents, vrouters in some seeds, a schedule of faults, and the checks.
+//! Runs one seed: a cluster of one or more members on simulated machines. It has an operator,
+//! clients, readers, agents, vrouters in some seeds, a fault schedule and the checks.
 //!
 //! ```text
 //! schedule ─► faults ─► machines (disk, clock, power, process ─► the real member) ◄─► net ◄─► machines
@@ -7,8 +7,8 @@
 //!    └► bursts of tickets ─► clients, readers, agents ──────┴─► ledger ─► checks: in every round, and once all is calm
 //!                          ▲ operator: founds, adds, promotes, removes, and replaces members that lost their disk
 //! ```
-//! Any number of faults may happen at once, with one exception: only one disk is lost at a time. A
-//! majority cannot promise more than that.
+//! Any number of faults may overlap, except that only one disk is lost at a time. A majority quorum
+//! cannot guarantee more.
 
 mod agent;
 mod checks;
@@ -55,35 +55,35 @@ use std::time::Duration;
 use versions::Versions;
 use vrouter::Vrouters;
 
-/// The member that makes the cluster.
+/// The member that bootstraps the cluster.
 const FOUNDER: u64 = 1;
 
-/// Writers at once.
+/// Number of concurrent writers.
 const CLIENTS: u64 = 12;
 
 /// Clients that only read, linearizably.
 const READERS: u64 = 3;
 
-/// Clients that give few names to many things.
+/// Clients that reuse a few names for many resources.
 const NAMERS: u64 = 3;
 
 /// Agents that sync.
 const AGENTS: u64 = 6;
 
-/// Commands that are sent without any fault near, a second.
+/// Baseline command rate between faults, per second.
 const CALM_RATE: u64 = 1;
 
-/// A call to a member that runs is answered within this.
+/// Deadline for a call to a running member.
 const CALL_LIMIT: Duration = Duration::from_secs(15);
 
-/// A write is answered within this, whatever is wrong: a leader is waited for 2 s, and so is a
-/// majority.
+/// Deadline for a write's response under any fault: it waits up to 2 s for a leader and 2 s for a
+/// quorum.
 const WRITE_LIMIT: Duration = Duration::from_secs(6);
 
-/// Once nothing is wrong any more, a write must succeed within this, ms.
+/// Deadline for a write to succeed once all faults are healed, ms.
 const PROGRESS_MS: u64 = 10_000;
 
-/// Virtual time that a seed may take beyond its minutes, s.
+/// Virtual time that a seed may run beyond its configured minutes, s.
 const EXTRA_S: u64 = 180;
 
 /// Runs one seed on this thread.
@@ -99,7 +99,7 @@ pub fn run(seed: u64, setup: &Setup) -> Report {
         marks: trace.marks(),
         faults: cluster.faults.iter().map(ToString::to_string).collect(),
         virtual_ms,
-        // The panic is the cause; a broken promise after it is not.
+        // A panic takes precedence: a later invariant violation is only its consequence.
         violation: panic.or(cluster.ledger.violation()),
         counts: lock(&cluster.counts).clone(),
     };
@@ -114,7 +114,7 @@ pub(crate) struct Cluster {
     ledger: Arc<Ledger>,
     net: Net,
     machines: Vec<Arc<Machine>>,
-    /// Machines that are meant to vote, and to learn, at first.
+    /// The initial number of voters and of learners.
     shape: (usize, usize),
     limits: Limits,
     retention: Retention,
@@ -128,18 +128,18 @@ pub(crate) struct Cluster {
     counts: Mutex<Tally>,
     tickets: Mutex<Tickets>,
     last_member: AtomicU64,
-    /// Sessions of agents that go on.
+    /// The agents' live sessions.
     sessions: presence::Sessions,
-    /// Members that were to be removed, and whether they are known to be out.
+    /// Members whose removal was requested, and whether it is confirmed.
     gone: Mutex<BTreeMap<u64, bool>>,
-    /// A disk was lost, and is not made good yet.
+    /// A disk was lost and its member has not yet recovered.
     loss: AtomicBool,
-    /// No fault begins any more.
+    /// Fault injection has stopped.
     calm: AtomicBool,
     over: AtomicBool,
 }
 
-/// Commands that may be sent now.
+/// Permits for sending commands.
 #[derive(Default)]
 struct Tickets {
     left: u64,
@@ -150,8 +150,8 @@ struct Tickets {
 
 impl Cluster {
     fn new(seed: u64, setup: &Setup, trace: Trace) -> Self {
-        // Streams of random numbers of their own, so that fewer faults leave the rest as alike as
-        // can be.
+        // Independent random streams, so that removing faults changes the rest of the run as little
+        // as possible.
         let stream = |n: u64| Rng(Rng(seed ^ n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).next());
         let mut rng = stream(1);
         let mut grammar = Generator::new(stream(2).next());
@@ -162,7 +162,7 @@ impl Cluster {
         let mut limits = if setup.alone { small_limits(&mut rng) } else { limits(&mut rng) };
         let retention = Retention::draw(stream(5), setup.plain || setup.rollback, &mut limits);
         let versions = Versions::draw(stream(6), setup);
-        // With 8, no seed of the corpus has vrouters, and those seeds are what they were.
+        // With stream 8, no seed of the corpus has vrouters, so those seeds are unaffected.
         let vrouters = Vrouters::draw(stream(8), setup);
         let faults = schedule::draw(stream(3), setup.minutes, setup.alone);
         trace.line(format_args!("seed {seed} {shape:?} {limits:?}"));
@@ -198,8 +198,8 @@ impl Cluster {
         }
     }
 
-    /// Breaks the cycles of references: members hold observers, observers hold machines, and
-    /// machines and listeners hold members.
+    /// Breaks the reference cycles: members hold observers, observers hold machines, and machines
+    /// and listeners hold members.
     fn dismantle(&self) {
         for machine in &self.machines {
             self.net.listen(machine.at, None);
@@ -227,14 +227,14 @@ impl Cluster {
         self.calm.load(Relaxed)
     }
 
-    /// A member that is open, any.
+    /// Returns a random open member.
     fn any(&self) -> Option<Up> {
         let up: Vec<Up> = self.machines.iter().filter_map(|machine| machine.up()).collect();
         let at = self.draw(up.len() as u64) as usize;
         up.into_iter().nth(at)
     }
 
-    /// The whole seed; virtual time, ms.
+    /// Runs the whole seed and returns the virtual time, ms.
     async fn play(self: Arc<Self>) -> u64 {
         for machine in &self.machines {
             let _life = NodeRt::spawn(self.clone().run_machine(machine.clone()));
@@ -305,7 +305,7 @@ impl Cluster {
         sleep_us((ms * 1000).saturating_sub(now_us())).await;
     }
 
-    /// Commands at all times, whatever happens.
+    /// Issues tickets at a constant rate, regardless of faults.
     async fn pace(self: Arc<Self>) {
         while !self.over() {
             sleep_us(1_000_000 / CALM_RATE).await;
@@ -313,7 +313,7 @@ impl Cluster {
         }
     }
 
-    /// So many more commands may be sent.
+    /// Allows `n` more commands to be sent.
     fn give_tickets(&self, n: u64) {
         let wakers = {
             let mut tickets = lock(&self.tickets);
@@ -329,7 +329,7 @@ impl Cluster {
         self.give_tickets(0);
     }
 
-    /// Waits for a ticket; false once there are no more.
+    /// Waits for a ticket. Returns false once there are no more.
     async fn ticket(&self) -> bool {
         std::future::poll_fn(|cx| {
             let mut tickets = lock(&self.tickets);
@@ -347,7 +347,8 @@ impl Cluster {
     }
 }
 
-/// Bounds of one member, so that a short history has many segments, snapshots and purges.
+/// Limits for a single member, small enough that a short history has many segments, snapshots and
+/// purges.
 fn small_limits(rng: &mut Rng) -> Limits {
     let segment_bytes = 512 * (8 + rng.below(64));
     let tail_bytes = 1 << (9 + rng.below(8));
@@ -373,7 +374,7 @@ fn small_limits(rng: &mut Rng) -> Limits {
     }
 }
 
-/// Bounds of a cluster that are small enough to be met within minutes.
+/// Limits for a cluster, small enough to be reached within minutes.
 fn limits(rng: &mut Rng) -> Limits {
     Limits {
         leader_wait_ms: 1_000 + rng.below(2_000),

@@ -1,11 +1,11 @@
-//! Clients that know things by name, as people do. The API looks a name up in the state of the
-//! member that is asked, and sends a command about the id that it found.
+//! Clients that address resources by name, as users do. The API resolves a name in the receiving
+//! member's state and sends a command with the resulting id.
 //!
 //! ```text
 //! create x ─► rename it to y ─► create another x ─► delete "x", asked of a leader that was paused: which one goes?
 //! ```
-//! Few names for many things make them move often. The ledger checks that the thing that was
-//! changed had the name at some time between the request and the change.
+//! Many resources share a few names, so the names move often. The ledger checks that the modified
+//! resource had the name at some time between the request and the change.
 
 use super::client::person;
 use super::machine::{Called, Up};
@@ -19,11 +19,11 @@ use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_raft::Head;
 use std::sync::Arc;
 
-/// Names that move between CVLANs.
+/// Number of names that move between CVLANs.
 const NAMES: u64 = 3;
 
 impl Cluster {
-    /// One such client, until all is calm.
+    /// Runs one such client until fault injection stops.
     pub(super) async fn namer(self: Arc<Self>) {
         while !self.is_calm() && !self.over() {
             sleep_us(self.draw(4_000_000)).await;
@@ -52,7 +52,7 @@ impl Cluster {
         format!("x{}", self.draw(NAMES))
     }
 
-    /// Creates what does not exist; renames or deletes what does.
+    /// Creates the CVLAN if it does not exist; otherwise renames or deletes it.
     fn about(&self, tenant: TenantId, cvlan: Option<CvlanId>, name: &str) -> CvlanCommand {
         match cvlan {
             Some(id) if self.one_in(3) => CvlanCommand::Delete { tenant, id },
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// The state that names are looked up in: the API takes the same one.
+    /// Returns the state in which names are resolved, the same one that the API uses.
     async fn lookup_head(&self, up: &Up) -> Option<Arc<Head<State>>> {
         let stale = self.setup.stale_lookup;
         let asked = up.call(CALL_LIMIT, move |member| async move {

@@ -1,5 +1,5 @@
-//! The cluster's operator: founds it, adds and removes members, replaces members that lost their
-//! disk, and hands leadership over.
+//! The cluster's operator: bootstraps it, adds and removes members, replaces members that lost
+//! their disk, and transfers leadership.
 
 use super::machine::{Called, Machine, Now};
 use super::schedule::Who;
@@ -13,19 +13,19 @@ use cvlan_raft::{Member, WriteError};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard};
 
-/// A change of the members is given up after so long, ms; while all is calm, that is a broken
-/// promise.
+/// Timeout of a membership change, ms. In a healthy cluster, reaching it is a violation.
 const CHANGE_MS: u64 = 25_000;
 
-/// Looks at a damaged machine, 20 ms apart, until it has opened or given up: longer than any rest.
+/// Maximum number of polls, 20 ms apart, until a damaged machine opens or gives up. This outlasts
+/// any downtime.
 const DAMAGE_LOOKS: u32 = 3_000;
 
 /// The part of a disk that is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// All of it.
+    /// The whole disk.
     Disk,
-    /// A bit of the log.
+    /// One bit of the log.
     Log,
     /// The newest snapshot.
     Snapshot,
@@ -34,7 +34,7 @@ pub(super) enum Loss {
 type Handle = Member<Rules, NodeRt>;
 
 impl Cluster {
-    /// The founder, its first entry, and the others one by one.
+    /// Bootstraps the first member, then adds the others one by one.
     pub(super) async fn form(&self) -> Result<(), String> {
         let Some(founder) = self.machines.first() else { return Ok(()) };
         founder.now().voter = true;
@@ -57,20 +57,20 @@ impl Cluster {
                 }
             }
             if now_us() > CHANGE_MS * 1000 {
-                return Err("the founder does not take its first command".into());
+                return Err("the first member did not accept the bootstrap command".into());
             }
             sleep_us(5_000).await;
         }
         let (voters, learners) = self.shape;
         for machine in self.machines.iter().take(voters + learners).skip(1) {
             if !self.join(machine, machine.at < voters).await {
-                return Err(format!("s{} could not join while nothing was wrong", machine.at));
+                return Err(format!("s{} could not join a healthy cluster", machine.at));
             }
         }
         Ok(())
     }
 
-    /// Asks some member until one does it; false after [`CHANGE_MS`].
+    /// Retries a call on random members until it succeeds. Returns false after [`CHANGE_MS`].
     async fn ask<F>(&self, what: String, call: impl Fn(Handle) -> F) -> bool
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
@@ -84,12 +84,12 @@ impl Cluster {
                         return true;
                     }
                     Called::Done(Err(code)) => {
-                        self.trace.line(format_args!("{what}: s{} says {code}", up.at))
+                        self.trace.line(format_args!("{what}: s{} returned {code}", up.at))
                     }
                     Called::Gone => {}
                     Called::Late => {
                         self.ledger
-                            .broken(format!("{what}: s{} had no answer for {CALL_LIMIT:?}", up.at));
+                            .broken(format!("{what}: s{} did not respond for {CALL_LIMIT:?}", up.at));
                     }
                 }
             }
@@ -98,7 +98,7 @@ impl Cluster {
         false
     }
 
-    /// A new member on an empty machine.
+    /// Starts a new member on an empty machine.
     async fn join(&self, machine: &Arc<Machine>, voter: bool) -> bool {
         let id = self.last_member.fetch_add(1, Relaxed) + 1;
         machine.now().voter = voter;
@@ -106,7 +106,7 @@ impl Cluster {
         self.enlist(machine.at, id, voter).await
     }
 
-    /// Makes a member part of the cluster; done twice, it is the same.
+    /// Adds a member to the cluster. Idempotent.
     async fn enlist(&self, at: usize, id: u64, voter: bool) -> bool {
         let added = self.ask(format!("add m{id} on s{at}"), move |member: Handle| async move {
             member.learner_add(id, address(at)).await.map_err(|error| error.code().to_owned())
@@ -130,27 +130,27 @@ impl Cluster {
         promoted
     }
 
-    /// A member leaves.
+    /// Removes a member from the cluster.
     async fn remove(&self, id: u64) -> bool {
         let removed = self.ask(format!("remove m{id}"), move |member: Handle| async move {
             member.member_remove(id).await.map_err(|error| error.code().to_owned())
         });
-        // A request without an answer may have been carried out. Only another request can tell.
+        // A request without a response may have been applied. Only a retry can confirm it.
         let removed = removed.await;
         lock(&self.gone).insert(id, removed);
         self.count(|c| c.add("members_removed", u64::from(removed)));
         removed
     }
 
-    /// The machine that a fault hits, if its member has joined: a request to add it that is still
-    /// under way would undo its removal.
+    /// Returns a fault's target if its member has joined. An add request still in flight would undo
+    /// its removal.
     fn find_joined(&self, who: Who) -> Option<Arc<Machine>> {
         self.find(who).filter(|machine| machine.now().joined)
     }
 
-    /// Loses or damages a disk, one at a time in the whole cluster. A member that does not open is
-    /// replaced. If its successor cannot get a vote, no further disk is lost in this seed: with two
-    /// voters left it could be the majority.
+    /// Loses or damages a disk, one at a time across the cluster. A member that fails to open is
+    /// replaced. If its replacement cannot become a voter, this seed loses no further disk: with
+    /// two voters left, that could lose the quorum.
     pub(super) async fn lose(&self, who: Who, loss: Loss) {
         if self.loss.swap(true, Relaxed) {
             return;
@@ -169,10 +169,10 @@ impl Cluster {
         self.loss.store(!whole || self.machines.iter().any(|machine| machine.now().lost), Relaxed);
     }
 
-    /// Damages the newest snapshot, or one bit that was synced to the log long ago, while the
-    /// member is down. The member must notice. Without that snapshot a log continues from an older
-    /// one or from its first entry. A member with trimmed history that has two snapshots should
-    /// open after one is damaged. This check also accepts that it does not.
+    /// While the member is down, corrupts its newest snapshot or one bit synced to the log long
+    /// ago. The member must detect it. Without that snapshot, recovery starts from an older one or
+    /// from the first entry. A member with trimmed history and two snapshots should open after one
+    /// is corrupted, but this check also accepts a failure.
     async fn damage(&self, victim: &Machine, loss: Loss) {
         let whole =
             self.setup.alone || victim.up().is_some_and(|up| up.member.status().history_from <= 1);
@@ -208,7 +208,7 @@ impl Cluster {
         }
     }
 
-    /// Removes the member of a lost disk, and starts a new one there.
+    /// Removes the member of a lost disk and starts a new one on its machine.
     async fn replace(&self, victim: &Arc<Machine>) -> bool {
         let voter = victim.now().voter;
         let Some(old) = victim.wipe(&self.net) else { return true };
@@ -223,7 +223,8 @@ impl Cluster {
         self.join(victim, voter).await
     }
 
-    /// A voter, the leader too, is removed in order, notices it, and comes back under a new id.
+    /// Gracefully removes a voter, possibly the leader. It notices the removal and rejoins under a
+    /// new id.
     pub(super) async fn replace_voter(&self, who: Who) {
         if self.loss.swap(true, Relaxed) {
             return;
@@ -246,7 +247,7 @@ impl Cluster {
                 }
                 sleep_us(50_000).await;
             }
-            // A member that is cut off does not hear of its removal.
+            // A partitioned member does not learn of its removal.
             if victim.now().member == Some(old) {
                 self.count(|c| c.one("removed_unheard"));
                 victim.wipe(&self.net);
@@ -268,7 +269,7 @@ impl Cluster {
                     now.member.is_none() && now.disk.is_none() && !now.reserved
                 };
                 let free = self.machines.iter().find(|machine| is_free(machine.now())).cloned();
-                // One seat stays free.
+                // One machine stays free.
                 if let Some(machine) = free.filter(|machine| machine.at + 1 < self.machines.len()) {
                     self.join(&machine, false).await;
                 }
@@ -287,20 +288,20 @@ impl Cluster {
         });
         match asked.await {
             Called::Done(Ok(leader)) => {
-                self.trace.line(format_args!("m{leader} took over, of {to:?}"));
+                self.trace.line(format_args!("m{leader} took over, requested {to:?}"));
                 self.count(|c| c.one("transfers"));
             }
             Called::Done(Err(code)) => {
-                self.trace.line(format_args!("no transfer to {to:?}: {code}"))
+                self.trace.line(format_args!("transfer to {to:?} failed: {code}"))
             }
             Called::Gone => {}
             Called::Late => {
-                self.ledger.broken(format!("a transfer had no answer for {CALL_LIMIT:?}"))
+                self.ledger.broken(format!("a transfer got no response for {CALL_LIMIT:?}"))
             }
         }
     }
 
-    /// Everything that is wrong is put right, as an operator would; then it must work.
+    /// Heals all faults and repairs the cluster as an operator would. Every repair must succeed.
     pub(super) async fn settle(&self) -> Result<(), String> {
         self.calm.store(true, Relaxed);
         self.net.heal();
@@ -326,7 +327,7 @@ impl Cluster {
             };
             if !whole {
                 return Err(format!(
-                    "the member on s{} cannot be made whole while nothing is wrong",
+                    "the member on s{} cannot be repaired although all faults were healed",
                     machine.at
                 ));
             }
@@ -334,8 +335,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A removed member that can hear of it stops. One that was removed before it had heard of any
-    /// other member is wiped.
+    /// Waits for a removed member to stop. A member removed before it learned of any other member
+    /// is wiped instead.
     async fn leaves(&self, machine: &Machine) -> Result<(), String> {
         if machine.up().is_some_and(|up| up.member.head().members.addresses.is_empty()) {
             self.count(|c| c.one("removed_unheard"));
@@ -349,7 +350,7 @@ impl Cluster {
             sleep_us(50_000).await;
         }
         Err(format!(
-            "member {:?} was removed, and runs on on s{}",
+            "member {:?} was removed but still runs on s{}",
             machine.now().member,
             machine.at
         ))

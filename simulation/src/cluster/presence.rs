@@ -3,8 +3,8 @@
 //! ```text
 //! an agent: arrive ─► stay (one session) ─► leave      each member: due? ─► Report      the leader: Expire of removed members
 //! ```
-//! The simulation knows the truth. The log never ends a session that goes on. Once all is quiet, a
-//! node is online where it has a stream, and nowhere else.
+//! The simulation knows the ground truth. The log must never end a live session. Once the cluster
+//! is quiet, a node is online exactly where it has a stream.
 
 use super::machine::{Called, Machine, Up};
 use super::{CALL_LIMIT, Cluster};
@@ -19,14 +19,14 @@ use cvlan_proto::v1::Event;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-/// Presence is right within this once nothing is wrong any more, ms; and stays so for the second
-/// number.
+/// Deadline for presence to be correct once all faults are healed, and how long it must then stay
+/// correct, ms.
 const SETTLE_MS: (u64, u64) = (10_000, 1_000);
 
-/// Sessions that go on, of all members.
+/// The live sessions of all members.
 pub(super) type Sessions = Arc<Mutex<BTreeSet<u64>>>;
 
-/// A node at one member.
+/// A node's session at one member.
 #[derive(Debug)]
 pub(super) struct Stay {
     session: u64,
@@ -38,12 +38,12 @@ pub(super) struct Stay {
 #[derive(Debug, Default)]
 pub(super) struct Stays {
     open: BTreeMap<NodeId, Stay>,
-    /// Nodes that left, for the planted bug alone.
+    /// Nodes that disconnected; used only by the injected bug.
     left: BTreeSet<NodeId>,
 }
 
 impl Stays {
-    /// The process has ended, and all its streams with it.
+    /// Ends all sessions, because the process has exited.
     pub(super) fn end(&mut self, sessions: &Sessions) {
         let mut sessions = lock(sessions);
         for stay in std::mem::take(self).open.into_values() {
@@ -63,7 +63,7 @@ pub(super) struct Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let mut now = self.machine.now();
-        // Where the process has ended, the stay has too.
+        // If the process has exited, the session has already ended.
         let Some(stay) =
             now.stays.open.get_mut(&self.node).filter(|stay| stay.session == self.session)
         else {
@@ -78,20 +78,20 @@ impl Drop for Stream {
     }
 }
 
-/// A session that the log ends while it goes on.
+/// Returns a violation if the event ends a live session.
 pub(super) fn ended_early(sessions: &Sessions, event: &Event) -> Option<String> {
     let sessions = lock(sessions);
     let mut ends = transitions(event)?.iter().filter(|t| !t.online);
     let early = ends.find(|t| sessions.contains(&t.session))?;
     Some(format!(
-        "event {} ends session {:x} of node {}, which goes on",
+        "event {} ends session {:x} of node {}, which is still live",
         event.seq, early.session, early.node_id
     ))
 }
 
 impl Cluster {
-    /// Opens a stream of this node. It shares the session of a stream that the node already has
-    /// there.
+    /// Opens a stream for this node. It shares the session of any stream that the node already has
+    /// at this member.
     pub(super) fn arrive(&self, up: &Up, node: NodeId) -> Option<Stream> {
         let machine = self.machines.get(up.at)?.clone();
         let fresh = self.draw(u64::MAX);
@@ -112,14 +112,14 @@ impl Cluster {
         Some(Stream { machine, sessions: self.sessions.clone(), node, session })
     }
 
-    /// A member tells of its streams, as long as its process lives.
+    /// Reports a member's streams for as long as its process lives.
     pub(super) async fn presence(self: Arc<Self>, up: Up, member: MemberId) {
         while !self.over() && !up.process.is_dead() {
             sleep_us(100_000 + self.draw(300_000)).await;
             for report in self.presence_due(&up, member) {
                 let meta =
                     Meta { id: CommandId(Rng(self.draw(u64::MAX)).uuid()), ..Meta::default() };
-                // The member numbers it.
+                // The member assigns the sequence number.
                 let command = CommandEnvelope { meta, command: Command::Presence(report.clone()) };
                 if self.tell(&up, command).await {
                     self.count(|c| c.one("presence"));
@@ -129,8 +129,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a command once; true if it was carried out. The next report covers one whose answer
-    /// was lost.
+    /// Sends a command once and returns true if it was applied. If the response is lost, the next
+    /// report covers it.
     pub(super) async fn tell(&self, up: &Up, command: CommandEnvelope) -> bool {
         let (highest, sent) = (self.ledger.highest(), command.clone());
         let called = up.call(CALL_LIMIT, |member| async move { member.write(sent).await }).await;
@@ -176,7 +176,7 @@ impl Cluster {
             let open = stay.as_ref().map(|stay| Open { session: stay.session, told: stay.told });
             match (due(state, member, node, open), stay) {
                 (Some((tenant, transition)), _) => all.entry(tenant).or_default().push(transition),
-                // A command whose outcome was not known may have been carried out.
+                // A command with an unknown outcome may have been applied.
                 (None, Some(stay)) => {
                     stay.told |= state.presence(node).is_some_and(|p| p.member == member)
                 }
@@ -227,14 +227,14 @@ impl Cluster {
             said.map_or(at.is_some(), |member| !at.is_some_and(|at| at.contains(&member)))
         })?;
         Some(format!(
-            "at event {} node {wrong} is {:?} in the log, and has streams at {:?}",
+            "at event {} node {wrong} is {:?} in the log but has streams at {:?}",
             head.seq,
             head.machine.presence(wrong),
             open.get(&wrong)
         ))
     }
 
-    /// Nodes come, move and go, each time until the log has it.
+    /// Connects, moves and disconnects nodes, waiting each time for the log to reflect it.
     pub(super) async fn presence_follows(&self, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
         let arrive = || {
             let may = |node: &&NodeId| {
@@ -255,7 +255,7 @@ impl Cluster {
     }
 }
 
-/// The planted bug: a node that leaves a member also loses its session at another one.
+/// The injected bug: a node that leaves one member also loses its session at another.
 fn planted(state: &State, node: NodeId) -> Option<PresenceCommand> {
     let tenant = state.node_tenant(node)?;
     let has = state.presence(node).filter(|p| p.online)?;

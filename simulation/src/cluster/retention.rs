@@ -1,12 +1,12 @@
-//! Trimmed history: some seeds keep history for a while only, and some of their machines export it
-//! first.
+//! History retention: some seeds keep history for a limited time, and some of their machines export
+//! it before it is trimmed.
 //!
 //! ```text
 //! leader: historyTrimmed ─► each member removes files ◄── watched: only trimmed events may disappear
 //! `--history-export`: reads events before they are trimmed ─► written ─► releases them; sometimes it stalls
 //! ```
-//! Exported events outlive the process, as files do. A snapshot from another member replaces
-//! history too; the missing events then come back from other members.
+//! Exported events outlive the process, as files do. A snapshot from another member also replaces
+//! history; the missing events are then backfilled from other members.
 
 use super::machine::{Called, Machine, Up};
 use super::{CALL_LIMIT, Cluster};
@@ -20,12 +20,12 @@ use cvlan_proto::v1::Event;
 use cvlan_raft::{HistoryError, Limits, Member, Status};
 use std::sync::{Arc, Mutex};
 
-/// Events that are written at once, at most.
+/// Maximum number of events exported at once.
 const PAGE: u64 = 60;
 
-/// How a seed treats history.
+/// The retention settings of a seed.
 pub(super) struct Retention {
-    /// Machines that hold it until it is written, by bits.
+    /// Bit mask of the machines that hold history until it is exported.
     exporters: u64,
     rng: Mutex<Rng>,
 }
@@ -33,32 +33,33 @@ pub(super) struct Retention {
 /// The history of one member, as observed from outside.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Where it began when it was last seen; 0 before that.
+    /// The first event at the last observation; 0 before any.
     from: u64,
-    /// Events before this one are trimmed, as any life of the member has applied it. A recovery may
-    /// end before that.
+    /// Events before this one are trimmed, according to any run of the member. Recovery may stop
+    /// short of it.
     let_go: u64,
-    /// Since then a snapshot has taken the place of all before this event.
+    /// Since the last observation, a snapshot has replaced everything before this event.
     jumped: u64,
-    /// It began late and was never whole again, so there may be no tree of the events before.
+    /// History started late and was never complete again, so the tree of earlier events may be
+    /// missing.
     late: bool,
-    /// Written elsewhere up to this event.
+    /// Exported up to this event.
     written: u64,
 }
 
 impl History {
-    /// An entry, or a snapshot, was applied.
+    /// Records that an entry or a snapshot was applied.
     pub(super) fn applied(&mut self, state: &State) {
         self.let_go = self.let_go.max(Rules::history_from(state).0);
     }
 
-    /// A snapshot took the place of all up to this event.
+    /// Records that a snapshot replaced everything up to this event.
     pub(super) fn jumps(&mut self, seq: u64) {
         self.jumped = self.jumped.max(seq + 1);
     }
 
-    /// Notes where history begins now, and returns how many events disappeared. Events from `free`
-    /// on must still be there.
+    /// Records where history now begins and returns how many events disappeared. Events from `free`
+    /// on must still exist.
     fn seen(&mut self, from: u64, free: u64) -> Result<u64, String> {
         let (before, jumped) =
             (std::mem::replace(&mut self.from, from), std::mem::take(&mut self.jumped));
@@ -68,15 +69,16 @@ impl History {
             _ if from <= before || from <= jumped => Ok(0),
             _ if from <= free => Ok(from - before),
             _ => Err(format!(
-                "history began at event {before} and begins at {from}; nothing from {free} on may go"
+                "history began at event {before} and now begins at {from}, but events from \
+                 {free} on must be retained"
             )),
         }
     }
 }
 
 impl Retention {
-    /// One seed in two trims history. Its files are short and its snapshots frequent, so that files
-    /// really disappear.
+    /// Half of the seeds trim history. They use short segments and frequent snapshots, so that
+    /// files really are deleted.
     pub(super) fn draw(mut rng: Rng, plain: bool, limits: &mut Limits) -> Self {
         let mut exporters = 0;
         if rng.one_in(2) && !plain {
@@ -91,7 +93,7 @@ impl Retention {
         Self { exporters, rng: Mutex::new(rng) }
     }
 
-    /// The first event that a machine's member must not let go of, whatever the log says.
+    /// The first event that a machine's member must retain, even if the log has trimmed it.
     pub(super) fn holds(&self, machine: &Machine) -> Option<u64> {
         (self.exporters >> machine.at & 1 == 1).then(|| machine.now().history.written + 1)
     }
@@ -101,14 +103,14 @@ impl Retention {
     }
 }
 
-/// The first event that the log does not let go of, as a member has applied it.
+/// The first event that the log has not trimmed, according to a member's applied state.
 fn let_go(member: &Member<Rules, NodeRt>) -> u64 {
     Rules::history_from(&member.head().machine).0
 }
 
 impl Cluster {
-    /// Checks where a member's history begins: only events that are trimmed, and that no export
-    /// holds, may disappear.
+    /// Checks where a member's history begins: only trimmed events that no export holds may
+    /// disappear.
     pub(super) fn history_seen(
         &self,
         machine: &Machine,
@@ -119,7 +121,7 @@ impl Cluster {
         let held = self.retention.holds(machine).unwrap_or(u64::MAX);
         let seen = {
             let mut now = machine.now();
-            // A snapshot that came right before the process ended.
+            // A snapshot installed just before the process exited.
             if let Some(seq) =
                 status.snapshot_seq.filter(|seq| opened && seq + 1 == status.history_from)
             {
@@ -141,24 +143,25 @@ impl Cluster {
         }
     }
 
-    /// A member says that event `from` is gone.
+    /// Checks a member's claim that event `from` is trimmed.
     pub(super) fn gone(&self, up: &Up, from: u64, first: Seq) {
         let begins = up.member.status().history_from;
         if begins <= from {
             self.ledger.broken(format!(
-                "s{} has history from event {begins} on; asked for {from}: {first}",
+                "s{} has history from event {begins}, but a read of {from} reported {first} as \
+                 the first",
                 up.at
             ));
         }
     }
 
-    /// The first event that a member has to have, if any other one has it.
+    /// The first event that a member must have, if any other member has it.
     pub(super) fn history_due(&self, up: &Up) -> u64 {
         let held = self.machines.get(up.at).and_then(|machine| self.retention.holds(machine));
         let_go(&up.member).min(held.unwrap_or(u64::MAX))
     }
 
-    /// There may be no tree of all events on this machine.
+    /// Returns true if this machine may lack the tree over all events.
     pub(super) fn tree_is_late(&self, up: &Up) -> bool {
         self.machines.get(up.at).is_some_and(|machine| machine.now().history.late)
     }
@@ -183,7 +186,7 @@ impl Cluster {
                 continue;
             }
             let written = if begins > from {
-                // The missing events come from other members, or no member has them.
+                // The missing events are being backfilled, or no member has them.
                 if !up.member.history_sought() {
                     continue;
                 }
@@ -214,7 +217,8 @@ impl Cluster {
         }
     }
 
-    /// The log lets go of nothing younger than it has to keep, and never twice of the same.
+    /// Checks that the log trims nothing within the retention period, and never trims the same
+    /// range twice.
     pub(super) fn kept_long_enough(&self, events: &[Event]) -> Result<(), String> {
         let (history_ms, mut before) = (self.limits.history_ms, 1);
         for event in events {
@@ -226,7 +230,7 @@ impl Cluster {
                 last.is_some_and(|last| Rules::time_ms(last) + history_ms <= Rules::time_ms(event));
             if history_ms == 0 || first.0 <= before || first.0 > event.seq || !is_old {
                 return Err(format!(
-                    "event {} lets go of what is before event {first}, too early",
+                    "event {} trims the history before event {first} too early",
                     event.seq
                 ));
             }

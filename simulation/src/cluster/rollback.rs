@@ -4,7 +4,7 @@
 //! copy disks ─► a minority stops ─► write ─► power cut ─► minority and copies elect a leader ─► write ─► all return
 //! ```
 //! The two writes are in different histories, so one is lost and the ledger's invariants end here.
-//! A member that has the lost write must stop, name it and keep it, also across a restart.
+//! A member that has the lost write must stop, report it and keep it, also across a restart.
 
 use super::machine::{Called, Machine, Up};
 use super::retention::History;
@@ -108,7 +108,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Each write is on all members that replicate, or a stopped member has it and names it.
+    /// Each write is on all members that replicate, or a stopped member has it and reports it.
     async fn check_writes(&self, members: &[Arc<Machine>], writes: &[Write]) -> Result<(), String> {
         for Write { seq, event } in writes {
             let (mut kept, mut missing, mut named) = (0, 0, 0);

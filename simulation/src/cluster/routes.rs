@@ -1,5 +1,5 @@
-//! Routes through machines, once all is calm: two machines reach one network, and packets go through the
-//! first of them that can forward them.
+//! Checks subnet router failover once all faults are healed: two machines route one subnet, and the
+//! first healthy one must be active.
 //!
 //! ```text
 //!  both are connected ─► the first │ it leaves ─► the second │ it is back ─► the first │ it has a fault ─► the second │ …
@@ -19,17 +19,17 @@ use cvlan_core::token::TokenCommand;
 use cvlan_core::{Actor, Command, State};
 use cvlan_proto::v1::{Fault, PresenceFaultsChanged, RouteCreateRequest};
 
-/// The network. No client knows it.
+/// The routed subnet. No simulated client uses it.
 const NETWORK: &str = "192.168.77.0/24";
 
-/// With nothing wrong any more, a command is carried out, and a route moves, within this, ms.
+/// Without faults, a command must be executed and a route must fail over within this time, in ms.
 const WITHIN_MS: u64 = 10_000;
 
-/// A machine with a route.
+/// A subnet router and its route.
 type Router = (NodeId, RouteId);
 
 impl Cluster {
-    /// A route moves when its machine fails, and goes back when the machine works again.
+    /// Checks that a route fails over when its router fails, and fails back when it recovers.
     pub(super) async fn routes_follow(&self) -> Result<(), String> {
         if !self.vrouters.present {
             return Ok(());
@@ -39,11 +39,11 @@ impl Cluster {
         let (one, _two) = (self.connect(first)?, self.connect(second)?);
         self.goes_through(&routers, first, None, "both are connected").await?;
         drop(one);
-        self.goes_through(&routers, second, None, "the first has left").await?;
+        self.goes_through(&routers, second, None, "the first router has disconnected").await?;
         let _one = self.connect(first)?;
-        self.goes_through(&routers, first, None, "the first is back").await?;
-        self.goes_through(&routers, second, Some(first), "the first has a fault").await?;
-        self.goes_through(&routers, first, None, "the fault of the first is over").await?;
+        self.goes_through(&routers, first, None, "the first router has reconnected").await?;
+        self.goes_through(&routers, second, Some(first), "the first router has a fault").await?;
+        self.goes_through(&routers, first, None, "the first router's fault has cleared").await?;
         self.count(|c| c.one("routes_followed"));
         Ok(())
     }
@@ -53,7 +53,7 @@ impl Cluster {
         stream.ok_or_else(|| "no member is up".to_owned())
     }
 
-    /// Sends a command until the state has what it makes.
+    /// Sends a command until its effect is in the state.
     async fn make(
         &self,
         actor: Option<Actor>,
@@ -63,7 +63,7 @@ impl Cluster {
         let until = now_us() + WITHIN_MS * 1000;
         while !self.comes_true(100, &is_made).await {
             if now_us() > until {
-                return Err(format!("with nothing wrong any more, this is not done: {command:?}"));
+                return Err(format!("command not executed although all faults are healed: {command:?}"));
             }
             let Some(up) = self.any() else { continue };
             match &actor {
@@ -74,13 +74,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Two machines of one CVLAN, each with a route to the network.
+    /// Creates two machines in one CVLAN, each with a route to the subnet.
     async fn routers_make(&self) -> Result<[Router; 2], String> {
         let mut rng = Rng(self.vrouters.draw_below(u64::MAX));
         let head = self.ledger.head().ok_or("no event is known")?;
-        let home = head.machine.tenant_find(TENANT).ok_or("the operator's tenant is gone")?;
+        let home = head.machine.tenant_find(TENANT).ok_or("the operator's tenant does not exist")?;
         let cvlan = CVLANS.iter().find_map(|name| home.cvlan_find(name));
-        let cvlan = cvlan.ok_or("the operator's CVLANs are gone")?.record.id;
+        let cvlan = cvlan.ok_or("the operator's CVLANs do not exist")?.record.id;
         let (tenant, token) = (home.record.id, TokenId(rng.uuid()));
         let key = home.record.signing_keys.first().map(|key| key.id).unwrap_or_default();
         let create = TokenCommand::Create {
@@ -125,8 +125,8 @@ impl Cluster {
         Ok(routers)
     }
 
-    /// Waits until packets to the network go through this machine. `faulty` says that it cannot forward
-    /// them; the other machines say that they can.
+    /// Waits until `wanted` is the active router of the subnet. `faulty` reports a fault, and the
+    /// other machines report none.
     async fn goes_through(
         &self,
         routers: &[Router; 2],
@@ -143,7 +143,8 @@ impl Cluster {
         while !self.ledger.head().is_some_and(|head| is_there(&head.machine)) {
             if now_us() > until {
                 return Err(format!(
-                    "{why}, yet for {WITHIN_MS} ms packets to {NETWORK} do not go through node {}",
+                    "{why}, but after {WITHIN_MS} ms the active router of {NETWORK} is still not \
+                     node {}",
                     wanted.0
                 ));
             }
@@ -155,7 +156,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The member that a machine is connected to writes into the log whether the machine has a fault.
+    /// The member that a machine is connected to logs whether the machine has a fault.
     async fn faults_tell(&self, node: NodeId, has_fault: bool) {
         let Some(head) = self.ledger.head().filter(|_| !self.setup.gateways.untold_fault) else {
             return;

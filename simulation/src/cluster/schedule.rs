@@ -1,5 +1,5 @@
-//! The schedule of faults: drawn from the seed before anything runs, so that a failing seed can be
-//! run with fewer of them.
+//! The fault schedule. It is drawn from the seed before anything runs, so that a failing seed can
+//! be rerun with fewer faults.
 //!
 //! ```text
 //! forming │ round: faults ……… healed, a write must succeed │ round │ … │ calm: everything must come to its end
@@ -9,25 +9,25 @@
 use cvlan_core::generator::Rng;
 use std::fmt;
 
-/// The cluster is formed by then, ms.
+/// The time by which the cluster has formed, in ms.
 pub const FORMED_MS: u64 = 15_000;
 
 /// Length of a round, ms.
 pub const ROUND_MS: u64 = 60_000;
 
-/// Faults begin within this much of a round, ms.
+/// Faults start within this much of a round, in ms.
 const FAULTS_MS: u64 = 36_000;
 
-/// Everything that was wrong in a round is over by then, and a write must succeed, ms.
+/// The time in a round by which all faults are healed and a write must succeed, in ms.
 pub const HEALED_MS: u64 = 47_000;
 
-/// Faults in a round; a cluster of one member has twice as many.
+/// Faults per round. A single-member cluster gets twice as many.
 const FAULTS: usize = 7;
 
-/// The machine that a fault hits. It is drawn beforehand and looked up when the fault begins.
+/// The target of a fault. It is drawn in advance and resolved when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// The leader of that moment.
+    /// The current leader.
     Leader,
     /// Any voter.
     Voter(u64),
@@ -35,10 +35,9 @@ pub enum Who {
     Any(u64),
 }
 
-/// Which way a partition holds.
+/// The direction of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Both ways.
     Both,
     /// Frames from the victim are held back.
     Out,
@@ -49,52 +48,52 @@ pub enum Way {
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// The process ends at the n-th call of its disk from then on.
+    /// The process crashes at its n-th disk call from then on.
     CrashAtCall(Who, u64, bool),
-    /// The process ends, in the middle of things; with the machine's power or not.
+    /// The process crashes, with or without a power loss.
     Crash(Who, bool),
-    /// The power of all machines goes at once.
+    /// All machines lose power at once.
     Blackout,
-    /// The process does nothing for a while, and does not notice.
+    /// The process is frozen for a while, and does not notice.
     Pause(Who),
-    /// The member is stopped in order.
+    /// The member shuts down cleanly.
     Stop(Who),
-    /// A newest snapshot is damaged while its member is down.
+    /// The newest snapshot is corrupted while its member is down.
     DamageSnapshot(Who),
-    /// The log of one member is damaged while it is down.
+    /// The log of one member is corrupted while it is down.
     DamageLog(Who),
     /// The disk of one member is lost.
     Wipe(Who),
-    /// A voter leaves and comes back as another member.
+    /// A voter leaves and rejoins as a new member.
     Replace(Who),
-    /// The disk has so many bytes of room.
+    /// The disk has only this many bytes of free space.
     Full(Who, u64),
-    /// All calls of the disk are slow.
+    /// All disk calls are slow.
     SlowDisk(Who),
-    /// The n-th call of the disk fails.
+    /// The n-th disk call fails.
     FailedCall(Who, u64),
-    /// One machine is cut off, in one direction or both.
+    /// One machine is partitioned from the others, in one direction or both.
     Isolate(Who, Way),
-    /// Two groups of machines, by the bits of a mask.
+    /// A partition into two groups of machines, given by a bit mask.
     Split(u64, Way),
     /// The connections of one machine break.
     Break(Who),
-    /// The connections of one machine lose every frame that it sends.
+    /// The connections of one machine drop every frame that it sends.
     Swallow(Who),
-    /// Frames of one machine take so much longer, ms.
+    /// Frames of one machine are delayed by this many ms.
     SlowNet(Who, u64),
-    /// The wall clock of one machine jumps, ms.
+    /// The wall clock of one machine jumps by this many ms.
     Clock(Who, i64),
-    /// Another voter is asked to lead.
+    /// Leadership is transferred to another voter.
     Transfer,
     /// A learner is added, or one leaves.
     Learner,
-    /// A voter that is cut off from the others, for long, while they go on; then it comes back.
+    /// A voter is partitioned for a long time while the others make progress, and then returns.
     LeftBehind(Who),
 }
 
 impl What {
-    /// True for a fault that a cluster of one member recovers from without others.
+    /// Returns true if a single-member cluster can recover from this fault.
     fn suits_one_member(self) -> bool {
         match self {
             Self::CrashAtCall(..)
@@ -125,11 +124,10 @@ impl What {
 /// A fault and its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// When it begins, ms.
+    /// The start time, in ms.
     pub at_ms: u64,
-    /// Its length, or how long the machine rests, ms.
+    /// The duration of the fault, or the machine's downtime, in ms.
     pub for_ms: u64,
-    /// Its kind.
     pub what: What,
 }
 
@@ -139,12 +137,12 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Rounds in so many minutes.
+/// The number of rounds in a run of this length.
 pub fn rounds(minutes: u64) -> u64 {
     minutes.saturating_sub(1).max(1)
 }
 
-/// The schedule for so many minutes, of a cluster or of one member `alone`.
+/// Draws the schedule for a run of `minutes`, for a cluster or for a single member.
 pub fn draw(mut rng: Rng, minutes: u64, alone: bool) -> Vec<Fault> {
     let mut all = Vec::new();
     let count = if alone { 2 * FAULTS } else { FAULTS };
@@ -152,7 +150,7 @@ pub fn draw(mut rng: Rng, minutes: u64, alone: bool) -> Vec<Fault> {
         let drawn = std::iter::repeat_with(|| fault(&mut rng));
         let mut faults: Vec<_> =
             drawn.filter(|fault| !alone || fault.what.suits_one_member()).take(count).collect();
-        // Two at once, now and then, or right after each other.
+        // Sometimes two faults overlap, or directly follow each other.
         for fault in &mut faults {
             fault.at_ms += FORMED_MS + round * ROUND_MS;
         }

@@ -1,11 +1,11 @@
-//! The members' part of takeovers. Each member has a memory of vrouters, and the member that decides moves
-//! the gateways of vrouters that it does not hear.
+//! The cluster members' part of gateway failover. Each member tracks vrouter heartbeats, and the
+//! leader fails over the gateways of silent vrouters.
 //!
 //! ```text
 //!  a vrouter's sign of life ─► any voter ─► the member that decides ─► core's memory ─► due ─► Move
 //!                                                     └─► noted here, too ─► may it move? ◄──┘
 //! ```
-//! The memory and its rules are core's. The rest is as in `service/takeover.rs` of nodes/api.
+//! The tracker and its rules come from core. The rest mirrors `service/takeover.rs` of nodes/api.
 
 use super::Cluster;
 use super::client::person;
@@ -25,49 +25,50 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Between two looks at the vrouters, µs.
+/// Interval between checks of the vrouters, in µs.
 const LOOK_US: u64 = 100_000;
 
-/// Between two looks at those that stand by, µs.
+/// Interval between checks of the standby vrouters, in µs.
 const STANDBYS_US: u64 = 1_000_000;
 
-/// After a move that failed, µs.
+/// Delay after a failed move, in µs.
 const AGAIN_US: u64 = 500_000;
 
-/// A member that did not look for so long was paused, µs. A little more than by core's rule.
+/// A member that has not polled for this long was paused, in µs. This is slightly more than core's
+/// threshold.
 const PAUSE_US: u64 = 1_100_000;
 
-/// By so much a member's clock may differ over the short times here, ms. Over a longer time it is a
+/// The clock tolerance over the short intervals here, in ms. Over longer ones a clock drifts by a
 /// thousandth.
 const CLOCK_MS: u64 = 10;
 
-/// A gateway goes back to a vrouter that was heard for so long without a break.
+/// A gateway fails back to a vrouter whose heartbeats were uninterrupted for this long.
 const STEADY_MS: u64 = 60_000;
 
-/// The vrouters that one process has heard.
+/// The vrouter heartbeats that one process has received.
 pub(super) struct HeardVrouters {
     memory: VRouterMemory,
-    /// The same signs of life, to judge the memory by.
+    /// An independent record of the same heartbeats, against which `memory` is checked.
     signs: BTreeMap<VRouterId, Sign>,
-    /// Since when this member decides without a pause, and when it last looked, µs.
+    /// Since when this member has been the leader without a pause, and when it last polled, in µs.
     decides: Option<(u64, u64)>,
 }
 
 struct Sign {
     at_us: u64,
-    /// The vrouter was neither silent nor started anew after this.
+    /// The vrouter has neither been silent nor restarted since this time.
     steady_us: u64,
-    /// Gateways that it cannot play.
+    /// Gateways that it cannot host.
     failing: BTreeSet<CvlanId>,
 }
 
-/// A time has lasted for so long, as far as a member's clock can tell.
+/// Returns true if a duration has reached the limit, within the tolerance of a member's clock.
 fn lasts(us: u64, limit_ms: u64) -> bool {
     us.saturating_add((CLOCK_MS + limit_ms / 500) * 1000) >= limit_ms * 1000
 }
 
 impl HeardVrouters {
-    /// Nothing was heard yet. `name` is that of the memory.
+    /// Starts without any heartbeats. `name` identifies the memory.
     pub(super) fn new(name: String) -> Self {
         let (signs, decides) = Default::default();
         Self { memory: VRouterMemory::new(name), signs, decides }
@@ -75,7 +76,7 @@ impl HeardVrouters {
 
     fn note(&mut self, state: &State, from: VRouterId, said: &VRouterAliveRequest) {
         let now = now_us();
-        // Where core may see a silence or none, this sees none.
+        // In a borderline case that core may treat as silence, assume no silence.
         let is_steady = |sign: &&Sign| {
             !said.memory.is_empty() && now - sign.at_us < (SILENCE_MS + CLOCK_MS) * 1000
         };
@@ -91,7 +92,7 @@ impl HeardVrouters {
         self.decides = decides.then_some((before.map_or(now, |(since, _)| since), now));
     }
 
-    /// Why a gateway may not move.
+    /// Returns the reason why a gateway must not move, if there is one.
     fn refuses(&self, state: &State, due: &Due) -> Option<String> {
         let (now, Due { cvlan, from, to, reason, .. }) = (now_us(), due);
         let decides_us = self.decides.map_or(0, |(since, _)| now - since);
@@ -111,40 +112,41 @@ impl HeardVrouters {
             [decides_us, silent_us(from), silent_us(to)].map(|us| us / 1000);
         (!is_due || !is_well).then(|| {
             format!(
-                "the gateway of CVLAN {cvlan} may not move for the reason {reason:?}: this member has decided for \
-                 {decides_ms} ms, and heard its vrouter {from_ms} ms ago, the next one {to_ms} ms ago"
+                "the gateway of CVLAN {cvlan} must not move for the reason {reason:?}: this \
+                 member has been the leader for {decides_ms} ms; its vrouter was last seen \
+                 {from_ms} ms ago, and the next one {to_ms} ms ago"
             )
         })
     }
 }
 
 impl Cluster {
-    /// Sends a command once, in the name of its actor; true if it was carried out.
+    /// Sends a command once, as `actor`. Returns true if it was executed.
     pub(super) async fn write_as(&self, up: &Up, actor: Actor, command: Command) -> bool {
         let id = CommandId(Rng(self.vrouters.draw_below(u64::MAX)).uuid());
         let meta = Meta { id, actor, ..Meta::default() };
         self.tell(up, CommandEnvelope { meta, command }).await
     }
 
-    /// The same for the superadmin.
+    /// Sends a command once, as the superadmin.
     pub(super) async fn write_as_person(&self, up: &Up, command: Command) -> bool {
         let command = CommandEnvelope { meta: Meta::default(), command };
         let actor = person(&up.member.head().machine, &command).unwrap_or_default();
         self.write_as(up, actor, command.command).await
     }
 
-    /// True if the member decides what gets into the log.
+    /// Returns true if the member is the leader and has a quorum.
     fn decides(&self, up: &Up) -> bool {
         let has_majority = || liveness::decides(&up.member.status(), &up.member.head().members);
         up.member.leads() && (self.setup.gateways.cut_off_leader || has_majority())
     }
 
-    /// The time of a member's own clock.
+    /// The time on a member's monotonic clock.
     fn clock_ms(&self, up: &Up) -> u64 {
         self.machines.get(up.at).map_or(0, |machine| machine.clock.monotonic_us() / 1000)
     }
 
-    /// The member that decides, if this one reaches it.
+    /// The leader with a quorum, if this member can reach it.
     fn deciding(&self, from: &Up) -> Option<Up> {
         if self.decides(from) {
             return Some(from.clone());
@@ -155,7 +157,7 @@ impl Cluster {
         (!up.process.is_paused() && self.decides(&up)).then_some(up)
     }
 
-    /// A member takes a vrouter's sign of life to the one that decides; `None` if that fails.
+    /// Forwards a vrouter's heartbeat to the leader; `None` if that fails.
     pub(super) fn vrouter_heard(
         &self,
         by: &Up,
@@ -164,7 +166,7 @@ impl Cluster {
     ) -> Option<VRouterAliveResponse> {
         let up = self.deciding(by)?;
         let (head, now_ms) = (up.member.head(), self.clock_ms(&up));
-        // The certificate of a vrouter that was removed does not count.
+        // The certificate of a removed vrouter is rejected.
         head.machine.vrouters.get(&from)?;
         let mut heard = lock(&up.vrouters);
         heard.note(&head.machine, from, said);
@@ -176,7 +178,7 @@ impl Cluster {
         Some(heard.memory.hear(&head.machine, from, said, now_ms))
     }
 
-    /// The gateways that a member moves now. Checks that each of them may move.
+    /// The gateways that a member moves now. Checks that each move is justified.
     fn gateways_due(&self, up: &Up) -> Vec<(Due, Vec<IpAddr>)> {
         let (head, faults) = (up.member.head(), self.setup.gateways);
         let (decides, now_ms) = (self.decides(up), self.clock_ms(up));
@@ -193,7 +195,7 @@ impl Cluster {
         due
     }
 
-    /// Moves gateways whenever this member decides, for as long as its process lives.
+    /// Moves gateways whenever this member is the leader, until its process exits.
     pub(super) async fn gateways_keep(self: Arc<Self>, up: Up) {
         let mut standbys_us = now_us();
         while self.has_vrouters() {
@@ -214,7 +216,7 @@ impl Cluster {
         }
     }
 
-    /// Writes into the log which vrouters could take over.
+    /// Records in the log which standby vrouters are ready to take over.
     async fn standbys_tell(&self, up: &Up) {
         let head = up.member.head();
         if head.feature_level < HEALTH_LEVEL {
@@ -228,7 +230,7 @@ impl Cluster {
     }
 }
 
-/// The name of a count.
+/// The name of the counter for this reason.
 fn moves(reason: MoveReason) -> &'static str {
     match reason {
         MoveReason::Silent => "moves_silent",

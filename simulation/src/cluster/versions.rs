@@ -1,11 +1,11 @@
-//! Two versions: in some seeds the members begin with a version that knows only the first feature
-//! level, and are upgraded one by one.
+//! Rolling upgrades: in some seeds the members start with a version that supports only the first
+//! feature level, and are upgraded one by one.
 //!
 //! ```text
 //! all older ─► restarts bring either version ─► the roll: stop and upgrade each ─► the level rises ─► the older version refuses
 //! ```
-//! Before the level rises, a member may go back to the older version. After that, the older version
-//! must refuse to start, or stop at the event that raises the level.
+//! Before the level rises, a member may roll back to the older version. After that, the older
+//! version must refuse to start, or stop at the event that raises the level.
 
 use super::Cluster;
 use super::machine::Machine;
@@ -22,23 +22,23 @@ use cvlan_raft::Head;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The level that the older version knows.
+/// The feature level that the older version supports.
 pub(super) const OLDER: u32 = 1;
 
-/// Starts, one in so many, bring the other version.
+/// One start in this many switches to the other version.
 const OTHER: u64 = 6;
 
-/// Once all members have the newer version, the level rises within this, ms.
+/// Once all members have the newer version, the level must rise within this time, in ms.
 const RISES_MS: u64 = 30_000;
 
-/// The leader has heard by then that a member runs the older version, µs.
+/// The time after which the leader must know that a member runs the older version, in µs.
 const HEARD_US: u64 = 30_000_000;
 
 /// Which versions a seed has.
 pub(super) struct Versions {
-    /// Members begin with the older one.
+    /// Members start with the older version.
     pub(super) mixed: bool,
-    /// They are upgraded one by one from then on, ms.
+    /// The start of the rolling upgrade, in ms.
     roll_ms: u64,
     pub(super) levels: Arc<Mutex<Levels>>,
     rng: Mutex<Rng>,
@@ -51,8 +51,8 @@ pub(super) struct Levels {
     older: BTreeMap<u64, u64>,
     /// The log is at the newest level.
     raised: bool,
-    /// A member of the older version has refused, although no event with a higher level was
-    /// observed yet.
+    /// A member of the older version has refused to run before any event with a higher level was
+    /// observed.
     said: bool,
 }
 
@@ -64,12 +64,12 @@ impl Versions {
         Self { mixed, roll_ms, levels: Arc::default(), rng: Mutex::new(rng) }
     }
 
-    /// A member's process has ended.
+    /// Records that a member's process has exited.
     pub(super) fn ends(&self, member: u64) {
         lock(&self.levels).older.remove(&member);
     }
 
-    /// A member is at this level.
+    /// Records that a member is at this level.
     pub(super) fn seen(&self, level: u32) {
         if level > OLDER {
             lock(&self.levels).raised = true;
@@ -81,8 +81,8 @@ impl Versions {
     }
 }
 
-/// The level rises with this event, although a member that runs the older version was there for
-/// long.
+/// Reports a violation if this event raises the level although a member has long been running the
+/// older version.
 pub(super) fn raised_early(
     levels: &Mutex<Levels>,
     head: &Head<State>,
@@ -98,26 +98,26 @@ pub(super) fn raised_early(
     };
     let (member, _) = levels.older.iter().find(long)?;
     Some(format!(
-        "event {} raises the level to {level}, yet member {member} does not know it",
+        "event {} raises the level to {level}, but member {member} does not support it",
         event.seq
     ))
 }
 
 impl Cluster {
-    /// A process starts, of the version that is installed by now.
+    /// Chooses the version with which a process starts.
     pub(super) fn version_starts(&self, machine: &Machine, member: u64) {
         let versions = &self.versions;
         if !versions.mixed {
             return;
         }
-        // The cluster is formed by the older one.
+        // The cluster is formed by the older version.
         let other = versions.below(OTHER) == 0 && now_us() / 1000 > FORMED_MS;
         let (rolled, mut levels) = (now_us() / 1000 >= versions.roll_ms, lock(&versions.levels));
         let mut now = machine.now();
         now.older = match now.older {
             _ if self.is_calm() => false,
             true => !(rolled || levels.raised || other),
-            // An operator may put the older version back, but not while all members are being
+            // An operator may roll back to the older version, but not while all members are being
             // upgraded.
             false => other && (!rolled || levels.raised),
         };
@@ -130,8 +130,8 @@ impl Cluster {
         self.count(|c| c.add("older_lives", u64::from(now.older)));
     }
 
-    /// Whether a member that does not go on for its version is right: it has the older one, and the
-    /// log is at a higher level.
+    /// Returns true if a member was right to stop because of its version: it runs the older one,
+    /// and the log is at a higher level.
     pub(super) fn older_refuses(&self, machine: &Machine, how: &'static str) -> bool {
         let mut now = machine.now();
         if !now.runs_older {
@@ -144,12 +144,12 @@ impl Cluster {
         true
     }
 
-    /// Where a member has said that the log is at a higher level, it was seen by now.
+    /// Checks that the level was raised if a member has stopped for that reason.
     pub(super) fn level_was_raised(&self) -> Result<(), String> {
         let levels = lock(&self.versions.levels);
         match levels.said && !levels.raised {
             true => Err(
-                "a member of the older version did not go on, and the level has not been raised"
+                "a member of the older version stopped although the level was never raised"
                     .into(),
             ),
             false => Ok(()),
@@ -180,7 +180,8 @@ impl Cluster {
         self.count(|c| c.one("upgrades"));
     }
 
-    /// Nothing is wrong any more, and all have the newer version: the level rises.
+    /// Checks that the level rises once all faults are healed and all members have the newer
+    /// version.
     pub(super) async fn level_settles(&self) -> Result<(), String> {
         if !self.versions.mixed {
             return Ok(());
@@ -193,7 +194,7 @@ impl Cluster {
         while !lock(&self.versions.levels).raised {
             if now_us() > until {
                 return Err(format!(
-                    "the level was not raised for {RISES_MS} ms, with nothing wrong any more"
+                    "the level was not raised within {RISES_MS} ms although all faults are healed"
                 ));
             }
             sleep_us(100_000).await;
@@ -201,7 +202,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// No event is in the log before the level that its noun, its kind and its fields came with.
+    /// Checks that no event precedes the level that introduced its noun, its kind or its fields.
     pub(super) fn levels_in_order(
         &self,
         events: &[Event],
@@ -219,14 +220,15 @@ impl Cluster {
         match (level, head.feature_level) {
             (Rules::LEVEL, Rules::LEVEL) => Ok(()),
             (level, at) => {
-                Err(format!("by its events the log is at level {level}, by its head at {at}"))
+                Err(format!("the log is at level {level} according to its events, but at level {at} \
+                     according to its head"))
             }
         }
     }
 }
 
-/// The level that the events leave the log at. Refuses an event that is above the level of that moment.
-/// `is_mixed`: the log has to begin with the older version's level.
+/// The level of the log after these events. Rejects an event above the level at its time.
+/// `is_mixed`: the log must start at the older version's level.
 fn last_level(events: &[Event], is_mixed: bool) -> Result<u32, String> {
     let mut level = OLDER;
     for event in events {
@@ -244,7 +246,7 @@ fn last_level(events: &[Event], is_mixed: bool) -> Result<u32, String> {
         if due > level {
             let (noun, verb) = kind_of(event);
             return Err(format!(
-                "event {}, {noun} {verb}, is of level {due}, and the log is at {level}",
+                "event {}, {noun} {verb}, requires level {due}, but the log is at level {level}",
                 event.seq
             ));
         }

@@ -1,12 +1,13 @@
-//! Vrouters: each plays some gateways, stands by for others, and gives signs of life. A vrouter here keeps
-//! the rules and the times of nodes/vrouter, and carries no packets.
+//! Simulated vrouters: each is active for some gateways, is on standby for others, and sends
+//! heartbeats. They follow the rules and timing of nodes/vrouter, but carry no packets.
 //!
 //! ```text
 //!  admitted ─► joins ─► lists its gateways ─► makes a key, or opens the sealed one ─► plays, or stands by
 //!                               ▲                                                       │
 //!                               └─ there is another list ◄── answer ◄── a sign of life ─┘
 //! ```
-//! It asks one controller for everything, and the next one if that does not answer.
+//! A vrouter sends all requests to one controller, and moves to the next if that one does not
+//! respond.
 
 use super::Cluster;
 use super::machine::{Called, Up};
@@ -32,48 +33,46 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Vrouters of a seed.
+/// Number of vrouters in a seed.
 const VROUTERS: u64 = 3;
 
-/// Between two signs of life, µs.
+/// Interval between heartbeats, in µs.
 const SIGN_US: u64 = 1_000_000;
 
-/// After a controller that refused, and after one that did not answer, µs.
+/// Retry delays after a controller has rejected a request, and after one has not responded, in µs.
 const REFUSED_US: u64 = 200_000;
 const SILENT_US: u64 = 1_200_000;
 
-/// Between two looks at the list of gateways, µs.
+/// Interval between polls of the gateway list, in µs.
 const LIST_US: u64 = 100_000;
 
-/// A controller that takes longer is as good as gone.
+/// A controller that takes longer is treated as down.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Life of a join token: clocks jump by hours.
+/// Lifetime of a join token. It is long because clocks jump by hours.
 const TOKEN_MS: u64 = 3 * 86_400_000;
 
-/// Players of gateways that are remembered.
+/// Maximum number of recorded active vrouters.
 const PLAYERS_MAX: usize = 1_000;
 
 /// The vrouters of a seed.
 pub(super) struct Vrouters {
-    /// This seed has some.
+    /// This seed has vrouters.
     pub(super) present: bool,
     pub(super) all: Vec<Arc<Vrouter>>,
-    /// Random numbers of their own: seeds without vrouters stay as they are.
+    /// A separate random stream, so that seeds without vrouters are unaffected.
     pub(super) rng: Mutex<Rng>,
     /// All of them run with VPP.
     connects_sites: bool,
-    /// By event and CVLAN: the vrouter that is told to play the gateway.
+    /// The vrouter that was made active for a gateway, keyed by event and CVLAN.
     players: Mutex<BTreeMap<(u64, CvlanId), VRouterId>>,
-    /// They do nothing any more.
+    /// The vrouters have stopped.
     ended: AtomicBool,
 }
 
-/// A vrouter.
 pub(super) struct Vrouter {
     /// Its name in the log.
     pub(super) name: String,
-    /// IP address.
     address: String,
     now: Mutex<Now>,
 }
@@ -81,35 +80,35 @@ pub(super) struct Vrouter {
 struct Now {
     folder: Folder,
     life: Life,
-    /// The machine whose member it asks.
+    /// The machine whose member it sends requests to.
     asks: usize,
-    /// It does nothing until then, µs.
+    /// It is paused or down until this time, in µs.
     sleeps_until_us: u64,
-    /// It can play no gateway until then, µs.
+    /// It cannot host any gateway until this time, in µs.
     fails_until_us: u64,
-    /// Machines that it does not reach, by bits, and until when, µs.
+    /// A bit mask of the machines that it cannot reach, and until when, in µs.
     cut: (u64, u64),
 }
 
-/// What a process of a vrouter knows.
+/// The in-memory state of a vrouter's process.
 #[derive(Default)]
 struct Life {
-    /// When the last sign of life began that was answered, µs.
+    /// When the last acknowledged heartbeat was sent, in µs.
     heard_us: u64,
     answer: VRouterAliveResponse,
-    /// The list has the gateways as they are after this event; 0: there is none yet.
+    /// The event as of which the gateway list is current; 0 if there is no list yet.
     listed: u64,
-    /// The answers say that there is another list.
+    /// A heartbeat response has indicated that the list has changed.
     has_news: bool,
-    /// Its gateways, and whether it plays them.
+    /// Its gateways, and whether it is their active vrouter.
     gateways: BTreeMap<CvlanId, bool>,
 }
 
-/// A gateway as a vrouter is told of it, and whether the vrouter is to play it.
+/// A gateway as it is listed for a vrouter, and whether that vrouter is active.
 type Listed = (CvlanId, VRouterGateway, bool);
 
 impl Vrouters {
-    /// One seed in three has vrouters, and each seed with a bug that concerns them.
+    /// One seed in three has vrouters, and each seed with an injected bug that concerns them.
     pub(super) fn draw(mut rng: Rng, setup: &Setup) -> Self {
         let is_needed = setup.gateways != GatewayFaults::default();
         let present = (rng.one_in(3) || is_needed) && !setup.plain;
@@ -130,13 +129,13 @@ impl Vrouters {
         lock(&self.rng).below(n)
     }
 
-    /// Nothing comes from them any more.
+    /// Stops all vrouters.
     pub(super) fn end(&self) {
         self.ended.store(true, Relaxed);
     }
 
-    /// A vrouter is told to play a gateway, by the state after an event. Returns another vrouter that is
-    /// told the same.
+    /// Records that the state after an event makes `vrouter` active for a gateway. Returns any
+    /// other vrouter that the same state made active.
     fn other_player(&self, seq: u64, cvlan: CvlanId, vrouter: VRouterId) -> Option<VRouterId> {
         let mut players = lock(&self.players);
         let first = *players.entry((seq, cvlan)).or_insert(vrouter);
@@ -178,47 +177,47 @@ impl Vrouter {
         self.now().folder.id
     }
 
-    /// Its process is held for so long, and does not notice.
+    /// Freezes its process for this long, without it noticing.
     pub(super) fn pause(&self, for_us: u64) {
         self.now().sleeps_until_us = now_us().saturating_add(for_us);
     }
 
-    /// Its process ends, and another one starts later.
+    /// Kills its process, and starts another one later.
     pub(super) fn restart(&self, after_us: u64) {
         let mut now = self.now();
         now.sleeps_until_us = now_us().saturating_add(after_us);
         now.life = Life { heard_us: now.sleeps_until_us, ..Life::default() };
     }
 
-    /// Another program has its UDP ports for so long.
+    /// Another program holds its UDP ports for this long.
     pub(super) fn fail(&self, for_us: u64) {
         self.now().fails_until_us = now_us() + for_us;
     }
 
-    /// It does not reach these machines for so long.
+    /// Partitions it from these machines for this long.
     pub(super) fn cut_off(&self, machines: u64, for_us: u64) {
         self.now().cut = (machines, now_us() + for_us);
     }
 
-    /// It reaches this machine alone for so long.
+    /// Partitions it from all machines except this one for this long.
     pub(super) fn cut_off_with(&self, machine: usize, for_us: u64) {
         self.cut_off(!(1 << machine), for_us);
         self.now().asks = machine;
     }
 
-    /// Nothing is wrong with it any more.
+    /// Clears all its faults.
     pub(super) fn heal(&self) {
         let mut now = self.now();
         (now.sleeps_until_us, now.fails_until_us, now.cut) = (0, 0, (0, 0));
     }
 
-    /// By its list it is the one that plays this gateway.
+    /// Returns true if its list makes it the active vrouter of this gateway.
     pub(super) fn plays(&self, cvlan: CvlanId) -> bool {
         self.now().life.gateways.get(&cvlan) == Some(&true)
     }
 
-    /// The gateways whose peers it calls. A vrouter that no controller hears only answers peers: another one
-    /// may have taken over.
+    /// The gateways for which it initiates handshakes. A vrouter without contact to a controller
+    /// only responds to peers, because another one may have taken over.
     pub(super) fn calls(&self) -> Vec<CvlanId> {
         let now = self.now();
         let is_heard = now_us() < now.life.heard_us + SILENCE_MS * 1000;
@@ -228,7 +227,7 @@ impl Vrouter {
         now.life.gateways.iter().filter(|(_, plays)| **plays).map(|(cvlan, _)| *cvlan).collect()
     }
 
-    /// A sign of life; `None` while it gives none.
+    /// The next heartbeat; `None` while it is paused or down.
     fn sign(&self) -> Option<(VRouterId, VRouterAliveRequest)> {
         let now = self.now();
         let Life { answer, gateways, .. } = &now.life;
@@ -243,20 +242,21 @@ impl Vrouter {
         now.is_awake().then(|| (now.folder.id, request))
     }
 
-    /// A sign of life that began then was answered.
+    /// Records the response to the heartbeat that was sent at `began_us`.
     fn answered(&self, began_us: u64, answer: VRouterAliveResponse) {
         let life = &mut self.now().life;
         life.has_news |= answer.gateways != life.answer.gateways;
         (life.heard_us, life.answer) = (began_us, answer);
     }
 
-    /// Its next list has to be as new as all that was acknowledged before.
+    /// Returns true if its next list must reflect all acknowledged writes.
     fn needs_newest(&self) -> bool {
         let life = &self.now().life;
         life.listed == 0 || life.has_news
     }
 
-    /// Takes the list of its gateways as it is after an event. Returns how many private keys came with it.
+    /// Applies its gateway list as of an event. Returns the number of new private keys that came
+    /// with it.
     fn take_list(
         &self,
         (seq, is_newest): (u64, bool),
@@ -278,19 +278,19 @@ impl Vrouter {
 }
 
 impl Cluster {
-    /// Vrouters do something in this seed, and not all is over.
+    /// Returns true if this seed has vrouters and they are still running.
     pub(super) fn has_vrouters(&self) -> bool {
         self.vrouters.present && !self.vrouters.ended.load(Relaxed) && !self.over()
     }
 
-    /// A vrouter runs.
+    /// Starts the tasks of a vrouter.
     pub(super) fn vrouter_start(self: &Arc<Self>, vrouter: &Arc<Vrouter>) {
         let _signs = NodeRt::spawn(self.clone().vrouter_signs(vrouter.clone()));
         let _lists = NodeRt::spawn(self.clone().vrouter_lists(vrouter.clone()));
         let _joins = NodeRt::spawn(self.clone().vrouter_commands(vrouter.clone()));
     }
 
-    /// The member that a vrouter asks; or how long it takes the vrouter to give that member up, µs.
+    /// The member that a vrouter uses, or else the delay in µs until it tries the next one.
     fn asked_by(&self, vrouter: &Vrouter) -> Result<Up, u64> {
         let (at, (machines, until_us)) = {
             let now = vrouter.now();
@@ -298,7 +298,7 @@ impl Cluster {
         };
         let is_cut = now_us() < until_us && machines >> at & 1 == 1;
         let up = self.machines.get(at).and_then(|machine| machine.up());
-        // A member that does not vote cannot prove a vrouter.
+        // A member that is not a voter cannot authenticate a vrouter.
         let up = up.filter(|up| up.member.votes()).ok_or(REFUSED_US)?;
         if is_cut || up.process.is_paused() { Err(SILENT_US) } else { Ok(up) }
     }
@@ -308,10 +308,10 @@ impl Cluster {
         now.asks = (now.asks + 1) % self.machines.len().max(1);
     }
 
-    /// The newest state, as the member that a vrouter asks confirms it.
+    /// The newest state, read linearizably through the vrouter's member.
     async fn newest(&self, up: &Up) -> Option<Arc<Head<State>>> {
         let read = up.call(ANSWER_MAX, |member| async move { member.confirmed_head().await.ok() });
-        // For a call, time stands still while the process is paused. Not so for a vrouter.
+        // A call's timeout stops while the member's process is paused, but a vrouter's does not.
         match NodeRt::timeout(ANSWER_MAX, read).await {
             Ok(Called::Done(head)) => head,
             Ok(Called::Gone | Called::Late) | Err(_) => None,
@@ -378,7 +378,8 @@ impl Cluster {
             let (cvlan, plays) = (gateway.cvlan, listed.active || faults.two_active);
             if plays && let Some(other) = self.vrouters.other_player(seq, cvlan, id) {
                 self.ledger.broken(format!(
-                    "after event {seq} vrouters {other} and {id} both play the gateway of CVLAN {cvlan}"
+                    "after event {seq}, vrouters {other} and {id} are both active for the \
+                     gateway of CVLAN {cvlan}"
                 ));
             }
             list.push((cvlan, listed, plays));
@@ -389,7 +390,7 @@ impl Cluster {
         }
     }
 
-    /// A vrouter joins, and gives the log what its gateways need.
+    /// Joins a vrouter to the cluster, and sends the commands that its gateways need.
     async fn vrouter_commands(self: Arc<Self>, vrouter: Arc<Vrouter>) {
         while self.has_vrouters() {
             sleep_us(200_000 + self.vrouters.draw_below(600_000)).await;
@@ -415,8 +416,8 @@ impl Cluster {
         }
     }
 
-    /// The next command that a vrouter needs, and whether it comes from the vrouter itself; if not, it comes
-    /// from a person.
+    /// The next command that a vrouter needs, and whether the vrouter sends it itself. Otherwise an
+    /// administrator does.
     fn vrouter_needs(&self, vrouter: &Vrouter, state: &State) -> Option<(bool, Command)> {
         let rng = &mut *lock(&self.vrouters.rng);
         let folder = &mut vrouter.now().folder;
@@ -456,7 +457,8 @@ impl Cluster {
     }
 }
 
-/// What one of a vrouter's gateways needs from it: a key, or the key for the other vrouter.
+/// A command that one of a vrouter's gateways needs: its key, or the sealed key for the other
+/// vrouter.
 fn gateway_needs(folder: &mut Folder, state: &State, rng: &mut Rng) -> Option<GatewayCommand> {
     let (vrouter, mut needed) = (folder.id, Vec::new());
     for (home, gateway) in played(state, vrouter) {

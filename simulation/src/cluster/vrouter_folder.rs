@@ -1,8 +1,8 @@
-//! What a vrouter stores: its identity, and the private keys of its gateways.
+//! The persistent state of a simulated vrouter: its identity, and the private keys of its gateways.
 //!
-//! Keys are random bytes here, a public key is a hash of the private one, and the seal hides nothing.
-//! Tests of nodes/vrouter try the real one. This one opens only with what it was made with, so it shows
-//! whether the log keeps that together.
+//! Keys are random bytes, a public key is a hash of the private one, and sealing provides no
+//! secrecy. The tests of nodes/vrouter cover the real cryptography. A sealed key opens only with
+//! the inputs that sealed it, which shows whether the log keeps them consistent.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 type PrivateKey = [u8; 32];
 
-/// The folder. It outlives the vrouter's process.
+/// The vrouter's data directory. It outlives the process.
 pub(super) struct Folder {
     pub(super) id: VRouterId,
     /// Hash of the join token's secret.
@@ -24,16 +24,15 @@ pub(super) struct Folder {
     pub(super) key_sha256: [u8; 32],
     /// Other vrouters seal keys to it.
     pub(super) box_key: [u8; 32],
-    /// The log has had this vrouter: if it is missing there, it was removed.
+    /// This vrouter has been in the state, so if it is missing, it was removed.
     pub(super) is_known: bool,
-    /// By public key.
+    /// Keyed by public key.
     keys: BTreeMap<WgKey, PrivateKey>,
-    /// The public keys that this vrouter made, by the CVLAN of the gateway.
+    /// The public keys that this vrouter generated, keyed by the gateway's CVLAN.
     made: BTreeMap<CvlanId, WgKey>,
 }
 
 impl Folder {
-    /// The folder of a new vrouter.
     pub(super) fn new(rng: &mut Rng) -> Self {
         Self {
             id: VRouterId(rng.uuid()),
@@ -46,7 +45,7 @@ impl Folder {
         }
     }
 
-    /// Makes a key for the gateway of a CVLAN, once, and returns its public half.
+    /// Generates a key for the gateway of a CVLAN, once, and returns its public half.
     pub(super) fn key_make(&mut self, cvlan: CvlanId, rng: &mut Rng) -> WgKey {
         let Self { keys, made, .. } = self;
         *made.entry(cvlan).or_insert_with(|| {
@@ -62,8 +61,7 @@ impl Folder {
         Some(seal((&self.box_key, &to), cvlan, self.keys.get(&public)?))
     }
 
-    /// Reads the private key of a gateway as it is listed for this vrouter. Returns whether the key is new
-    /// here.
+    /// Unseals the private key of a listed gateway. Returns true if the key is new to this vrouter.
     pub(super) fn key_open(
         &mut self,
         cvlan: CvlanId,
@@ -72,14 +70,14 @@ impl Folder {
         let Some(public) = key_read(&listed.wg_public_key) else { return Ok(false) };
         if listed.sealed_key.is_empty() {
             let lacks = listed.active && !self.keys.contains_key(&public);
-            return if lacks { Err("it plays a gateway without its key") } else { Ok(false) };
+            return if lacks { Err("it is the active vrouter of a gateway whose key it lacks") } else { Ok(false) };
         }
         let opened = || {
             let sealed = BASE64.decode(&listed.sealed_key).ok()?;
             let key = open((&key_read(&listed.sealed_by)?, &self.box_key), cvlan, &sealed)?;
             (public_key(&key) == public).then_some(key)
         };
-        let key = opened().ok_or("the private key from the other vrouter does not open")?;
+        let key = opened().ok_or("the private key from the other vrouter cannot be unsealed")?;
         Ok(self.keys.insert(public, key).is_none())
     }
 }
@@ -98,14 +96,14 @@ fn public_key(key: &PrivateKey) -> WgKey {
     hash(&[b"public", key])
 }
 
-/// Hides a key, or shows it again. `ends` are the box keys of sender and receiver.
+/// Masks or unmasks a key. `ends` are the box keys of sender and receiver.
 fn hide(ends: (&[u8; 32], &[u8; 32]), cvlan: CvlanId, key: &PrivateKey) -> PrivateKey {
     let mut hidden = hash(&[ends.0, ends.1, cvlan.0.as_bytes()]);
     hidden.iter_mut().zip(key).for_each(|(byte, other)| *byte ^= other);
     hidden
 }
 
-/// As long as the real one: 80 bytes.
+/// The result has the size of a real sealed key: 80 bytes.
 fn seal(ends: (&[u8; 32], &[u8; 32]), cvlan: CvlanId, key: &PrivateKey) -> Vec<u8> {
     let (hidden, tag) = (hide(ends, cvlan, key), hash(&[b"tag", key]));
     hidden.into_iter().chain(public_key(key)).chain(tag.into_iter().take(16)).collect()

@@ -1,4 +1,4 @@
-//! The contents of a disk: durable sectors, and changes that only the page cache has. It is pure
+//! The contents of a disk: durable sectors, and changes that are only in the page cache. It is pure
 //! bookkeeping, without time and without faults.
 //!
 //! ```text
@@ -7,29 +7,30 @@
 //! create, rename, remove ─► folder's pending entries ── sync_folder ──► durable
 //!                                     └── power cut: none, all, the first few, or any subset of them
 //! ```
-//! Only a power cut loses data, a killed process does not. Everything that a cut left is durable.
+//! Only a power cut loses data; a killed process does not. Everything that survives a cut is
+//! durable.
 
 use cvlan_core::generator::Rng;
 use std::collections::BTreeMap;
 use std::io;
 
-/// Bytes that the medium writes or does not write as one.
+/// The unit that the medium writes atomically.
 pub const SECTOR: usize = 512;
 
-/// Names a file's contents, whatever it is called.
+/// Identifies a file's contents, independently of its name.
 pub type Inode = u64;
 
-/// Folders of files, one level deep.
+/// Directories of files, one level deep.
 #[derive(Clone, Default)]
 pub struct Medium {
     files: BTreeMap<Inode, Contents>,
     folders: BTreeMap<String, Folder>,
     next: Inode,
-    /// Bytes that can still be allocated; `None` = as many as one likes.
+    /// Bytes that can still be allocated; `None` = unlimited.
     room: Option<u64>,
-    /// Overwriting takes room too: the file system copies on write and keeps the old bytes.
+    /// The file system is copy-on-write, so an overwrite also needs free space.
     copies: bool,
-    /// Such a disk refused a write.
+    /// A copy-on-write disk has rejected a write.
     refused: bool,
 }
 
@@ -60,7 +61,7 @@ enum Entry {
     Unlink(String),
 }
 
-/// The part of unsynced changes that a power cut leaves, drawn for each file and folder.
+/// Which unsynced changes survive a power cut, drawn for each file and directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leaves {
     Nothing,
@@ -89,12 +90,12 @@ fn split(name: &str) -> (&str, &str) {
 }
 
 impl Medium {
-    /// Names in a folder; of no folder, none.
+    /// The names in a directory; empty if it does not exist.
     pub fn list(&self, folder: &str) -> Vec<String> {
         self.folders.get(folder).map(|f| f.now.keys().cloned().collect()).unwrap_or_default()
     }
 
-    /// Makes a folder, durably.
+    /// Creates a directory, durably.
     pub fn make_folder(&mut self, folder: &str) {
         self.folders.entry(folder.to_owned()).or_default();
     }
@@ -109,8 +110,8 @@ impl Medium {
             .ok_or_else(|| not_found(name))
     }
 
-    /// Makes a file of zeros, or makes an old one into that. Without enough room it is there, but
-    /// shorter.
+    /// Creates a file of zeros, replacing any contents. Without enough free space the file exists,
+    /// but is shorter.
     pub fn create(&mut self, name: &str, len: usize) -> io::Result<Inode> {
         let inode = self.open(name).or_else(|_| self.link(name))?;
         let have = self.contents(inode)?.cache.len();
@@ -133,14 +134,14 @@ impl Medium {
         Ok(inode)
     }
 
-    /// Renames a file in its folder, and replaces a file that has that name.
+    /// Renames a file in its directory, and replaces a file that has that name.
     pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let inode = self.open(from)?;
         let ((folder, old), (other, new)) = (split(from), split(to));
         if folder != other {
             return Err(io::Error::new(
                 io::ErrorKind::CrossesDevices,
-                "files stay in their folder",
+                "cannot rename across directories",
             ));
         }
         if let Ok(replaced) = self.open(to) {
@@ -176,7 +177,7 @@ impl Medium {
         Ok(())
     }
 
-    /// Entries of a folder that are not durable.
+    /// The number of a directory's entries that are not durable.
     pub fn pending_entries(&self, folder: &str) -> usize {
         self.folders.get(folder).map_or(0, |f| f.pending.len())
     }
@@ -197,8 +198,7 @@ impl Medium {
         Ok(())
     }
 
-    /// Writes into the cache; beyond the end, or where that takes room everywhere, only as far as
-    /// there is room.
+    /// Writes into the cache. An extending or copy-on-write write is cut short when space runs out.
     pub fn write(&mut self, inode: Inode, at: usize, bytes: &[u8]) -> io::Result<()> {
         let have = self.contents(inode)?.cache.len();
         let new = if self.copies { bytes.len() } else { (at + bytes.len()).saturating_sub(have) };
@@ -214,8 +214,8 @@ impl Medium {
         Ok(())
     }
 
-    /// A sync that failed: the kernel forgets that those changes are pending. Some reached the
-    /// medium, some never will, and reads show all of them until the power goes.
+    /// Simulates a failed sync: the kernel marks the changes clean. Some reached the medium and
+    /// some never will, but reads show all of them until a power cut.
     pub fn sync_lost(&mut self, inode: Inode, count: usize, rng: &mut Rng) -> io::Result<()> {
         let contents = self.contents(inode)?;
         let later = contents.pending.split_off(count.min(contents.pending.len()));
@@ -224,25 +224,25 @@ impl Medium {
         Ok(())
     }
 
-    /// Changes of a file that are not durable.
+    /// The number of a file's changes that are not durable.
     pub fn pending(&mut self, inode: Inode) -> usize {
         self.files.get(&inode).map_or(0, |f| f.pending.len())
     }
 
-    /// Bytes that can still be allocated from now on. An odd number is a disk that copies on write.
+    /// Sets the free space. An odd number also makes the disk copy-on-write.
     pub fn set_room(&mut self, room: Option<u64>) {
         self.room = room;
         self.copies = room.is_some_and(|room| room % 2 == 1);
     }
 
-    /// True where a disk that copies on write has refused a write since this was asked before: a
-    /// log that writes its newest block again need not open on it.
+    /// Returns true if a copy-on-write disk has rejected a write since the last call. A log that
+    /// rewrites its newest block may then fail to open.
     pub fn has_refused(&mut self) -> bool {
         std::mem::take(&mut self.refused)
     }
 
-    /// The power goes and comes back. Returns how many files and folders had something that was not
-    /// synced.
+    /// Cuts and restores the power. Returns the number of files and directories that had unsynced
+    /// changes.
     pub fn power_cut(&mut self, rng: &mut Rng) -> usize {
         let mut unsynced = 0;
         for contents in self.files.values_mut().filter(|f| !f.pending.is_empty()) {
@@ -270,7 +270,7 @@ impl Medium {
         unsynced
     }
 
-    /// Flips a bit or cuts a file short, durably: as a bad medium does.
+    /// Durably flips a bit or truncates a file, like a bad medium.
     pub fn damage(&mut self, name: &str, rng: &mut Rng) -> io::Result<()> {
         let inode = self.open(name)?;
         let contents = self.contents(inode)?;
@@ -286,8 +286,8 @@ impl Medium {
         Ok(())
     }
 
-    /// Flips a durable bit in the first half of the bytes that a file has, long before its newest
-    /// ones. Returns its place, or `None` if there is too little.
+    /// Flips a durable bit in the first half of a file's data, well before its newest bytes.
+    /// Returns the offset, or `None` if the file has too little data.
     pub fn damage_early(&mut self, name: &str, rng: &mut Rng) -> Option<usize> {
         let inode = self.open(name).ok()?;
         let contents = self.contents(inode).ok()?;
@@ -394,8 +394,8 @@ impl Contents {
         }
     }
 
-    /// Makes of each sector, and of the length, the version after any of the pending changes; none
-    /// is pending after it.
+    /// Sets each sector, and the length, to its state after a random number of the pending changes.
+    /// Nothing is pending afterwards.
     fn tear(&mut self, rng: &mut Rng) {
         let changes = std::mem::take(&mut self.pending);
         let versions = changes.len() as u64 + 1;
@@ -557,7 +557,7 @@ mod tests {
             io::ErrorKind::StorageFull
         );
         assert_eq!(medium.len(inode).unwrap(), 150);
-        // A file system that copies on write needs room for an overwrite too.
+        // A copy-on-write file system also needs free space for an overwrite.
         medium.set_room(Some(51));
         medium.write(inode, 0, &[2; 50]).unwrap();
         assert_eq!(

@@ -1,18 +1,17 @@
-//! A disk for raft/ in which time passes, power goes and calls fail.
+//! A simulated disk for raft/, with latency, power loss and failing calls.
 //!
 //! ```text
 //! Disk::run(lane, job) ─► the lane's queue ─► a task of the world: resumes the job until its next call
 //!                                                 ▲ sleeps in virtual time       │ each call: pause, then its effect
 //!                                                 └──────────────────────────────┘ on the [`Medium`]
 //! ```
-//! A job is blocking code. It runs as a coroutine on a stack of its own: each of its calls gives
-//! the thread back for a drawn time, so that the lanes and all tasks interleave between any two
-//! calls, and the process can end at any call. Ending it unwinds the stacks of its jobs: nothing of
-//! theirs runs on but `Drop`.
+//! A job is blocking code that runs as a coroutine on its own stack. Each disk call yields for a
+//! random time, so lanes and tasks interleave between any two calls, and the process can crash at
+//! any call. A crash unwinds the stacks of its jobs, so that only `Drop` still runs.
 //!
-//! A job's call finds its coroutine through its lane's slot of the thread. Each machine of a world
-//! has a seat of its own on the thread, with a slot a lane: a machine runs one process at a time, a
-//! lane one job at a time.
+//! A disk call finds its coroutine through a thread-local slot. Each machine of a world has its own
+//! seat on the thread, with one slot per lane: a machine runs one process at a time, and a lane one
+//! job at a time.
 
 mod medium;
 
@@ -34,7 +33,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
-/// Why a job gives the thread back.
+/// Why a job yields.
 enum Pause {
     Wait(u64),
     Die,
@@ -43,7 +42,7 @@ enum Pause {
 type Running = Coroutine<(), Pause, ()>;
 type Handle = Yielder<(), Pause>;
 
-/// Machines that a thread can simulate at once.
+/// Maximum number of machines that a thread can simulate at once.
 pub const SEATS: usize = 8;
 
 type Slots = [&'static ScopedKey<Handle>; 3];
@@ -58,15 +57,15 @@ macro_rules! seats {
 
 seats!(L0 R0 W0, L1 R1 W1, L2 R2 W2, L3 R3 W3, L4 R4 W4, L5 R5 W5, L6 R6 W6, L7 R7 W7);
 
-/// A lane of the machine on a seat.
+/// Identifies a lane by the machine's seat.
 type Place = (usize, Lane);
 
 thread_local! {
     /// The lane whose job runs now.
     static ACTIVE: Cell<Option<Place>> = const { Cell::new(None) };
-    /// Jobs between two of their calls.
+    /// Jobs that are suspended between two calls.
     static PARKED: RefCell<BTreeMap<Place, Running>> = const { RefCell::new(BTreeMap::new()) };
-    /// Stacks to use again.
+    /// A pool of reusable stacks.
     static STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -79,10 +78,10 @@ fn slot((seat, lane): Place) -> &'static ScopedKey<Handle> {
     }
 }
 
-/// Planned faults in one life of the disk. Calls are counted from 1.
+/// The faults planned for one run of the process. Calls are counted from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// The process ends at this call, half of the time after its effect.
+    /// The process crashes at this call, in half of the cases after its effect.
     pub die_at: Option<u64>,
     /// This call fails.
     pub fail_at: Option<u64>,
@@ -90,7 +89,7 @@ pub struct Faults {
     pub slow_until: u64,
 }
 
-/// One life of a disk, from the process's start to its end. The medium outlives it.
+/// The disk during one run of a process. The medium outlives it.
 pub struct SimDisk(Arc<Shared>);
 
 struct Shared {
@@ -107,7 +106,7 @@ struct State {
     rng: Rng,
     faults: Faults,
     calls: u64,
-    /// Removed segments of the log. Files of `past/` do not count.
+    /// The number of removed log segments. Files in `past/` do not count.
     gone: u64,
     failed: bool,
     on_end: Vec<Box<dyn FnOnce() + Send>>,
@@ -119,7 +118,7 @@ struct Queue {
     busy: bool,
 }
 
-/// Kinds of calls, which take different times.
+/// Kinds of calls, which have different latencies.
 #[derive(Clone, Copy)]
 enum Class {
     Read,
@@ -129,7 +128,7 @@ enum Class {
 }
 
 impl SimDisk {
-    /// A disk for `process` on `medium`, of the machine on this seat.
+    /// Starts a disk for `process` on `medium`, for the machine on this seat.
     pub fn start(
         seat: usize,
         medium: Arc<Mutex<Medium>>,
@@ -151,33 +150,33 @@ impl SimDisk {
         Arc::new(Self(Arc::new(Shared { seat, medium, process, trace, state: Mutex::new(state) })))
     }
 
-    /// Ends the process now, in the middle of its jobs.
+    /// Kills the process now, in the middle of its jobs.
     pub fn end(&self) {
         self.0.end();
     }
 
-    /// Called once when the process ends at a call.
+    /// Registers a callback that runs once when the process crashes at a call.
     pub fn on_end(&self, call: impl FnOnce() + Send + 'static) {
         lock(&self.0.state).on_end.push(Box::new(call));
     }
 
-    /// Calls so far.
+    /// The number of calls so far.
     pub fn calls(&self) -> u64 {
         lock(&self.0.state).calls
     }
 
-    /// Segments of the log that were removed.
+    /// The number of removed log segments.
     pub fn gone(&self) -> u64 {
         lock(&self.0.state).gone
     }
 
-    /// Plans further faults; the closure is told how many calls there were.
+    /// Plans further faults. The closure receives the number of calls so far.
     pub fn plan(&self, plan: impl FnOnce(u64, &mut Faults)) {
         let state = &mut *lock(&self.0.state);
         plan(state.calls, &mut state.faults);
     }
 
-    /// True once a call has failed on purpose.
+    /// Returns true once an injected failure has hit a call.
     pub fn has_failed(&self) -> bool {
         lock(&self.0.state).failed
     }
@@ -195,8 +194,7 @@ impl Disk for SimDisk {
         queue.jobs.push_back(job);
         if !std::mem::replace(&mut queue.busy, true) {
             drop(state);
-            // The disk belongs to the world: a killed process does not take the lanes' tasks with
-            // it.
+            // The disk belongs to the world: a killed process does not cancel the lanes' tasks.
             let _world = Inside::of(None);
             let _detached = NodeRt::spawn(self.0.clone().work(lane));
         }
@@ -235,8 +233,8 @@ impl Shared {
         PARKED.with_borrow_mut(|parked| parked.insert(place, job));
     }
 
-    /// Lets the lane's job run up to its next call; how long that takes, or `None` where there is
-    /// no job any more.
+    /// Runs the lane's job up to its next call. Returns the call's latency, or `None` if the job
+    /// has ended.
     fn step(&self, lane: Lane) -> Option<u64> {
         if lock(&self.state).dead {
             return None;
@@ -244,7 +242,7 @@ impl Shared {
         let place = (self.seat, lane);
         let mut job = PARKED.with_borrow_mut(|parked| parked.remove(&place))?;
         ACTIVE.set(Some(place));
-        // A panic in a job was seen by the hook: the seed has failed.
+        // The panic hook has already seen a panic in a job, and failed the seed.
         let result = catch_unwind(AssertUnwindSafe(|| job.resume(())));
         ACTIVE.set(None);
         match result {
@@ -281,7 +279,7 @@ impl Shared {
         on_end.into_iter().for_each(|call| call());
     }
 
-    /// One call of a job.
+    /// Performs one disk call of a job.
     fn call<T>(
         &self,
         class: Class,
@@ -289,12 +287,12 @@ impl Shared {
         effect: impl FnOnce(&mut Medium) -> io::Result<T>,
     ) -> io::Result<T> {
         let Some(place) = ACTIVE.get() else {
-            return Err(io::Error::other("a call outside of a job"));
+            return Err(io::Error::other("disk call outside of a job"));
         };
         let (call, dies, half, fails, us) = {
             let mut state = lock(&self.state);
             if state.dead {
-                return Err(io::Error::other("the power is gone"));
+                return Err(io::Error::other("simulated power loss"));
             }
             state.calls += 1;
             let call = state.calls;
@@ -307,7 +305,7 @@ impl Shared {
             let done = if half { effect(&mut lock(&self.medium)).is_ok() } else { false };
             self.trace.line(format_args!("s{seat} {lane:?} #{call} {what}: dies, done: {done}"));
             pause(place, Pause::Die);
-            return Err(io::Error::other("the power is gone"));
+            return Err(io::Error::other("simulated power loss"));
         }
         pause(place, Pause::Wait(us));
         if fails {
@@ -328,7 +326,7 @@ fn pause(place: Place, pause: Pause) {
 }
 
 impl State {
-    /// µs.
+    /// The latency of a call, in µs.
     fn cost(&mut self, class: Class) -> u64 {
         let usual = match class {
             Class::Read => 3 + self.rng.below(40),
@@ -356,7 +354,7 @@ impl Files for SimFiles {
     }
 
     fn make_folder(&self, folder: &str) -> io::Result<()> {
-        self.0.call(Class::Sync, format_args!("make folder {folder}"), |medium| {
+        self.0.call(Class::Sync, format_args!("create directory {folder}"), |medium| {
             medium.make_folder(folder);
             Ok(())
         })
@@ -389,7 +387,7 @@ impl Files for SimFiles {
     fn sync_folder(&self, folder: &str) -> io::Result<()> {
         // A sync covers the changes that were pending when it began.
         let count = lock(&self.0.medium).pending_entries(folder);
-        let what = format_args!("sync folder {folder} {count}");
+        let what = format_args!("sync directory {folder} {count}");
         self.0.call(Class::Sync, what, |medium| medium.sync_folder(folder, count))
     }
 }

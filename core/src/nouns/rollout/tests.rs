@@ -25,7 +25,7 @@ enum Input {
     Desire(u128, &'static str),
     Disable(u128),
     Delete(u128),
-    /// The step's timeout passes, under a leader that has led for so many milliseconds.
+    /// Lets the step time out, under a leader that has been in office for this many milliseconds.
     Timeout(u64),
     /// The leader's job runs until nothing is due.
     Tick,

@@ -1,4 +1,5 @@
-//! An agent that follows routes and rules, by one stream or by a new session for each change.
+//! Tests with an agent that follows routes and rules, over one stream or with a new session for
+//! each change.
 
 use super::*;
 use crate::Command;
@@ -116,7 +117,7 @@ fn disable(n: u128) -> Command {
     Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request })
 }
 
-/// The guest reaches these nodes only.
+/// Allows the guest to reach only these nodes.
 fn allow(w: &World, to: &str) -> Command {
     let guest = format!("b allow all from node:guest to {to}");
     let request = request(&["a allow tcp/1 from node:nas to node:hub", &guest]);

@@ -1,8 +1,8 @@
-//! Work on files, away from the threads that serve requests.
+//! Runs blocking file I/O off the threads that serve requests.
 
 use std::io;
 
-/// Runs a job that blocks on a thread of its own.
+/// Runs a blocking job on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {

@@ -1,8 +1,8 @@
-//! What went wrong and why, on one line.
+//! Formats an error and its causes on one line.
 
 use std::error::Error;
 
-/// An error and its causes. A cause that the text has already is left out.
+/// Formats an error with its causes, omitting any cause that the text already contains.
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let (mut said, mut at) = (error.to_string(), error.source());
     while let Some(cause) = at {
@@ -15,7 +15,7 @@ pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     said
 }
 
-/// The same for an HTTP request, without its URL, which may have a password.
+/// Formats an HTTP request error without its URL, which may contain a password.
 pub fn request_causes(error: reqwest::Error) -> String {
     with_causes(&error.without_url())
 }

@@ -1,14 +1,14 @@
-//! This machine's clock, and how times are written.
+//! The local clock, and timestamp formatting.
 
 use jiff::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since 1970 (UTC), of this machine's clock.
+/// Milliseconds since the Unix epoch, by the local clock.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
 }
 
-/// RFC 3339, UTC, with milliseconds. Times after the year 9999 are written as its end.
+/// Formats a time as RFC 3339 in UTC, with milliseconds. Times after the year 9999 are clamped.
 pub fn rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     format!("{:.3}", time.unwrap_or(Timestamp::MAX))

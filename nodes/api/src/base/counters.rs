@@ -1,4 +1,4 @@
-//! Counters of one process. Each costs an atomic; nothing is looked up by name.
+//! Per-process metrics counters. Each costs one atomic operation; none is looked up by name.
 
 use cvlan_core::{Rejection, Rules};
 use cvlan_raft::status::Histogram;
@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// Classes of HTTP status codes.
 pub const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
-/// What a command came to.
+/// The possible outcomes of a command.
 pub const OUTCOMES: [&str; 10] = [
     "applied",
     "unchanged",
@@ -23,7 +23,7 @@ pub const OUTCOMES: [&str; 10] = [
     "stopped",
 ];
 
-/// Requests that no route of the API takes.
+/// Requests that no API route handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Other {
     /// GET /client/discover
@@ -44,13 +44,13 @@ pub enum Other {
     Offers,
     /// Requests of vrouters.
     Vrouter,
-    /// The web page and its files.
+    /// The web UI and its assets.
     Ui,
-    /// A path that nothing is at.
+    /// An unknown path.
     None,
 }
 
-/// Each of them with its method and path.
+/// The method and path of each kind.
 pub const OTHERS: [(Other, &str, &str); 11] = [
     (Other::Discover, "GET", "/client/discover"),
     (Other::Register, "POST", "/client/register"),
@@ -65,7 +65,7 @@ pub const OTHERS: [(Other, &str, &str); 11] = [
     (Other::None, "", "none"),
 ];
 
-/// What a sync stream was sent.
+/// The kinds of frames sent on a sync stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// A part of a full map.
@@ -79,12 +79,12 @@ pub enum Sent {
 /// Names of [`Sent`], in its order.
 pub const SENT: [&str; 3] = ["map", "delta", "heartbeat"];
 
-/// Requests of one kind.
+/// Counters for one kind of request.
 #[derive(Default)]
 pub struct Requests {
-    /// By [`CLASSES`].
+    /// Indexed by [`CLASSES`].
     pub by_class: [AtomicU64; CLASSES.len()],
-    /// Microseconds to the answer's head.
+    /// Time to the response headers, in microseconds.
     pub micros: Histogram,
 }
 
@@ -100,44 +100,44 @@ impl Requests {
 /// The counters of one process.
 #[derive(Default)]
 pub struct Metrics {
-    /// By number of the route.
+    /// Indexed by route number.
     pub routes: Vec<Requests>,
-    /// By [`OTHERS`].
+    /// Indexed by [`OTHERS`].
     pub others: [Requests; OTHERS.len()],
-    /// By [`OUTCOMES`].
+    /// Indexed by [`OUTCOMES`].
     pub writes: [AtomicU64; OUTCOMES.len()],
-    /// By [`SENT`].
+    /// Indexed by [`SENT`].
     pub sent: [AtomicU64; SENT.len()],
     /// Connections whose TLS handshake failed.
     pub handshakes_failed: AtomicU64,
-    /// Connections that were one too many of a node, or of an address.
+    /// Connections that exceeded the per-node or per-address limit.
     pub crowded: AtomicU64,
-    /// Requests refused by a rate limit.
+    /// Requests rejected by a rate limit.
     pub rate_limited: AtomicU64,
     /// Machines that are connected to this member's relay.
     pub relay_clients: AtomicU64,
     /// Bytes of packets relayed.
     pub relay_bytes: AtomicU64,
-    /// Packets that their receiver was too slow for.
+    /// Packets dropped because their receiver was too slow.
     pub relay_dropped: AtomicU64,
-    /// Registrations refused, by the code of the refusal.
+    /// Rejected registrations, by error code.
     registrations_refused: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Metrics {
-    /// With a set of counters for each of so many routes.
+    /// Creates counters for this number of routes.
     pub fn new(routes: usize) -> Self {
         Self { routes: (0..routes).map(|_| Requests::default()).collect(), ..Self::default() }
     }
 
-    /// A request was answered by this route.
+    /// Counts a request that this route handled.
     pub fn route(&self, route: usize, status: u16, micros: u64) {
         if let Some(requests) = self.routes.get(route) {
             requests.count(status, micros);
         }
     }
 
-    /// A request was answered that no route takes.
+    /// Counts a request outside the API's routes.
     pub fn other(&self, other: Other, status: u16, micros: u64) {
         let at = OTHERS.iter().position(|(o, ..)| *o == other);
         if let Some(requests) = at.and_then(|at| self.others.get(at)) {
@@ -145,7 +145,7 @@ impl Metrics {
         }
     }
 
-    /// A command was answered.
+    /// Counts the outcome of a command.
     pub fn write(&self, result: &Result<Answer<Rules>, WriteError<Rejection>>) {
         let outcome = match result {
             Ok(answer) if answer.events.is_empty() => "unchanged",
@@ -180,23 +180,23 @@ impl Metrics {
         }
     }
 
-    /// A sync stream was sent a frame.
+    /// Counts a frame sent on a sync stream.
     pub fn sent(&self, what: Sent) {
         self.sent_counter(what).fetch_add(1, Relaxed);
     }
 
-    /// Frames sent of a kind.
+    /// Returns the number of frames sent of this kind.
     pub fn sent_count(&self, what: Sent) -> u64 {
         self.sent_counter(what).load(Relaxed)
     }
 
-    /// A machine was not let in. Codes are constants of the program, so there are few.
+    /// Counts a rejected registration. Codes are compile-time constants, so their number is small.
     pub fn registration_refused(&self, code: &'static str) {
         let mut refused = self.registrations_refused.lock().unwrap_or_else(PoisonError::into_inner);
         *refused.entry(code).or_default() += 1;
     }
 
-    /// How many were not let in, by code.
+    /// Returns the number of rejected registrations, by code.
     pub fn registrations_refused(&self) -> BTreeMap<&'static str, u64> {
         self.registrations_refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,18 +1,18 @@
-//! "The disk is full", whichever error it comes as.
+//! Detects a full disk, whichever error reports it.
 
 use cvlan_core::released_text;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Bytes that must be free in the data folder: the views' next page, and a file of the keys.
+/// Minimum free bytes in the data directory: enough for the views' next page and a key file.
 const ROOM_MIN: u64 = 1 << 20;
 
-/// What a full disk is called in every answer, so that one search finds all of them.
+/// The wording for a full disk in every response, so that one search finds them all.
 pub const DISK_FULL: &str = "the disk is full";
 
-/// True where an error, or one of its causes, says that there is no room: on the disk, or in the
-/// quota of this user. SQLite and refused commands say it in words alone.
+/// Returns true if the error or one of its causes reports a full disk or an exceeded quota. SQLite
+/// and rejected commands only report this as text.
 pub fn is_full(error: &(dyn Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -27,27 +27,27 @@ pub fn is_full(error: &(dyn Error + 'static)) -> bool {
     false
 }
 
-/// The file system of a folder.
+/// The space on a directory's file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     /// Bytes that this process may still use.
     pub free: u64,
-    /// Bytes in all.
+    /// Total size in bytes.
     pub size: u64,
 }
 
 impl Room {
-    /// `None` if the file system cannot be asked.
+    /// Returns `None` if the file system cannot be queried.
     pub fn of(folder: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(folder).ok()?;
-        // The last blocks of a file system are kept for root.
+        // A file system reserves its last blocks for root.
         let root = rustix::process::geteuid().is_root();
         let blocks = if root { found.f_bfree } else { found.f_bavail };
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Some(Self { free: bytes(blocks), size: bytes(found.f_blocks) })
     }
 
-    /// True if the log and the views can grow.
+    /// Returns true if the log and the views can grow.
     pub fn is_enough(self) -> bool {
         self.free >= ROOM_MIN
     }

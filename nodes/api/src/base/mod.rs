@@ -1,5 +1,5 @@
-//! Tools that every other folder uses: problems, the clock, random numbers, PEM, limits, counters.
-//! Imports nothing of the controller.
+//! Utilities for all other modules: problem responses, the clock, random numbers, PEM, limits and
+//! counters. It imports nothing from the rest of the controller.
 
 pub mod blocking;
 pub mod causes;

@@ -1,7 +1,7 @@
-//! PEM (RFC 7468), written as the standard has it and read as people have it.
+//! PEM (RFC 7468), written strictly and parsed leniently.
 //!
-//! Files come from editors, shells and mail: with a byte-order mark, in UTF-16, with the line ends
-//! of Windows, with blank lines, and joined by `cat` without a line end in between.
+//! Files come from editors, shells and mail. They may have a byte-order mark, UTF-16, Windows line
+//! endings or blank lines, or be concatenated without a newline.
 
 use pem::{EncodeConfig, LineEnding, Pem};
 
@@ -10,9 +10,9 @@ use pem::{EncodeConfig, LineEnding, Pem};
 pub struct Block {
     /// As in `-----BEGIN LABEL-----`.
     pub label: String,
-    /// Its content, DER.
+    /// The decoded DER content.
     pub der: Vec<u8>,
-    /// True where the block itself says that it is encrypted (RFC 1421, `Proc-Type`).
+    /// True if the block's headers mark it as encrypted (RFC 1421, `Proc-Type`).
     pub encrypted: bool,
 }
 
@@ -22,13 +22,13 @@ pub fn encode(label: &str, der: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, der), config)
 }
 
-/// Reads every block of a file; an error says what is wrong with it.
+/// Parses all blocks of a file. An error describes the problem.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Block>, String> {
     let text = normalized(&text(bytes));
     let begun = text.matches("-----BEGIN ").count();
     let blocks = pem::parse_many(&text).map_err(|e| e.to_string())?;
     if blocks.len() < begun {
-        return Err("a block has no end: the file was cut off".to_owned());
+        return Err("a block has no END line: the file is truncated".to_owned());
     }
     let block = |block: Pem| Block {
         label: block.tag().to_owned(),
@@ -46,12 +46,13 @@ fn text(bytes: &[u8]) -> String {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // What stands beside the blocks may be in any encoding.
+        // Text outside the blocks may be in any encoding.
         _ => String::from_utf8_lossy(bytes).into_owned(),
     }
 }
 
-/// Every marker on a line of its own, and no blank line but the one that ends a block's headers.
+/// Puts every marker on its own line, and removes all blank lines except the one that ends a
+/// block's headers.
 fn normalized(text: &str) -> String {
     let text = text.replace("-----BEGIN ", "\n-----BEGIN ").replace('\r', "\n");
     let (mut lines, mut headers) = (String::with_capacity(text.len()), false);

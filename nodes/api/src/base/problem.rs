@@ -1,5 +1,4 @@
-//! Errors as everyone outside sees them: RFC 9457 `application/problem+json` with a stable code,
-//! and what to do.
+//! API errors: RFC 9457 `application/problem+json` with a stable code and a remedy.
 
 use cvlan_core::Rejection;
 use cvlan_core::network_map::Refusal;
@@ -9,7 +8,7 @@ use cvlan_raft::{HistoryError, MemberError, VerifyError, WriteError};
 use http::{HeaderName, StatusCode, header};
 use std::borrow::Cow;
 
-/// An answer that is not success.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// HTTP status.
@@ -18,16 +17,15 @@ pub struct Problem {
     pub code: &'static str,
     /// What happened and what to do.
     pub detail: Cow<'static, str>,
-    /// Seconds after which to try again.
+    /// Seconds after which to retry.
     pub retry_after: Option<u64>,
-    /// Headers that the status asks for: `Allow` of 405, `Upgrade` of 426.
+    /// Headers that the status requires: `Allow` for 405, `Upgrade` for 426.
     pub headers: Vec<(HeaderName, String)>,
     pub cause: Option<Unknown>,
     pub location: Option<Box<v1::ProblemLocation>>,
 }
 
 impl Problem {
-    /// A problem.
     pub fn new(
         status: StatusCode,
         code: &'static str,
@@ -59,14 +57,13 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, code, detail)
     }
 
-    /// 405, with the methods that the path takes.
+    /// 405, with the methods that the path allows.
     pub fn method_not_allowed(path: &str, takes: String) -> Self {
-        let detail = format!("{path} takes {takes}");
+        let detail = format!("{path} allows only {takes}");
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
             .with_header(header::ALLOW, takes)
     }
 
-    /// The same with a header.
     pub fn with_header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
@@ -76,7 +73,7 @@ impl Problem {
         Self { cause: Some(cause), ..self }
     }
 
-    /// 429 or 503: later.
+    /// 429 or 503, with `Retry-After`.
     pub fn later(
         status: StatusCode,
         code: &'static str,
@@ -86,17 +83,17 @@ impl Problem {
         Self { retry_after: Some(seconds), ..Self::new(status, code, detail) }
     }
 
-    /// 500: a fault of ours. What it was goes to the log, not to the caller.
+    /// 500. The cause is logged, and not sent to the caller.
     pub fn internal(what: impl std::fmt::Display) -> Self {
         tracing::error!("internal error: {what}");
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "internal",
-            "the controller failed; its log says why",
+            "internal controller error; see the controller's log",
         )
     }
 
-    /// The body.
+    /// Builds the response body.
     pub fn to_proto(&self) -> v1::Problem {
         v1::Problem {
             r#type: "about:blank".to_owned(),
@@ -117,8 +114,8 @@ impl From<Rejection> for Problem {
             Kind::Unproven => StatusCode::UNAUTHORIZED,
             Kind::Forbidden => StatusCode::FORBIDDEN,
             Kind::NotFound => StatusCode::NOT_FOUND,
-            // Repeated: the door gives the first answer again; where it cannot, this is what it
-            // was.
+            // Repeated: the listener normally replays the first response. This status is used if it
+            // cannot.
             Kind::Conflict | Kind::Repeated(_) => StatusCode::CONFLICT,
             Kind::Stale => StatusCode::PRECONDITION_FAILED,
             Kind::Unprocessable => StatusCode::UNPROCESSABLE_ENTITY,
@@ -145,40 +142,43 @@ impl From<WriteError<Rejection>> for Problem {
         };
         match e {
             WriteError::Rejected(r) => r.into(),
-            WriteError::Busy => unavailable("busy", "too many writes are waiting; try again"),
+            WriteError::Busy => unavailable("busy", "too many writes are queued; try again"),
             WriteError::NoLeader => unavailable(
                 "no_leader",
-                "the cluster has no leader now; nothing was written, try again",
+                "the cluster currently has no leader; nothing was written, try again",
             ),
             WriteError::OutcomeUnknown => unavailable(
                 "outcome_unknown",
-                "whether this was carried out is not known; look before you repeat it",
+                "the outcome of this request is unknown; check the current state before you retry",
             ),
             WriteError::TooLarge { bytes, limit } => Self::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "too_large",
-                format!("this makes {bytes} bytes of events, of at most {limit}; split it"),
+                format!("this request produces {bytes} bytes of events, but the limit is {limit}; \
+                     split it"),
             ),
             WriteError::DiskFull => unavailable(
                 "disk_full",
-                "the controller's disk is full; nothing was written, make room and try again",
+                "the controller's disk is full; nothing was written, free some space and try again",
             ),
             WriteError::Diverged => unavailable(
                 "diverged",
-                "this member's state differs from the leader's; ask another member, and rebuild this one (`cvlan-api rebuild`)",
+                "this cluster member's state has diverged from the leader's; use another member, \
+                 and rebuild this one (`cvlan-api rebuild`)",
             ),
             WriteError::Removed => unavailable(
                 "member_removed",
-                "this member was removed from the cluster; ask another member",
+                "this controller was removed from the cluster; use another cluster member",
             ),
             WriteError::NotBootstrapped | WriteError::AlreadyBootstrapped => Self::internal(e),
             WriteError::NotAllowed { .. } => unavailable(
                 "member_not_allowed",
-                "this member may not have that done; ask one that votes",
+                "this cluster member is not allowed to make this request; send it to a voter",
             ),
             WriteError::Stopped => unavailable(
                 "stopping",
-                "this member stops; ask again, and look whether it was carried out",
+                "this controller is shutting down; check whether the request took effect, then \
+                 retry",
             ),
         }
     }
@@ -190,26 +190,26 @@ impl From<MemberError> for Problem {
             Self::later(StatusCode::SERVICE_UNAVAILABLE, code, detail, 1)
         };
         let (code, detail) =
-            (e.code(), format!("{e}; `cvlanctl cluster status` shows the members"));
+            (e.code(), format!("{e}; `cvlanctl cluster status` lists the cluster members"));
         match e {
             MemberError::NoLeader => {
-                unavailable(code, "the cluster has no leader now; nothing was done, try again")
+                unavailable(code, "the cluster currently has no leader; nothing was changed, try again")
             }
             MemberError::Unknown(_) => Self::not_found("member_not_found", detail),
             MemberError::Behind { .. } | MemberError::NotVoter(_) | MemberError::Quorum(_) => {
                 Self::new(StatusCode::CONFLICT, code, detail)
             }
             MemberError::InProgress => {
-                unavailable(code, "another change of the members is in progress; try again")
+                unavailable(code, "another membership change is in progress; try again")
             }
             MemberError::Address => Self::internal(e),
             MemberError::OutcomeUnknown | MemberError::TimedOut => unavailable(
                 "outcome_unknown",
-                "whether this was done is not known; look at `cvlanctl cluster status`",
+                "the outcome of this change is unknown; check `cvlanctl cluster status`",
             ),
-            MemberError::Removed => unavailable(code, "this member was removed; ask another one"),
+            MemberError::Removed => unavailable(code, "this controller was removed from the cluster; use another cluster member"),
             MemberError::NotAllowed(_) => {
-                unavailable(code, "this member may not have that done; ask one that votes")
+                unavailable(code, "this cluster member is not allowed to make this request; send it to a voter")
             }
             MemberError::Stopped => WriteError::<Rejection>::Stopped.into(),
         }
@@ -222,7 +222,8 @@ impl From<HistoryError> for Problem {
             HistoryError::Gone { first } => Self::new(
                 StatusCode::GONE,
                 "history_gone",
-                format!("the history here starts at event {first}; ask from there on"),
+                format!("this controller's history starts at event {first}; request events from \
+                     there on"),
             ),
             HistoryError::Damaged(_) => Self::internal(e),
             HistoryError::Stopped => WriteError::<Rejection>::Stopped.into(),

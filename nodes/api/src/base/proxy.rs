@@ -36,7 +36,7 @@ fn read_proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>,
     };
     let (_, except) = first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
     let https = first(&["CVLAN_PROXY", "HTTPS_PROXY", "https_proxy"]);
-    // reqwest applies `*` to names, but not to addresses.
+    // reqwest applies `*` to host names, but not to addresses.
     if https.as_ref().is_some_and(|(_, value)| value == "none")
         || except.split(',').any(|host| host.trim() == "*")
     {
@@ -50,7 +50,8 @@ fn read_proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>,
         // The value may contain a password.
         let invalid = || {
             format!(
-                "{name} is not http://HOST:PORT or http://USER:PASSWORD@HOST:PORT; correct it, or set CVLAN_PROXY=none"
+                "{name} is not a valid proxy URL; use http://HOST:PORT or \
+                 http://USER:PASSWORD@HOST:PORT, or set CVLAN_PROXY=none"
             )
         };
         match proxy {
@@ -59,7 +60,7 @@ fn read_proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>,
             }
             None if name == "CVLAN_PROXY" => return Err(invalid()),
             // Other programs on the host may understand it.
-            None => tracing::warn!("a proxy is ignored: {}", invalid()),
+            None => tracing::warn!("ignoring a proxy: {}", invalid()),
         }
     }
     Ok(proxies)

@@ -1,11 +1,12 @@
-//! Places by who has them, a member, a node, an address or a tenant: none takes the others'.
+//! Concurrency limits per cluster member, node, address or tenant, so that none can starve the
+//! others.
 
 use cvlan_core::id::TenantId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How many places each has taken.
+/// Counts the slots in use per key.
 pub struct PerKeyLimit<K: Ord + Copy>(Arc<Mutex<BTreeMap<K, usize>>>);
 
 impl<K: Ord + Copy> Default for PerKeyLimit<K> {
@@ -15,7 +16,7 @@ impl<K: Ord + Copy> Default for PerKeyLimit<K> {
 }
 
 impl<K: Ord + Copy> PerKeyLimit<K> {
-    /// One more of this one, until it is dropped; `None` where it has `most`.
+    /// Acquires a slot for this key until it is dropped. Returns `None` if the key is at its limit.
     pub fn enter(&self, who: K, most: usize) -> Option<Slot<K>> {
         self.enter_many(who, 1, most)
     }
@@ -30,7 +31,7 @@ impl<K: Ord + Copy> PerKeyLimit<K> {
     }
 }
 
-/// Gives its places back when it is dropped.
+/// Releases its slots when dropped.
 pub struct Slot<K: Ord + Copy> {
     each: Arc<Mutex<BTreeMap<K, usize>>>,
     who: K,
@@ -49,31 +50,32 @@ impl<K: Ord + Copy> Drop for Slot<K> {
     }
 }
 
-/// Turns of all, of which the people of one home have but their share.
+/// A global pool of permits, of which each tenant may use only its share.
 pub struct Slots {
     all: Arc<Semaphore>,
     homes: PerKeyLimit<TenantId>,
     share: usize,
 }
 
-/// Gives the turn back when it is dropped.
+/// Releases the permit when dropped.
 pub struct Turn {
     _all: OwnedSemaphorePermit,
     _home: Slot<TenantId>,
 }
 
 impl Slots {
-    /// So many, and so many of them for one home.
+    /// Creates a pool with a total limit and a per-tenant limit.
     pub fn new(most: usize, share: usize) -> Self {
         Self { all: Arc::new(Semaphore::new(most)), homes: PerKeyLimit::default(), share }
     }
 
-    /// A turn for somebody of this home (nil: no tenant's); `None` where there is none left for it.
+    /// Acquires a permit for this tenant (nil for global callers). Returns `None` if none is
+    /// available to it.
     pub fn take(&self, home: TenantId) -> Option<Turn> {
         self.take_many(home, 1)
     }
 
-    /// So many turns as one; all of a home's where it is more than those.
+    /// Acquires several permits as one, capped at the tenant's share.
     pub fn take_many(&self, home: TenantId, turns: usize) -> Option<Turn> {
         let turns = turns.clamp(1, self.share);
         let _home = self.homes.enter_many(home, turns, self.share)?;
@@ -82,20 +84,19 @@ impl Slots {
     }
 }
 
-/// A line for each home: so many of its people are served at once, the others wait for them and not
-/// for other homes'.
+/// One queue per tenant. A tenant's requests wait only for each other, never for another tenant's.
 pub struct FairQueue {
     homes: Mutex<BTreeMap<TenantId, Weak<Semaphore>>>,
     share: usize,
 }
 
 impl FairQueue {
-    /// With so many of each home at once.
+    /// `share` is the number of concurrent requests per tenant.
     pub fn new(share: usize) -> Self {
         Self { homes: Mutex::default(), share }
     }
 
-    /// Waits for the turn of somebody of this home; it ends when it is dropped.
+    /// Waits for a permit of this tenant, which is released when dropped.
     pub async fn turn(&self, home: TenantId) -> Option<OwnedSemaphorePermit> {
         let line = {
             let mut homes = self.homes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,16 +110,16 @@ impl FairQueue {
     }
 }
 
-/// Polls that wait at once.
+/// Maximum number of waiting long polls.
 pub const POLLS_MAX: usize = 16_384;
-/// Whole maps and deltas that are made for polls at once.
+/// Maximum number of full network maps and deltas built for polls concurrently.
 pub const POLL_ANSWERS_MAX: usize = 8;
 
-/// Limits of the machines that poll.
+/// Concurrency limits for polling machines.
 pub struct Polls {
-    /// A poll has one of these while it waits.
+    /// A poll holds one of these while it waits.
     pub waiting: Semaphore,
-    /// And one of these while its answer is made.
+    /// A poll holds one of these while its response is built.
     pub answers: Semaphore,
 }
 
@@ -129,7 +130,7 @@ impl Default for Polls {
 }
 
 impl Polls {
-    /// How many wait now.
+    /// Returns the number of waiting polls.
     pub fn waiting(&self) -> usize {
         POLLS_MAX - self.waiting.available_permits()
     }
@@ -153,7 +154,8 @@ mod tests {
         }
         held.clear();
         assert!(turns.take(a).is_some() && turns.take(b).is_some());
-        // What takes more than a home has waits until that home has nothing else.
+        // A request for more than the tenant's share succeeds only when the tenant holds nothing
+        // else.
         let one = turns.take(a);
         assert!(turns.take_many(a, 9).is_none());
         drop(one);

@@ -1,27 +1,27 @@
-//! Randomness, from the operating system alone.
+//! Randomness, taken only from the operating system.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use uuid::Uuid;
 
-/// Random bytes. Without the system's generator no secret can be made: that ends the process, by
-/// intent.
-#[allow(clippy::expect_used)] // getrandom(2) cannot fail on a booted Linux; to go on would be to make guessable secrets.
+/// Returns random bytes. Deliberately panics if the system's generator fails, because no secret can
+/// be generated without it.
+#[allow(clippy::expect_used)] // getrandom(2) cannot fail on a booted Linux, and continuing would produce guessable secrets.
 pub fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the operating system's random number generator failed");
     bytes
 }
 
-/// Ids' random bytes drawn at once: a call of the system for each would be a cost of every request.
+/// Number of ids whose random bytes are fetched at once, to avoid a system call per request.
 const DRAWN: usize = 64;
 
 thread_local! {
     static IDS: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Random bytes for an id, from the same generator; not for secrets, as others lie in memory until
-/// they are used.
+/// Returns random bytes for an id. Not for secrets, because the unused rest of the batch stays in
+/// memory.
 fn id_bytes() -> [u8; 16] {
     IDS.with_borrow_mut(|ids| {
         if ids.is_empty() {
@@ -36,15 +36,15 @@ pub fn uuid() -> Uuid {
     uuid::Builder::from_random_bytes(id_bytes()).into_uuid()
 }
 
-/// An id that sorts by time (RFC 9562 version 7): things made together lie together in maps and
-/// tables.
+/// A time-ordered id (RFC 9562 version 7), so that resources created together are adjacent in maps
+/// and tables.
 pub fn uuid_sorted(now_ms: u64) -> Uuid {
     let random = id_bytes();
     uuid::Builder::from_unix_timestamp_millis(now_ms, random.first_chunk().unwrap_or(&[0; 10]))
         .into_uuid()
 }
 
-/// Names of this process's requests: random once, then counted.
+/// Generates request ids from a random per-process prefix and a counter.
 pub struct RequestIds(u64, AtomicU64);
 
 impl Default for RequestIds {
@@ -54,7 +54,6 @@ impl Default for RequestIds {
 }
 
 impl RequestIds {
-    /// Another one.
     pub fn next(&self) -> String {
         format!("{:016x}-{:x}", self.0, self.1.fetch_add(1, Relaxed))
     }

@@ -1,5 +1,5 @@
-//! Rate limits on the doors that need no proof, and on polls: a token bucket per client address
-//! (IPv6: per /64), burst 5×.
+//! Rate limits for unauthenticated endpoints and polls: a token bucket per client address (IPv6:
+//! per /64), with a burst of 5×.
 
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
@@ -10,15 +10,15 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Addresses remembered by one limit; beyond, the ones that are full again are forgotten.
+/// Number of addresses tracked per limit. Beyond it, buckets that have refilled are evicted.
 pub const ADDRESSES_MAX: usize = 65_536;
 
-/// One limit; `None` = no limit.
+/// A rate limit; `None` means unlimited.
 pub struct Limit {
     buckets: Option<DefaultKeyedRateLimiter<IpAddr>>,
 }
 
-/// All of them.
+/// All rate limits.
 pub struct Limits {
     /// GET /client/discover: 100/s.
     pub discover: Limit,
@@ -26,10 +26,10 @@ pub struct Limits {
     pub register: Limit,
     /// POST /client/poll: 50/s.
     pub poll: Limit,
-    /// POST /auth/login and whatever else checks a password: 10/s.
+    /// POST /auth/login and every other request that checks a password: 10/s.
     pub login: Limit,
-    /// Whatever the REST door takes from who has proven nothing, and what a member without keys
-    /// must ask a voter before it knows who asks: 50/s.
+    /// Unauthenticated requests on the admin listener, and requests that a cluster member without
+    /// keys must authenticate through a voter: 50/s.
     pub ask: Limit,
 }
 
@@ -52,14 +52,14 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// None at all: for a benchmark from one address.
+    /// Disables all limits, for benchmarks from a single address.
     pub fn none() -> Self {
         let limit = || Limit { buckets: None };
         Self { discover: limit(), register: limit(), poll: limit(), login: limit(), ask: limit() }
     }
 }
 
-/// What a limit counts by: an IPv6 client has a whole /64 to choose from.
+/// Returns the rate limit key of an address. An IPv6 client can choose from a whole /64.
 pub fn address_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => IpAddr::V4(v4),
@@ -72,7 +72,7 @@ impl Limit {
         Self { buckets: Some(RateLimiter::keyed(Quota::per_second(per_second).allow_burst(burst))) }
     }
 
-    /// 429 where the address asks too often.
+    /// Returns 429 if the address exceeds the limit.
     pub fn check(&self, address: IpAddr, metrics: &Metrics) -> Result<(), Problem> {
         let Some(buckets) = &self.buckets else { return Ok(()) };
         if buckets.len() > ADDRESSES_MAX {

@@ -1,18 +1,18 @@
-//! The newest warnings and errors of this process's log, for support bundles.
+//! Buffers this process's most recent warnings and errors, for support bundles.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 
-/// Lines that are kept.
+/// Maximum number of buffered lines.
 const LINES_MAX: usize = 300;
-/// The rest of a longer line is left out, bytes.
+/// Longer lines are truncated to this many bytes.
 const LINE_MAX: usize = 2_000;
 
-/// Like the log itself, one for the process.
+/// Process-wide, like the log itself.
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
-/// Keeps what is written to it, a line at a time.
+/// A log writer that buffers the most recent lines.
 #[derive(Clone, Copy, Debug)]
 pub struct RecentLog;
 
@@ -25,7 +25,7 @@ impl RecentLog {
 }
 
 impl Write for RecentLog {
-    /// The log writes a line at once.
+    /// The logger writes one whole line per call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut text = String::from_utf8_lossy(line).into_owned();
         if text.len() > LINE_MAX {

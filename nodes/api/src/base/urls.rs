@@ -12,7 +12,7 @@ pub fn host_of(url: &str) -> Option<String> {
     })
 }
 
-/// True where only the computer that a URL is opened on has such an address.
+/// Returns true if the URL's host refers to the local machine only.
 pub fn is_local(url: &str) -> bool {
     host_of(url).is_some_and(|host| {
         host == "localhost"

@@ -1,18 +1,19 @@
-//! What a machine says of its packets on its stream. The log gets its faults, see `service/presence.rs`;
-//! the rest stays in memory.
+//! The health that an agent reports on its sync stream. Faults go to the event log (see
+//! `service/presence.rs`); the rest stays in memory.
 
 use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off};
 use cvlan_proto::v1::{Fault, Health};
 use std::time::{Duration, Instant};
 
-/// Between two changes of a node's faults in the log. All of them are there within 5 s.
+/// Minimum interval between changes of a node's faults in the log. Every fault is logged within 5
+/// s.
 const PAUSE: Duration = Duration::from_secs(3);
 /// The fault of a clone lasts this long after its last attempt. A clone retries within 10 s.
 const DUPLICATE_HOLD: Duration = Duration::from_secs(30);
-/// A clone is refused without another probe for this long.
+/// A clone is rejected without another probe for this long.
 const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A clone that was refused in favour of this stream.
+/// A clone that was rejected in favour of this stream.
 #[derive(Clone)]
 struct Duplicate {
     fault: Fault,
@@ -20,41 +21,41 @@ struct Duplicate {
     refused_at: Instant,
 }
 
-/// The last report of a stream.
+/// The latest report on a stream.
 #[derive(Clone, Default)]
 pub struct AgentHealth {
-    /// How the machine reaches its peers.
+    /// The machine's paths to its peers.
     paths: Option<Box<Health>>,
-    /// What its agent is too old for.
+    /// Faults for the features that its agent is too old to support.
     of_agent: Vec<Fault>,
-    /// `None` until the agent has said them.
+    /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
-    /// When the log last took a change of them.
+    /// When a change of the faults was last committed to the log.
     told: Option<Instant>,
     duplicate: Option<Box<Duplicate>>,
 }
 
 impl AgentHealth {
-    /// The agent knows these features. An agent that reports no faults has none that are known.
+    /// Records the agent's features. An agent that cannot report faults is treated as having none.
     pub fn features_set(&mut self, features: &[String]) {
         self.of_agent = faults_of_agent(features);
         let reports = features.iter().any(|feature| feature == HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
     }
 
-    /// Takes a report.
+    /// Records a health report.
     pub fn hear(&mut self, mut health: Health) {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
         self.faults = Some(ipv6_off.into_iter().chain(health.faults.drain(..)).collect());
         self.paths = Some(Box::new(health));
     }
 
-    /// How the machine reaches its peers; `None` until it has said so.
+    /// The machine's paths to its peers; `None` until it has reported them.
     pub fn paths(&self) -> Option<Health> {
         self.paths.as_deref().cloned()
     }
 
-    /// All that keeps its packets from passing; `None` until that is known.
+    /// All current faults; `None` until they are known.
     pub fn faults(&self) -> Option<Vec<Fault>> {
         let reported = self.faults.as_ref()?;
         let clone = self.duplicate.iter().filter(|it| it.refused_at.elapsed() < DUPLICATE_HOLD);
@@ -74,22 +75,22 @@ impl AgentHealth {
         recent.map(|duplicate| duplicate.refused_at = Instant::now()).is_some()
     }
 
-    /// The agent is of a version that knows no routes.
+    /// Returns true if the agent is too old to support routes.
     pub fn is_old(&self) -> bool {
         self.of_agent.iter().any(|fault| fault.code == AGENT_OLD)
     }
 
-    /// The agent is of a version that knows no access rules, or no subnets in them.
+    /// Returns true if the agent is too old to support access rules, or subnets in them.
     pub fn ignores_rules(&self) -> bool {
         !self.of_agent.is_empty()
     }
 
-    /// The log has taken a change.
+    /// Records that a change was committed to the log.
     pub fn told(&mut self) {
         self.told = Some(Instant::now());
     }
 
-    /// How long the next change has to wait.
+    /// Returns how long the next change must wait.
     pub fn pause(&self) -> Duration {
         self.told.map_or(Duration::ZERO, |at| PAUSE.saturating_sub(at.elapsed()))
     }

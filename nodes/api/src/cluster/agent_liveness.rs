@@ -1,4 +1,5 @@
-//! Shows whether the agent of a sync stream is still alive. `service/duplicate_identity.rs` uses it.
+//! Checks whether the agent of a sync stream is still alive. Used by
+//! `service/duplicate_identity.rs`.
 //!
 //! Agents of every version acknowledge each new checkpoint. A checkpoint that did not exist before the probe began
 //! therefore works as a nonce: neither a half-open connection nor a delayed segment can acknowledge it.
@@ -38,7 +39,8 @@ impl Liveness {
         self.acked.borrow().is_some()
     }
 
-    /// Returns true if the agent is ahead of the log, as after lost events. It would seem to acknowledge every nonce.
+    /// Returns true if the agent is ahead of the log, as after lost events. It would appear to
+    /// acknowledge every nonce.
     pub fn is_ahead_of(&self, head: Checkpoint) -> bool {
         self.acked.borrow().is_some_and(|(at, _)| at.epoch == head.epoch && at.seq > head.seq)
     }
@@ -48,7 +50,7 @@ impl Liveness {
         self.acked.borrow().and_then(|(_, vrouter)| vrouter)
     }
 
-    /// Has `nonce` sent to the agent, and returns when the agent has acknowledged it.
+    /// Sends `nonce` to the agent, and returns when the agent has acknowledged it.
     pub async fn probe(&self, nonce: Checkpoint) {
         self.probed.notify_one();
         let covers = |acked: Checkpoint| acked.epoch == nonce.epoch && acked.seq >= nonce.seq;

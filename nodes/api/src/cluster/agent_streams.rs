@@ -1,12 +1,14 @@
-//! Who is connected here: sync streams by scope, for wake-ups, and by node, for presence.
+//! The registry of the sync streams connected to this controller, indexed by scope for wake-ups and
+//! by node for presence.
 //!
 //! ```text
 //!  applied entry ─► scopes it touched ─► the streams in them: wake            one lock, no task in between
 //!  stream opens ─► by node: an older one of the same node is superseded ─┐
 //!  stream ends, or the log says something of its node ───────────────────┴─► unsettled, for `presence`
 //! ```
-//! A newer stream goes on with the session of the one that it supersedes: the node stayed here.
-//! `service/duplicate_identity.rs` decides before that whether the newer stream is a clone's.
+//! A newer stream inherits the session of the one it supersedes, because the node has stayed on
+//! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs
+//! to a clone.
 
 use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
@@ -25,12 +27,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// By then a node has noticed by itself that its connection to a relay is broken.
+/// After this time, a node has detected a broken relay connection itself.
 const RELAY_LOST: Duration = Duration::from_secs(60);
-/// Numbers of such losses begin anew after this one.
+/// Relay loss numbers wrap around after this value.
 const RELAY_LOSSES: usize = 8;
 
-/// Where a stream's node is.
+/// The tenant and CVLAN of a stream's node.
 pub type Scope = (TenantId, CvlanId);
 
 /// One open stream.
@@ -39,23 +41,22 @@ pub struct Stream {
     session: u64,
     node: NodeId,
     scope: Scope,
-    /// Something changed in its scope, or it is superseded.
+    /// Notified when its scope changes or it is superseded.
     pub wake: Notify,
-    /// How many were woken with it.
+    /// Number of streams woken together with it.
     streams: AtomicUsize,
     superseded: AtomicBool,
-    /// The log has a later session of the node at another member.
+    /// The log has a later session of the node on another cluster member.
     displaced: AtomicBool,
     /// The agent's acknowledgements.
     pub liveness: Arc<Liveness>,
-    /// The log took its session.
+    /// Its session has been committed to the log.
     told: AtomicBool,
-    /// What the machine says of its packets.
+    /// The health that the machine has reported.
     health: Mutex<AgentHealth>,
 }
 
 impl Stream {
-    /// Whose it is.
     pub fn node(&self) -> NodeId {
         self.node
     }
@@ -64,17 +65,17 @@ impl Stream {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Streams that were told of the last change with it.
+    /// Returns the number of streams woken by the last change.
     pub fn streams(&self) -> usize {
         self.streams.load(Relaxed)
     }
 
-    /// A newer stream of the same node took its place.
+    /// Returns true if a newer stream of the same node has replaced it.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Relaxed)
     }
 
-    /// Returns true if the node has since connected to another member.
+    /// Returns true if the node has since connected to another cluster member.
     pub fn is_displaced(&self) -> bool {
         self.displaced.load(Relaxed)
     }
@@ -85,33 +86,33 @@ struct Inner {
     last: u64,
     by_scope: HashMap<Scope, HashMap<u64, Arc<Stream>>>,
     by_node: HashMap<NodeId, Arc<Stream>>,
-    /// When nodes may say again where they are; of nodes in the log alone, so it is bounded by
-    /// them.
+    /// When each node may next report its endpoints. Bounded by the nodes in the log.
     endpoints_after_ms: HashMap<NodeId, u64>,
-    /// The last time that a node said where it is, by a number of its own.
+    /// Sequence number of each node's latest endpoint report.
     endpoints_said: HashMap<NodeId, u64>,
-    /// Nodes of which the log may not say what is so here; bounded as those.
+    /// Nodes whose state in the log may differ from their state here. Bounded by the nodes in the
+    /// log.
     unsettled: HashSet<NodeId>,
-    /// Nodes whose connection to a relay broke: since when, and a number from 1 on.
+    /// Nodes whose relay connection broke, with the time and a loss number starting at 1.
     relay_lost: HashMap<NodeId, (Instant, usize)>,
     relay_losses: usize,
 }
 
-/// The registry.
+/// The stream registry.
 pub struct Streams {
     inner: Mutex<Inner>,
     online: AtomicUsize,
-    /// False until the first stream: nothing to look for.
+    /// False until the first stream opens, so that lookups can be skipped.
     ever: AtomicBool,
-    /// How many nodes have lost their relay.
+    /// Number of nodes that have lost their relay.
     relays_lost: AtomicUsize,
-    /// What sessions are counted from.
+    /// Random base of the session numbers.
     base: u64,
-    /// Something is unsettled.
+    /// Notified when a node becomes dirty.
     pub unsettled: Notify,
-    /// What full maps have in common.
+    /// Peer data shared between full network maps.
     pub peers: SharedPeers,
-    /// Vrouters, if this member leads.
+    /// Vrouter state, used while this controller is the leader.
     pub vrouters: Vrouters,
 }
 
@@ -135,20 +136,20 @@ impl Streams {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a stream of a node; ends when the guard is dropped.
+    /// Registers a node's stream until the guard is dropped.
     pub fn open(self: &Arc<Self>, tenant: TenantId, cvlan: CvlanId, node: NodeId) -> Open {
         self.open_as((tenant, cvlan), node, true)
     }
 
-    /// The same. `speaks` is false for a standby vrouter, which only follows the gateway's node: the
-    /// node is where the active vrouter is.
+    /// Like `open`. `speaks` is false for a standby vrouter, which only follows the gateway's node;
+    /// the active vrouter represents that node.
     pub fn open_as(self: &Arc<Self>, scope: Scope, node: NodeId, speaks: bool) -> Open {
         self.register(scope, node, speaks, AgentHealth::default(), Arc::default())
     }
 
-    /// Registers a stream again that speaks for its node from now on, or no longer does.
+    /// Registers a stream again after it starts or stops representing its node.
     pub fn open_again(self: &Arc<Self>, stream: &Stream, speaks: bool) -> Open {
-        // Only so is the lock free again before the next one is taken.
+        // Clone first, so that this lock is released before the next one is taken.
         let health = stream.health().clone();
         self.register(stream.scope, stream.node, speaks, health, stream.liveness.clone())
     }
@@ -214,8 +215,8 @@ impl Streams {
         self.unsettled.notify_one();
     }
 
-    /// Wakes the streams in the scopes that these events touched; `state` is the one after them.
-    /// Without events it came as a snapshot: everything may have changed.
+    /// Wakes the streams in the scopes that these events touched. `state` is the state after them.
+    /// No events means that a snapshot was installed, so anything may have changed.
     pub fn applied(&self, state: &State, events: &[Event]) {
         if !self.ever.load(Relaxed) {
             return;
@@ -250,7 +251,8 @@ impl Streams {
             for stream in streams.values() {
                 stream.streams.store(streams.len(), Relaxed);
                 stream.wake.notify_one();
-                // A new route may go through it, and the first rules make a fault of what its agent does not know.
+                // A new route may go through this node, and the first rules turn its agent's
+                // missing features into a fault.
                 let health = stream.health();
                 if health.is_old() || has_rules && health.ignores_rules() {
                     old.push(stream.node);
@@ -272,21 +274,21 @@ impl Streams {
         }
     }
 
-    /// In how many ms endpoints of this node may become an event again, however often it connects;
-    /// 0 = now.
+    /// Returns the milliseconds until this node's endpoints may be logged again, regardless of
+    /// reconnects; 0 means now.
     pub fn endpoints_wait_ms(&self, node: NodeId, now_ms: u64) -> u64 {
         let after = self.inner().endpoints_after_ms.get(&node).copied();
-        // A clock that went back does not silence a node.
+        // A clock that jumped backwards must not block a node's reports.
         after.unwrap_or_default().saturating_sub(now_ms).min(ENDPOINTS_MS)
     }
 
-    /// Endpoints of this node become an event now.
+    /// Records that this node's endpoints are being logged now.
     pub fn endpoints_taken(&self, node: NodeId, now_ms: u64) {
         self.inner().endpoints_after_ms.insert(node, now_ms + ENDPOINTS_MS);
     }
 
-    /// It says where it is; the number of this time. Of one without a stream (it polls) it is 0: it
-    /// says so again by itself.
+    /// Records an endpoint report, and returns its sequence number. Returns 0 for a polling node,
+    /// which repeats its report itself.
     pub fn endpoints_said(&self, node: NodeId) -> u64 {
         let mut inner = self.inner();
         if !inner.by_node.contains_key(&node) {
@@ -298,17 +300,17 @@ impl Streams {
         said
     }
 
-    /// True while its stream is open, and it has said nothing since.
+    /// Returns true if the node's stream is open and this is still its latest report.
     pub fn endpoints_stand(&self, node: NodeId, said: u64) -> bool {
         self.inner().endpoints_said.get(&node) == Some(&said)
     }
 
-    /// Nodes with an open stream.
+    /// Returns the number of nodes with an open stream.
     pub fn online_count(&self) -> usize {
         self.online.load(Relaxed)
     }
 
-    /// The node's newest stream here, if one is open.
+    /// Returns the session of the node's newest stream here, if one is open.
     pub fn session(&self, node: NodeId) -> Option<presence::Open> {
         if self.online_count() == 0 {
             return None;
@@ -317,7 +319,7 @@ impl Streams {
         Some(presence::Open { session: stream.session, told: stream.told.load(Relaxed) })
     }
 
-    /// How the node reaches its peers, if it is connected here and has said so.
+    /// Returns the node's paths to its peers, if it is connected here and has reported them.
     pub fn health(&self, node: NodeId) -> Option<Health> {
         self.stream(node)?.health().paths()
     }
@@ -326,13 +328,13 @@ impl Streams {
         self.inner().by_node.get(&node).cloned()
     }
 
-    /// The acknowledgements of the node's stream at this member.
+    /// Returns the liveness tracker of the node's stream on this controller.
     pub fn liveness(&self, node: NodeId) -> Option<Arc<Liveness>> {
         Some(self.stream(node)?.liveness.clone())
     }
 
-    /// Ends the node's stream, because the node is online at another member. The stream is half-open, or a clone's.
-    /// A live agent connects again, and is then compared with the other one.
+    /// Closes the node's stream, because the node is online on another cluster member. The stream
+    /// is half-open or a clone's. A live agent reconnects, and is then compared with the other one.
     pub fn displace(&self, node: NodeId) {
         if let Some(stream) = self.stream(node).filter(|stream| stream.liveness.can_probe()) {
             stream.displaced.store(true, Relaxed);
@@ -340,7 +342,7 @@ impl Streams {
         }
     }
 
-    /// Gives the node's stream the fault of a clone.
+    /// Adds the duplicate identity fault to the node's stream.
     pub fn record_duplicate(&self, node: NodeId, fault: Fault) {
         if let Some(stream) = self.stream(node) {
             stream.health().record_duplicate(fault);
@@ -353,13 +355,13 @@ impl Streams {
         self.stream(node).is_some_and(|stream| stream.health().extend_duplicate())
     }
 
-    /// The agent on this stream names what it knows.
+    /// Records the features that the agent on this stream supports.
     pub fn features_set(&self, stream: &Stream, features: &[String]) {
         stream.health().features_set(features);
         self.unsettled_put([stream.node]);
     }
 
-    /// The agent on this stream says how its packets pass.
+    /// Records a health report from the agent on this stream.
     pub fn health_set(&self, stream: &Stream, health: Health) {
         let before = stream.health().faults();
         stream.health().hear(health);
@@ -368,41 +370,42 @@ impl Streams {
         }
     }
 
-    /// What keeps the node's packets from passing, and how long a change of it has to wait; `None` if
-    /// the node is not connected here, or has not said it yet.
+    /// Returns the node's faults, and how long a change to them must wait. Returns `None` if the
+    /// node is not connected here or has not reported yet.
     pub fn faults(&self, node: NodeId) -> Option<(Vec<Fault>, Duration)> {
         let stream = self.stream(node)?;
         let health = stream.health();
         Some((health.faults()?, health.pause()))
     }
 
-    /// The node is connected here, and its agent is of an earlier version.
+    /// Returns true if the node is connected here with an outdated agent.
     pub fn is_old(&self, node: NodeId) -> bool {
         self.stream(node).is_some_and(|stream| stream.health().is_old())
     }
 
-    /// Some machines have agents of an earlier version, or are connected to other members.
+    /// Returns true if any machine has an outdated agent or is connected to another cluster member.
     pub fn may_have_old(&self, state: &State, member: MemberId) -> bool {
         let inner = self.inner();
         state.online_members().iter().any(|other| *other != member)
             || inner.by_node.values().any(|stream| stream.health().is_old())
     }
 
-    /// The log took a change of the node's faults.
+    /// Records that a change of the node's faults was committed to the log.
     pub fn faults_told(&self, node: NodeId) {
         if let Some(stream) = self.stream(node) {
             stream.health().told();
         }
     }
 
-    /// The same, with zeros until it has said so.
+    /// Like `health`, but returns zeros until the node has reported.
     pub fn health_or_zeros(&self, node: NodeId) -> Option<Health> {
         let is_connected = self.inner().by_node.contains_key(&node);
         is_connected.then(|| self.health(node).unwrap_or_default())
     }
 
-    /// The node's connection to a relay broke, and the node may not know. Its stream tells it. That may be
-    /// as dead, so each stream tells it that the node opens soon.
+    /// Records that the node's relay connection broke, which the node may not have noticed. Its
+    /// stream notifies it. That stream may be dead too, so streams opened soon afterwards also
+    /// notify it.
     pub fn relay_lost(&self, node: NodeId) {
         let mut inner = self.inner();
         inner.relay_lost.retain(|_, (since, _)| since.elapsed() < RELAY_LOST);
@@ -415,7 +418,7 @@ impl Streams {
         }
     }
 
-    /// The node is connected to a relay.
+    /// Records that the node is connected to a relay.
     pub fn relay_found(&self, node: NodeId) {
         if self.relays_lost.load(Relaxed) > 0 {
             let mut inner = self.inner();
@@ -424,7 +427,7 @@ impl Streams {
         }
     }
 
-    /// The number of the node's last loss of a relay, if it may not know of that yet.
+    /// Returns the number of the node's last relay loss, if it may not have noticed yet.
     pub fn relay_loss(&self, node: NodeId) -> Option<usize> {
         if self.relays_lost.load(Relaxed) == 0 {
             return None;
@@ -433,7 +436,7 @@ impl Streams {
         lost.filter(|(since, _)| since.elapsed() < RELAY_LOST).map(|(_, number)| number)
     }
 
-    /// The log took this session.
+    /// Records that this session was committed to the log.
     pub fn told(&self, node: NodeId, session: u64) {
         if let Some(stream) =
             self.inner().by_node.get(&node).filter(|stream| stream.session == session)
@@ -442,7 +445,7 @@ impl Streams {
         }
     }
 
-    /// Unsettled nodes, at most so many; they count as settled from now on.
+    /// Removes and returns up to `most` dirty nodes.
     pub fn unsettled_take(&self, most: usize) -> Vec<NodeId> {
         let mut inner = self.inner();
         let taken: Vec<NodeId> = inner.unsettled.iter().take(most).copied().collect();
@@ -455,13 +458,13 @@ impl Streams {
         taken
     }
 
-    /// These are to be looked at (again).
+    /// Marks these nodes as needing reconciliation with the log.
     pub fn unsettled_put(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inner().unsettled.extend(nodes);
         self.unsettled.notify_one();
     }
 
-    /// Nodes with an open stream.
+    /// Returns the nodes with an open stream.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.inner().by_node.keys().copied().collect()
     }

@@ -1,4 +1,4 @@
-//! Backups as files: read entry by entry and checked, by a controller that made one and by
+//! Reads and verifies backup files entry by entry. Used by the controller that created one and by
 //! `cvlan-api restore`.
 
 use crate::base::clock::now_ms;
@@ -14,31 +14,31 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// Read from a file at once, bytes.
+/// Read buffer size in bytes.
 const PIECE: usize = 1 << 20;
 
-/// The newest backup that came to its end.
+/// The most recent completed backup.
 #[derive(Default)]
 pub struct LastBackup(Mutex<Option<LogBackup>>);
 
 impl LastBackup {
-    /// `None` where this member knows of none.
+    /// Returns `None` if this controller knows of no backup.
     pub fn last(&self) -> Option<LogBackup> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// One was sent to a caller, up to this event.
+    /// Records that a backup up to this event was sent to a caller.
     pub fn sent(&self, seq: u64) {
         self.set(LogBackup { seq, time: Some(timestamp(now_ms())), file: String::new() });
     }
 
-    /// One was made.
+    /// Records a completed backup.
     pub fn set(&self, backup: LogBackup) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(backup);
     }
 }
 
-/// What a log is made of again.
+/// Converts a backup entry to the input for restoring a log.
 pub fn restored(BackupEntry { frame, members }: BackupEntry) -> Restored {
     match members {
         None => Restored::Frame(frame),
@@ -49,43 +49,40 @@ pub fn restored(BackupEntry { frame, members }: BackupEntry) -> Restored {
     }
 }
 
-/// Why a file is no backup to use.
+/// Why a backup file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The disk.
+    /// An I/O error.
     #[error("{file}: {source}")]
     Io {
-        /// Its path.
         file: String,
-        /// The system's error.
         source: std::io::Error,
     },
-    /// What is in it.
+    /// The content is invalid.
     #[error("{file}: {fault}")]
     Fault {
-        /// Its path.
         file: String,
-        /// Where, and what.
+        /// The location and kind of the fault.
         fault: BackupFault,
     },
 }
 
-/// A backup's file, read entry by entry.
+/// Reads a backup file entry by entry.
 pub struct Reader {
     path: PathBuf,
     file: File,
     records: Splitter,
-    /// Until the end.
+    /// Present until the end of the file.
     checker: Option<Checker>,
-    /// After it.
+    /// Present after the end of the file.
     report: Option<BackupReport>,
-    /// Was read, and not taken.
+    /// A part that has been read but not consumed.
     ahead: Option<Part>,
     piece: Vec<u8>,
 }
 
 impl Reader {
-    /// Opens one. `known`: the voters' keys; none = signatures are not looked at.
+    /// Opens a backup. `known` holds the voters' keys; if it is empty, signatures are not checked.
     pub fn open(path: &Path, known: Vec<Verifier>) -> Result<Self, BackupError> {
         let file = File::open(path)
             .map_err(|source| BackupError::Io { file: path.display().to_string(), source })?;
@@ -101,7 +98,7 @@ impl Reader {
         })
     }
 
-    /// The state that it begins with, if it has one; before the first entry.
+    /// Returns the snapshot that the backup starts with, if any. Call before the first entry.
     pub fn base(&mut self) -> Result<Option<Base>, BackupError> {
         let mut packed = Vec::new();
         loop {
@@ -128,7 +125,7 @@ impl Reader {
         }))
     }
 
-    /// The next entry; `None` after the end, where all is in order.
+    /// Returns the next entry, or `None` at the end of a valid backup.
     pub fn entry(&mut self) -> Result<Option<BackupEntry>, BackupError> {
         loop {
             match self.part()? {
@@ -160,7 +157,7 @@ impl Reader {
                     if length == 0 {
                         if !self.records.is_empty() {
                             return Err(fault(
-                                checker.fault("the file ends within a record: it was cut off"),
+                                checker.fault("the file is truncated in the middle of a record"),
                             ));
                         }
                         self.report =
@@ -173,12 +170,12 @@ impl Reader {
     }
 }
 
-/// Reads a backup through.
+/// Reads and verifies a whole backup.
 pub fn check(path: &Path, known: Vec<Verifier>) -> Result<BackupReport, BackupError> {
     let mut reader = Reader::open(path, known)?;
     while reader.entry()?.is_some() {}
     reader.report.ok_or_else(|| BackupError::Fault {
         file: path.display().to_string(),
-        fault: Checker::default().fault("it was not read to its end"),
+        fault: Checker::default().fault("the file was not read to its end"),
     })
 }

@@ -1,11 +1,11 @@
-//! The first start of a log.
+//! Bootstraps a new log on the first start.
 //!
 //! ```text
 //! keys/cluster, keys/ca.key ─► keys/bootstrap (synced) ─► one entry at seq 1 ─► keys/identity
 //!        a restart before that entry repeats it from keys/bootstrap, byte for byte
 //! ```
-//! Only the password's argon2id hash is in the log; keys/bootstrap keeps the password itself until
-//! its first change.
+//! The log holds only the argon2id hash of the initial password. keys/bootstrap keeps the password
+//! itself until it is changed.
 
 use crate::Log;
 use crate::base::random::{bytes, uuid};
@@ -26,45 +26,45 @@ use x25519_dalek::{PublicKey, StaticSecret};
 /// The first superadmin's login name.
 pub const ADMIN: &str = "admin";
 
-/// Why a log could not be started, or these keys are not its own.
+/// Why a log could not be bootstrapped, or the keys do not belong to it.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// keys/ cannot be read or written.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// The CA does not work.
+    /// A certificate authority error.
     #[error(transparent)]
     Ca(#[from] CaError),
-    /// A key of the log is not in keys/.
+    /// A key that the log requires is missing from keys/.
     #[error("keys/{0} is missing, and the log needs it")]
     Missing(&'static str),
-    /// keys/ and log/ are of different incarnations.
-    #[error("keys/ belong to log {keys}, but the log here is {log}")]
+    /// keys/ and log/ have different epochs.
+    #[error("keys/ belongs to log {keys}, but the log here is {log}")]
     OtherEpoch {
-        /// Of keys/.
+        /// Epoch of keys/.
         keys: Epoch,
-        /// Of log/; all zero where it is empty.
+        /// Epoch of log/; all zero if it is empty.
         log: Epoch,
     },
     /// The first entry was not accepted.
-    #[error("the first entry of the log could not be written: {0}")]
+    #[error("cannot write the first log entry: {0}")]
     Write(WriteError<Rejection>),
-    /// A secret could not be made, sealed or opened.
+    /// A secret could not be generated, sealed or opened.
     #[error("{0}")]
     Secret(String),
 }
 
 impl BootstrapError {
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::OtherEpoch { .. } => {
-                "log/ and keys/ were taken from different controllers; put back the pair that belongs together"
+                "log/ and keys/ come from different controllers; restore a matching pair"
             }
-            Self::Missing(_) => "put it back from the backup of keys/",
-            Self::Keys(_) => "put the file back from the backup of keys/, or check who may read it",
-            Self::Ca(_) => "put back ca.key from the backup of keys/",
-            Self::Write(_) | Self::Secret(_) => "start again; if it stays, use an empty --data-dir",
+            Self::Missing(_) => "restore it from the backup of keys/",
+            Self::Keys(_) => "restore the file from the backup of keys/, or check its permissions",
+            Self::Ca(_) => "restore ca.key from the backup of keys/",
+            Self::Write(_) | Self::Secret(_) => "start again; if the error persists, use an empty --data-dir",
         }
     }
 }
@@ -75,7 +75,7 @@ impl From<SealError> for BootstrapError {
     }
 }
 
-/// The file: everything that the first entry is made of, so that it can be repeated.
+/// The content of keys/bootstrap: everything in the first entry, so that writing it can be retried.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapFile {
@@ -89,16 +89,16 @@ pub struct BootstrapFile {
     bootstrapped: v1::Bootstrapped,
 }
 
-/// A log that is ready for commands, and what this member needs to serve it.
+/// What this controller needs to serve a bootstrapped log.
 pub struct Ready {
     /// The certificate authority.
     pub ca: Arc<Ca>,
-    /// Present where this start wrote the first entry: to be shown once.
+    /// Present if this start wrote the first entry; to be shown once.
     pub password: Option<String>,
 }
 
-/// Writes the first entry where there is none, and takes up the keys: all of them where this member
-/// votes, else what is there.
+/// Writes the first entry if the log is empty, and loads the keys. A voter requires all of them;
+/// other cluster members load those that exist.
 pub async fn bootstrap(
     log: &Log,
     keys: &Keys,
@@ -148,7 +148,7 @@ pub async fn bootstrap(
     let is_behind = kept
         .as_ref()
         .is_some_and(|kept| kept.is_ahead(system) || is_restored && kept.shows_retirement(system));
-    // The rest of the log comes from the others.
+    // The rest of the log will be replicated from the other cluster members.
     let ca = Arc::new(kept.filter(|_| is_behind).map_or_else(|| Ca::of(system), Ok)?);
     match (keys.cluster()?, keys.ca_key()?) {
         (Some(_), Some(_)) if is_behind => {
@@ -173,7 +173,7 @@ pub async fn bootstrap(
     Ok(Ready { ca, password })
 }
 
-/// A password that was changed is no longer needed in the clear.
+/// Deletes the plaintext initial password once it has been changed.
 pub fn forget_changed(log: &Log, keys: &Keys, file: &BootstrapFile) -> Result<(), KeysError> {
     let head = log.head();
     let user = head.machine.users.get(&UserId::of(&file.admin_id));
@@ -222,7 +222,7 @@ async fn prepare(keys: &Keys, now_ms: u64) -> Result<BootstrapFile, BootstrapErr
                 kid: hex::encode(bytes::<4>()),
                 secret: Some(cluster.seal(purpose::JWT, bytes(), &bytes::<32>())?),
             }),
-            // The one that leads says what it knows.
+            // The leader announces its feature level later.
             feature_level: 0,
         },
     })
@@ -230,7 +230,7 @@ async fn prepare(keys: &Keys, now_ms: u64) -> Result<BootstrapFile, BootstrapErr
 
 fn first_command(file: &BootstrapFile) -> Result<(Epoch, CommandEnvelope), BootstrapError> {
     let b = &file.bootstrapped;
-    let damaged = |what: &str| BootstrapError::Secret(format!("keys/bootstrap is damaged: {what}"));
+    let damaged = |what: &str| BootstrapError::Secret(format!("keys/bootstrap is corrupt: {what}"));
     let epoch = epoch_of(file)?;
     let command = Bootstrap {
         epoch,

@@ -1,6 +1,6 @@
-//! `--force-new-cluster[=EPOCH]`: this member goes on alone, because a majority of the others is
-//! lost for good. Without the epoch it only says what that would mean. With it, it is done once:
-//! the epoch is then another one.
+//! `--force-new-cluster[=EPOCH]`: turns this member into a single-member cluster after quorum is
+//! permanently lost. Without the epoch, it only explains the consequences. With it, it takes effect
+//! once, because the epoch then changes.
 
 use crate::base::clock::now_ms;
 use crate::base::random::uuid;
@@ -12,28 +12,29 @@ use cvlan_core::id::Epoch;
 use cvlan_raft::{Forced, OpenError, force_new_cluster};
 use openraft_rt_tokio::TokioRuntime;
 
-/// What was asked for.
+/// The requested action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Force {
-    /// To know what it would mean.
+    /// Only explain the consequences.
     Look,
-    /// To go on alone, if the log is one of this epoch.
+    /// Form a new cluster, if the log has this epoch.
     Leave(Epoch),
 }
 
-/// Why a member does not go on alone.
+/// Why a new cluster was not forced.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
-    /// What going on alone means, or why it is refused.
+    /// The consequences, or the reason for the rejection.
     #[error("{0}")]
     Refused(String),
-    /// There is no log to go on with.
-    #[error("--force-new-cluster: this folder has no log of a cluster yet")]
+    /// There is no log to continue from.
+    #[error("--force-new-cluster: this data directory has no cluster log yet")]
     NoLog,
-    /// The member follows, and so it has no keys to go on with.
-    #[error("--force-new-cluster: this member never voted, and does not have the cluster's keys")]
+    /// This member is a learner, so it lacks the cluster's keys.
+    #[error("--force-new-cluster: this member has never been a voter, and does not have the \
+         cluster's keys")]
     NoKeys,
-    /// The log's folder.
+    /// The log's directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// keys/ cannot be written.
@@ -42,23 +43,24 @@ pub enum ForceError {
 }
 
 impl ForceError {
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Refused(_) => {
-                "where a majority can still be started, start it instead: then nothing is lost"
+                "if a majority of the voters can still be started, start them instead, and no \
+                 data is lost"
             }
-            Self::NoLog => "use it on a member of the cluster whose majority is lost",
+            Self::NoLog => "use it on a member of the cluster that has lost quorum",
             Self::NoKeys => {
-                "use it on a member that votes, or put cluster and ca.key of one that did into this member's keys/"
+                "use it on a voter, or copy the files cluster and ca.key from a voter into this member's keys/"
             }
             Self::Open(e) => open_hint(e),
-            Self::Keys(_) => "check the disk and who may write there",
+            Self::Keys(_) => "check the disk and its write permissions",
         }
     }
 }
 
-/// Does it, before the log is opened.
+/// Forces a new cluster. Must run before the log is opened.
 pub async fn force(asked: Force, opening: &Opening) -> Result<(), ForceError> {
     let Opening { keys, raft, .. } = opening;
     let identity = opening.identity.filter(|identity| identity.settled);
@@ -75,26 +77,26 @@ pub async fn force(asked: Force, opening: &Opening) -> Result<(), ForceError> {
     let others = others(&found, raft.member);
     let now = match asked {
         Force::Leave(epoch) if identity.left == Some(epoch) && identity.epoch == found.epoch => {
-            tracing::warn!("--force-new-cluster={epoch} was carried out before: leave it out");
+            tracing::warn!("--force-new-cluster={epoch} has already been applied; remove the flag");
             return Ok(());
         }
         _ if others.is_empty() => {
-            tracing::warn!(epoch = %found.epoch, "this member is the only one already: --force-new-cluster does nothing");
+            tracing::warn!(epoch = %found.epoch, "this is already the only cluster member; --force-new-cluster has no effect");
             found.epoch
         }
         Force::Look => return Err(ForceError::Refused(meaning(&found, raft.member, &others))),
         Force::Leave(_) if found.done => {
             let (seq, left) = (found.seq.0, found.epoch);
-            tracing::warn!(member = raft.member, seq, %left, epoch = %to, "A NEW CLUSTER: this member goes on alone; {others} cannot come back");
+            tracing::warn!(member = raft.member, seq, %left, epoch = %to, "FORCED A NEW CLUSTER: this is now the only member; {others} cannot rejoin");
             to
         }
         Force::Leave(epoch) if identity.epoch != epoch => {
             return Err(ForceError::Refused(format!(
-                "--force-new-cluster={epoch} is of another log: this one is of epoch {}",
+                "--force-new-cluster={epoch} is for another log; this log has epoch {}",
                 found.epoch
             )));
         }
-        // The process ended between the log and what follows.
+        // An earlier run exited after changing the log, but before updating keys/.
         Force::Leave(_) => found.epoch,
     };
     if identity.epoch != now {
@@ -113,9 +115,9 @@ fn others(found: &Forced, member: u64) -> String {
 
 fn meaning(found: &Forced, member: u64, others: &str) -> String {
     format!(
-        "--force-new-cluster makes this member ({member}) the only one of a new cluster, for good: it has events up to {}; \
-         what only the others have ({others}) is lost, and none of them can come back. To go on: \
-         --force-new-cluster={}",
+        "--force-new-cluster permanently makes this member ({member}) the only member of a new \
+         cluster. It has events up to {}. Events that only the others have ({others}) will be \
+         lost, and none of them can rejoin. To proceed, use --force-new-cluster={}",
         found.seq, found.epoch
     )
 }

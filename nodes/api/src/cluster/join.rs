@@ -1,14 +1,15 @@
-//! How a machine becomes a member: `cvlan-join/1`, one question and one answer.
+//! Joining a cluster: the `cvlan-join/1` protocol, with one request and one response.
 //!
 //! ```text
 //!  joiner   token ─► keys/member.key (made, durable) ─► TLS, CA pinned by the token ─► JoinRequest{id, secret, CSR, address}
 //!  member   CSR signed by its own key? ─► MemberCommand::Join (secret, time, key: decide) ─► certificate
 //!  joiner   ◄─ JoinResponse{epoch, CA, certificate} ─► keys/, each file durable, identity last
 //! ```
-//! It follows from then on, without the cluster's keys: those come when it is to vote (see
-//! [`crate::security::cluster_keys`]). Any member that has them serves it, one that has not sends it on. Both sides
-//! may die at any point: the same token with the same key gets the same answer again; a folder
-//! without keys/identity asks again; it never begins a log of its own.
+//! A new member starts as a learner, without the cluster's keys; it gets them on promotion (see
+//! [`crate::security::cluster_keys`]). Any member that has the keys serves a join; the others
+//! return `keys_elsewhere`, and the joiner tries the next address. Either side may crash at any
+//! point. The same token and key get the same response again. A directory without keys/identity
+//! retries, and never starts its own log.
 
 use crate::Log;
 use crate::base::clock::now_ms;
@@ -40,17 +41,17 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-/// The longest question or answer, bytes.
+/// Maximum size of a request or response, in bytes.
 pub const MESSAGE_MAX: usize = 64 << 10;
-/// The question must be there within this.
+/// Timeout for receiving the request.
 pub(crate) const QUESTION_TIME: Duration = Duration::from_secs(5);
-/// The answer takes a write, which may wait for a leader.
+/// Timeout for the response, which requires a write and may wait for a leader.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(30);
-/// How long a joiner tries.
+/// How long a joiner keeps retrying.
 const JOIN_TIME: Duration = Duration::from_secs(60);
-/// Between two rounds through the addresses.
+/// Delay between two passes over the addresses.
 const REST: Duration = Duration::from_millis(500);
-/// Refusals that pass.
+/// Error codes that are transient.
 const LATER: [&str; 11] = [
     "no_leader",
     "keys_elsewhere",
@@ -65,30 +66,30 @@ const LATER: [&str; 11] = [
     "member_alive",
 ];
 
-/// Why a machine is not a member.
+/// Why a controller could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The token is none.
+    /// The token is invalid.
     #[error("{0}")]
     Token(Rejection),
-    /// Neither the token nor --join says where to.
-    #[error("the join token names no member to join through, and --join is not given")]
+    /// Neither the token nor --join gives an address.
+    #[error("the join token contains no cluster member address, and --join is not set")]
     NoAddress,
-    /// The folder is another member's, or has a log of its own.
+    /// The data directory belongs to another member, or has its own log.
     #[error("{0}")]
     Folder(String),
-    /// The cluster refused.
-    #[error("the cluster refused: {detail} ({code})")]
+    /// The cluster rejected the request.
+    #[error("the cluster rejected the join: {detail} ({code})")]
     Refused {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
         detail: String,
     },
-    /// No member could be reached, or none could serve it.
-    #[error("no member could serve it: {0}")]
+    /// No cluster member was reachable or able to serve the request.
+    #[error("no cluster member could serve the join: {0}")]
     Unreachable(String),
-    /// Own keys.
+    /// An error with this controller's own keys.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
@@ -106,7 +107,7 @@ impl From<crate::security::ca::CaError> for JoinError {
 }
 
 impl JoinError {
-    /// Stable name of the kind of error: the cluster's own where it gave one.
+    /// Stable error code; the cluster's code if it returned one.
     pub fn code(&self) -> &str {
         match self {
             Self::Token(rejection) => rejection.code,
@@ -118,25 +119,27 @@ impl JoinError {
         }
     }
 
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Token(_) | Self::Refused { .. } => {
-                "`cvlanctl cluster add NAME` makes a new token"
+                "create a new token with `cvlanctl cluster add NAME`"
             }
-            Self::NoAddress => "--join HOST:8445 names a member",
+            Self::NoAddress => "specify a cluster member with --join HOST:8445",
             Self::Folder(_) => {
-                "a new member needs an empty --data-dir; to start the member of this folder, leave the join token out"
+                "a new member needs an empty --data-dir; to start the existing member of this \
+                 directory, omit the join token"
             }
             Self::Unreachable(_) => {
-                "does a member listen there (--cluster-listen), and is it the right cluster?"
+                "check that a member listens at that address (--cluster-listen), and that it is \
+                 the right cluster"
             }
-            Self::Identity(_) => "check the disk and who may write there",
+            Self::Identity(_) => "check the disk and its write permissions",
         }
     }
 }
 
-/// Makes this folder a member's; one that is that member already is left as it is.
+/// Joins the cluster with this data directory. Does nothing if it already belongs to that member.
 pub async fn join(
     keys: &Keys,
     token: &str,
@@ -149,22 +152,23 @@ pub async fn join(
             return Ok(own);
         }
         let pins = ca_kept(keys)?.map(|ca| ca.pins()).unwrap_or_default();
-        // A rebuild has made another member of it, of the same cluster; its token may be set still.
+        // A rebuild has given it a new member id in the same cluster, and the old token may still
+        // be set.
         if own.member > claims.member_id && pins.iter().any(|pin| *pin == *claims.ca_spki_sha256) {
             tracing::warn!(
                 member = own.member,
                 token = claims.member_id,
-                "the join token is an older one: not used"
+                "ignoring an outdated join token"
             );
             return Ok(own);
         }
         return Err(JoinError::Folder(format!(
-            "this folder is member {}'s, but the token is for member {}",
+            "this data directory belongs to member {}, but the token is for member {}",
             own.member, claims.member_id
         )));
     }
     if (keys.cluster()?.is_some() || keys.ca_key()?.is_some()) && !keys.joining()? {
-        return Err(JoinError::Folder("this folder has begun a log of its own".to_owned()));
+        return Err(JoinError::Folder("this data directory has already started its own log".to_owned()));
     }
     let addresses = if through.is_empty() { claims.addresses.as_slice() } else { through };
     if addresses.is_empty() {
@@ -182,14 +186,14 @@ pub async fn join(
         version: version::get().to_owned(),
     };
     let pin = claims.ca_spki_sha256.as_slice().try_into();
-    let pin = pin.map_err(|_| JoinError::Unreachable("the token pins no CA".to_owned()))?;
+    let pin = pin.map_err(|_| JoinError::Unreachable("the token contains no CA pin".to_owned()))?;
     let tls = joiner_config(pin).map_err(crate::security::ca::CaError::from)?;
     let response = ask(tls, addresses, &request, JOIN_TIME).await?;
     given(claims.member_id, &pin, &key, &response, now_ms())?.keep(keys)
 }
 
-/// Asks one address after the other until one answers for good; where none does, says what each of
-/// them said last.
+/// Tries each address in turn until one gives a final response. If none does, reports the last
+/// error of each.
 pub(super) async fn ask(
     tls: Arc<ClientConfig>,
     addresses: &[String],
@@ -219,7 +223,8 @@ pub(super) async fn ask(
 
 fn note<'a>(said: &mut BTreeMap<&'a str, String>, address: &'a str, why: String) {
     if said.get(address) != Some(&why) {
-        // Controllers that start together are not all up yet. `ask` fails if none ever responds.
+        // Controllers that start together may not all be up yet. The caller fails if none ever
+        // responds.
         tracing::info!("{address}: {why}");
         said.insert(address, why);
     }
@@ -244,15 +249,15 @@ async fn ask_one(
     timeout(ANSWER_TIME + QUESTION_TIME, exchange).await?
 }
 
-/// An answer that is what it should be.
+/// A verified join response.
 pub(super) struct Given<'a> {
     response: &'a JoinResponse,
     identity: Identity,
     ca: Ca,
 }
 
-/// Checks what the cluster answered to member `id` with this key. `pin`: SHA-256 of the
-/// SubjectPublicKeyInfo of the CA.
+/// Verifies the cluster's response for member `id` with this key. `pin` is the SHA-256 of the CA's
+/// SubjectPublicKeyInfo.
 pub(super) fn given<'a>(
     id: u64,
     pin: &[u8; 32],
@@ -260,7 +265,7 @@ pub(super) fn given<'a>(
     response: &'a JoinResponse,
     now_ms: u64,
 ) -> Result<Given<'a>, JoinError> {
-    let wrong = |what: &str| JoinError::Unreachable(format!("the answer has {what}"));
+    let wrong = |what: &str| JoinError::Unreachable(format!("the response contains {what}"));
     let mut epoch = [0; 16];
     hex::decode_to_slice(&response.epoch, &mut epoch).map_err(|_| wrong("no epoch"))?;
     let ca = Ca::read(&response.ca_certificate)?;
@@ -270,12 +275,13 @@ pub(super) fn given<'a>(
     };
     let pinned = ca.pins().contains(pin);
     match fits(&ca, &response.certificate, id, key, now_ms) {
-        _ if !pinned => return Err(wrong("another CA")),
+        _ if !pinned => return Err(wrong("a different CA")),
         Fit::Good(_) => {}
-        Fit::Other => return Err(wrong("another member's certificate, or another CA's")),
+        Fit::Other => return Err(wrong("a certificate for another member or from another CA")),
         Fit::Early | Fit::Ended => {
             return Err(wrong(
-                "a certificate that is not good now, by this machine's clock; compare the clocks",
+                "a certificate that is not currently valid by this machine's clock; compare the \
+                 clocks",
             ));
         }
     }
@@ -284,7 +290,7 @@ pub(super) fn given<'a>(
 }
 
 impl Given<'_> {
-    /// Keeps it, each file durable; which member this is comes last.
+    /// Writes each file durably. The identity comes last.
     pub(super) fn keep(self, keys: &Keys) -> Result<Identity, JoinError> {
         let members = self.response.members.iter().map(|peer| (peer.id, peer.address.clone()));
         keys.members_write(&members.collect())?;
@@ -295,7 +301,7 @@ impl Given<'_> {
     }
 }
 
-/// Serves one joiner.
+/// Serves one join request.
 pub async fn serve(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
@@ -307,14 +313,14 @@ pub async fn serve(
     let member = request.member_id;
     let response = match timeout(ANSWER_TIME, admit(log, cluster_keys, request, source)).await {
         Ok(Ok(response)) => {
-            tracing::info!(member, %source, "a member joined through here");
+            tracing::info!(member, %source, "a cluster member joined through this controller");
             response
         }
         Ok(Err(problem)) => refused(problem.code, &problem.detail),
-        Err(_) => refused("no_leader", "the cluster did not decide in time; try again"),
+        Err(_) => refused("no_leader", "the cluster did not commit the join in time; try again"),
     };
     if !response.refused.is_empty() {
-        tracing::warn!(member, %source, code = response.refused, "a join was refused");
+        tracing::warn!(member, %source, code = response.refused, "rejected a join request");
     }
     timeout(QUESTION_TIME, message_write(&mut stream, &response)).await??;
     stream.shutdown().await
@@ -330,7 +336,7 @@ async fn admit(
     request: JoinRequest,
     source: IpAddr,
 ) -> Result<JoinResponse, Problem> {
-    // Before the log says that it joined.
+    // Check this before the join is committed to the log.
     cluster_keys.need_voting(log)?;
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     let id = MemberId(request.member_id);
@@ -349,7 +355,7 @@ async fn admit(
     })
 }
 
-/// All that member `id` needs.
+/// Builds the response with everything that member `id` needs.
 pub(super) fn gives(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
@@ -378,7 +384,7 @@ fn peers(members: &BTreeMap<u64, String>) -> Vec<JoinPeer> {
     members.iter().map(|(id, address)| JoinPeer { id: *id, address: address.clone() }).collect()
 }
 
-/// Reads a message of at most `max` bytes.
+/// Reads a length-prefixed message of at most `max` bytes.
 pub(crate) async fn message_read<T: Message + Default>(
     io: &mut (impl AsyncRead + Unpin),
     max: usize,
@@ -387,7 +393,7 @@ pub(crate) async fn message_read<T: Message + Default>(
     if length > max {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a message of {length} bytes"),
+            format!("a message of {length} bytes exceeds the limit"),
         ));
     }
     let mut bytes = vec![0; length];

@@ -1,14 +1,15 @@
-//! Keeps Raft's members what the log says they are. Runs on every member, acts where it leads.
+//! Reconciles Raft's membership with the cluster members in the log. Runs on every member, and acts
+//! only on the leader.
 //!
 //! ```text
 //!  in the log, joined, not in Raft (or elsewhere than Raft thinks) ─► learner
 //!  learners that have caught up ─► given the cluster's keys, durably ─► voters, while their number stays odd: 1 ─► 3 ─► 5
 //!  in Raft, not in the log ─► removed
 //! ```
-//! Beside that it keeps in keys/ where the members are, for a member that loses its log, and says
-//! once what is to be done about a state that differs. Each step is safe to repeat; what fails is
-//! tried again. An even rest stays learner: it would cost a vote for every decision and survive
-//! nothing more.
+//! It also saves the members' addresses in keys/ for a member that loses its log, and logs the
+//! remedy once if the state diverges. Every step is idempotent, and failed steps are retried. A
+//! member that would make the number of voters even stays a learner: it would raise the quorum
+//! without adding fault tolerance.
 
 use crate::Log;
 use crate::base::problem::Problem;
@@ -25,48 +26,47 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Voters at most.
+/// Maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
-/// A learner so close to the leader, in entries, has caught up.
+/// A learner within this many entries of the leader has caught up.
 pub const CAUGHT_UP: u64 = 1_000;
-/// A learner that did not answer for so long is not made a voter, milliseconds.
+/// A learner that has not responded for this many milliseconds is not promoted.
 const ANSWERED_MS: u64 = 2_000;
-/// Between two looks.
+/// Interval between reconciliations.
 const TICK: Duration = Duration::from_millis(500);
-/// After a step that failed.
+/// Delay after a failed step.
 const REST: Duration = Duration::from_secs(3);
-/// Addresses that members announced and do not answer at are tried again after this.
+/// Announced addresses that were unreachable are retried after this time.
 const AGAIN: Duration = Duration::from_secs(10);
-/// A step is given up after this.
+/// Timeout of a step.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// What is to be done about a member whose state differs.
-pub const DIVERGED: &str = "this member's state differs from the leader's: stop it, then `cvlan-api rebuild` takes it anew from the others";
+/// The remedy for a member whose state has diverged.
+pub const DIVERGED: &str = "this member's state has diverged from the leader's; stop it, then run `cvlan-api rebuild` \
+     to resync it from the other members";
 
-/// One change of Raft's members.
+/// One Raft membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It follows, at this address.
+    /// Add a learner, or update a member's address.
     Learner(u64, String),
-    /// It votes.
+    /// Promote a learner to voter.
     Promote(u64),
-    /// It is no member any more.
+    /// Remove a member.
     Remove(u64),
 }
 
-/// One of Raft's members.
+/// A member of the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InRaft {
-    /// Where it is.
     pub address: String,
-    /// Does it vote?
     pub voter: bool,
-    /// It could: it is there, and close to the leader.
+    /// It is responsive and close to the leader, so it could be promoted.
     pub caught_up: bool,
 }
 
-/// What is to be done: `log` = who is in by the log, with the address that it announced; `raft` =
-/// Raft's members; `waits` = whoever could not be made a voter the last time.
+/// Plans the next steps. `log` holds the log's members with their announced addresses, and `raft`
+/// holds Raft's members. `waits` is true for members whose last promotion failed.
 pub fn steps(
     log: &BTreeMap<u64, String>,
     raft: &BTreeMap<u64, InRaft>,
@@ -76,13 +76,13 @@ pub fn steps(
     let added = log.iter().filter(|(id, address)| !address.is_empty() && differs(id, address));
     let mut steps: Vec<Step> =
         added.map(|(id, address)| Step::Learner(*id, address.clone())).collect();
-    // One at a time: what it does to the quorum is looked at anew before the next.
+    // Remove one at a time, so that the effect on the quorum is reevaluated before the next.
     steps.extend(raft.keys().find(|id| !log.contains_key(id)).map(|id| Step::Remove(*id)));
     if steps.is_empty() {
         let voters = raft.values().filter(|m| m.voter).count();
         let ready = raft.iter().filter(|(_, m)| !m.voter && m.caught_up).map(|(id, _)| *id);
-        // Those that failed are tried where there are no others; then first, as one without the
-        // other would vote in vain.
+        // Members whose promotion failed are tried only if there are no others. They then go first,
+        // because promoting only one of a pair is useless.
         let (failed, mut chosen): (Vec<u64>, Vec<u64>) = ready.partition(|id| waits(*id));
         let wanted = if voters % 2 == 1 { 2 } else { 1 };
         chosen.truncate(wanted);
@@ -94,12 +94,12 @@ pub fn steps(
     steps
 }
 
-/// Who does not vote though it could, and why.
+/// Learners whose promotion failed, with the reason.
 #[derive(Default)]
 pub struct Waiting(Mutex<BTreeMap<u64, String>>);
 
 impl Waiting {
-    /// Why this one does not; empty = nothing is known to keep it.
+    /// Returns why this member is not a voter; empty if no obstacle is known.
     pub fn why(&self, id: u64) -> String {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned().unwrap_or_default()
     }
@@ -121,8 +121,8 @@ impl Waiting {
     }
 }
 
-/// Makes a member a voter; it has the cluster's keys first, durably. One that is not known here as
-/// Raft's gets none, and nobody else is asked to promote it.
+/// Promotes a member to voter, after it has durably stored the cluster's keys. A member that is not
+/// in the local Raft configuration gets no keys, and its promotion is not forwarded.
 pub async fn promote(
     log: &Log,
     transport: &TlsTransport,
@@ -141,11 +141,12 @@ pub async fn promote(
     Ok(log.promote(id).await?)
 }
 
-/// Addresses that members announced and do not answer at. Raft goes on with those that it has: to
-/// take one unseen could cut off one member after the other, as a restart with a flag too few does.
+/// Announced addresses at which members are unreachable. Raft keeps the previous ones. Adopting
+/// unverified addresses could cut off one member after another, as after restarts with a missing
+/// flag.
 struct Untrue {
     addresses: BTreeMap<u64, String>,
-    /// When the last of them was tried.
+    /// When the last of them was probed.
     tried: Instant,
 }
 
@@ -154,19 +155,19 @@ impl Untrue {
         Self { addresses: BTreeMap::new(), tried: Instant::now() }
     }
 
-    /// Where a member is to be looked for, of what it announced and what Raft knows.
+    /// Chooses between a member's announced address and the one in Raft.
     fn choose(&self, id: u64, announced: &str, raft: Option<&String>) -> String {
         let untrue = self.addresses.get(&id).is_some_and(|untrue| untrue == announced);
         raft.filter(|_| untrue).map_or(announced, String::as_str).to_owned()
     }
 
-    /// Looks whether a member that Raft has elsewhere is really at this address.
+    /// Verifies that a member is reachable at a new address before Raft adopts it.
     async fn moved(&mut self, id: u64, address: &str, log: &Log, transport: &TlsTransport) -> bool {
         let members = log.head().members.clone();
         let Some(before) = members.addresses.get(&id) else { return true };
         let others = members.addresses.iter().filter(|(other, _)| **other != id);
         let why = if is_here(address) && others.into_iter().any(|(_, address)| !is_here(address)) {
-            "only its own machine reaches it there".to_owned()
+            "the address is reachable only from its own machine".to_owned()
         } else if id == log.status().member {
             return true;
         } else {
@@ -181,7 +182,7 @@ impl Untrue {
             address,
             before,
             why,
-            "it announces an address where it is not found"
+            "a cluster member announces an address at which it is unreachable"
         );
         self.addresses.insert(id, address.to_owned());
         self.tried = Instant::now();
@@ -189,7 +190,7 @@ impl Untrue {
     }
 }
 
-/// HOST:PORT of the very machine that reads it.
+/// Returns true if HOST:PORT is a loopback address.
 fn is_here(address: &str) -> bool {
     match address.rsplit_once(':').map(|(host, _)| Host::of(host)) {
         Some(Host::Address(ip)) => ip.is_loopback(),
@@ -198,21 +199,21 @@ fn is_here(address: &str) -> bool {
     }
 }
 
-/// What it works with.
+/// The reconciler's dependencies.
 pub struct Reconciler {
     /// The log and Raft.
     pub log: Log,
     /// DATA/keys.
     pub keys: Keys,
-    /// The way to the others.
+    /// The transport to the other members.
     pub transport: TlsTransport,
-    /// What those who are to vote are given.
+    /// The keys that are handed to new voters.
     pub cluster_keys: Arc<ClusterKeyStore>,
-    /// For whoever asks.
+    /// Shared with the status API.
     pub waiting: Arc<Waiting>,
 }
 
-/// Until it is dropped.
+/// Runs the reconciler until it is dropped.
 pub async fn keep(keeper: Reconciler) {
     let Reconciler { log, keys, transport, cluster_keys, waiting } = keeper;
     let (mut kept, mut told) = (keys.members().unwrap_or_default(), false);
@@ -224,7 +225,7 @@ pub async fn keep(keeper: Reconciler) {
         if *now != kept && !now.is_empty() {
             kept.clone_from(now);
             if let Err(error) = keys.members_write(now) {
-                tracing::warn!(%error, "where the members are was not kept");
+                tracing::warn!(%error, "cannot save the cluster members' addresses");
             }
         }
         if let Some(seq) = log.status().diverged.filter(|_| !told) {
@@ -258,12 +259,12 @@ pub async fn keep(keeper: Reconciler) {
             };
             let done: Result<Result<(), Problem>, _> = timeout(STEP_TIME, take).await;
             match &done {
-                Ok(Ok(())) => tracing::info!("members: {step:?}"),
+                Ok(Ok(())) => tracing::info!("membership: {step:?}"),
                 Ok(Err(problem)) => {
-                    tracing::warn!(code = problem.code, detail = %problem.detail, "members: {step:?} failed");
+                    tracing::warn!(code = problem.code, detail = %problem.detail, "membership: {step:?} failed");
                 }
                 Err(_) => {
-                    tracing::warn!("members: {step:?} takes too long");
+                    tracing::warn!("membership: {step:?} timed out");
                     if let Step::Promote(id) = &step {
                         waiting.note(*id, &Err(late(*id)));
                     }
@@ -271,8 +272,8 @@ pub async fn keep(keeper: Reconciler) {
             }
             if !matches!(done, Ok(Ok(()))) {
                 failed = true;
-                // Of two that are to vote one alone would be worse than none; whoever is added or
-                // removed does not wait for another.
+                // Promoting only one of a pair is worse than none. Additions and removals are
+                // independent of each other.
                 if matches!(step, Step::Promote(_)) {
                     break;
                 }
@@ -284,13 +285,13 @@ pub async fn keep(keeper: Reconciler) {
     }
 }
 
-/// Others go first the next time.
+/// The error for a promotion that timed out. Other learners are preferred next time.
 fn late(id: u64) -> Problem {
-    let detail = format!("member {id} did not take the keys, or the vote, in time");
+    let detail = format!("member {id} did not accept the keys or the promotion in time");
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "keys_not_handed_over", detail, 3)
 }
 
-/// Who is in by the log, and where they say that they are.
+/// Returns the log's current members with their announced addresses.
 fn announced(state: &State) -> impl Iterator<Item = (u64, String)> {
     state.members.values().filter(|m| m.is_in()).map(|m| (m.id.0, m.address().to_owned()))
 }
@@ -298,7 +299,7 @@ fn announced(state: &State) -> impl Iterator<Item = (u64, String)> {
 fn due(log: &Log, waiting: &Waiting, untrue: &Untrue) -> Vec<Step> {
     let status = log.status();
     let head = log.head();
-    // While voters change there are two sets of them.
+    // During a joint consensus there are two sets of voters.
     let [voters] = head.members.voters.as_slice() else { return Vec::new() };
     if !status.writable {
         return Vec::new();
@@ -329,8 +330,8 @@ fn caught_up(status: &Status, id: u64) -> bool {
 mod tests {
     use crate::cluster::membership_reconciler::*;
 
-    /// "1v" = a voter, "2l" = a learner that has caught up, "3s" = a slow one; "=b" after it = at
-    /// address b.
+    /// "1v" is a voter, "2l" a learner that has caught up, and "3s" a slow one. The suffix "=b"
+    /// puts it at address b.
     fn raft(text: &str) -> BTreeMap<u64, InRaft> {
         let member = |word: &str| {
             let (word, address) = word.split_once('=').unwrap_or((word, "a"));
@@ -368,21 +369,21 @@ mod tests {
             (vec![1], "1v", vec![]),
             (vec![1, 5], "1v", vec![learner(5)]),
             (vec![1, 5, 9], "1v", vec![learner(5), learner(9)]),
-            // Two voters need both: worse than one.
+            // Two voters need both for a quorum, which is worse than one.
             (vec![1, 5], "1v 5l", vec![]),
             (vec![1, 5, 9], "1v 5l 9s", vec![]),
             (vec![1, 5, 9], "1v 5l 9l", vec![Step::Promote(5), Step::Promote(9)]),
-            // Half-way: one is enough.
+            // Halfway through a pair, one more is enough.
             (vec![1, 5, 9], "1v 5v 9l", vec![Step::Promote(9)]),
             (vec![1, 5, 9], "1v 5v 9s", vec![]),
             (vec![1, 5, 9, 12], "1v 5v 9v 12l", vec![]),
             (vec![1, 5, 9, 12, 15], "1v 5v 9v 12l 15l", vec![Step::Promote(12), Step::Promote(15)]),
             (vec![1, 5, 9, 12, 15, 18, 20], "1v 5v 9v 12v 15v 18l 20l", vec![]),
-            // A lost voter is replaced by a learner that waited.
+            // A waiting learner replaces a lost voter.
             (vec![1, 5, 12], "1v 5v 12l", vec![Step::Promote(12)]),
             (vec![1, 5], "1v 5v 9v", vec![Step::Remove(9)]),
             (vec![5], "1v 5v 9v", vec![Step::Remove(1)]),
-            // First who is there, then who votes.
+            // Additions and removals come before promotions.
             (vec![1, 5, 9, 12], "1v 5l 9l", vec![learner(12)]),
             (vec![1], "1v=b", vec![learner(1)]),
         ] {
@@ -390,7 +391,8 @@ mod tests {
                 log.into_iter().map(|id| (id, "a".to_owned())).collect();
             assert_eq!(steps(&log, &raft(in_raft), |_| false), wanted, "{in_raft}");
         }
-        // Whoever failed comes last, but before one that would vote in vain without it.
+        // A member that failed is chosen last, but promoted before a partner that would be useless
+        // without it.
         for (in_raft, wanted) in [
             ("1v 5f 9l 12l", vec![9, 12]),
             ("1v 5f 9l", vec![5, 9]),
@@ -412,7 +414,7 @@ mod tests {
                 "{in_raft}"
             );
         }
-        // One that has not said where it is stays as it is.
+        // A member that has announced no address is left unchanged.
         assert_eq!(steps(&BTreeMap::from([(1, String::new())]), &raft("1v=b"), |_| false), []);
     }
 }

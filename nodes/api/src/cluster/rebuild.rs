@@ -1,5 +1,5 @@
-//! `cvlan-api rebuild`: a member whose log is damaged or lost, or whose state differs, is taken
-//! anew from the others.
+//! `cvlan-api rebuild`: re-creates a cluster member from the others, if its log is damaged or lost,
+//! or its state has diverged.
 //!
 //! ```text
 //!  folder  keys/rebuild (secret, durable) ─► TLS, own certificate ─► RebuildRequest ──┐
@@ -8,11 +8,11 @@
 //!  folder  ◄─ JoinResponse ─► keys/rebuild (new id) ─► log/, snapshots/, views.db set aside ─► keys/, identity last
 //!  start   as ever: it follows, catches up, and the keeper lets it vote again
 //! ```
-//! Whoever forgot how it voted must not vote again under its old id: so the id goes, and the name
-//! gets another one. The machine's key stays, and is what it proves itself by: no token. Both sides
-//! may die at any point: with the secret in keys/rebuild the same question gets the same answer;
-//! once there is a new id, nothing starts here before it is done. A copy of the folder has another
-//! secret, and is refused. Nothing is deleted.
+//! A member that has lost its votes must not vote again under its old id, so it gets a new id under
+//! the same name. It authenticates with its existing key and needs no token. Either side may crash
+//! at any point: the secret in keys/rebuild makes the request idempotent. Once a new id is
+//! assigned, the member does not start until the rebuild has finished. A copy of the directory has
+//! a different secret and is rejected. Nothing is deleted.
 
 use crate::Log;
 use crate::base::clock::{now_ms, rfc3339};
@@ -45,66 +45,66 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// How long the others are asked: a leader may be elected meanwhile.
+/// How long the other members are retried, which allows for a leader election.
 const ASK_TIME: Duration = Duration::from_secs(20);
-/// A member that was heard so lately is not silent, milliseconds.
+/// A member that was last seen within this many milliseconds counts as running.
 const SILENT_MS: u64 = 2_500;
-/// What a rebuild sets aside, in this order: without log/ the folder is no member's.
+/// The files that a rebuild moves aside, in order. Without log/ the directory no longer belongs to
+/// a member.
 const ASIDE: [&str; 8] =
     ["snapshots", "tiles", "notes", "past", "views.db-wal", "views.db-shm", "views.db", "log"];
-/// In keys/.
+/// Name of the state file in keys/.
 const FILE: &str = "rebuild";
 
-/// What is asked for.
+/// The options of a rebuild.
 pub struct Asked<'a> {
-    /// The folder.
+    /// The data directory.
     pub data: &'a Path,
-    /// HOST:PORT where other members shall reach it; `None` = as before.
+    /// The HOST:PORT to advertise to other members; `None` keeps the current one.
     pub address: Option<&'a str>,
-    /// Whom to ask; empty = where the members were last.
+    /// The members to contact; empty uses their last known addresses.
     pub from: &'a [String],
-    /// False: only what it would mean.
+    /// If false, this is a dry run.
     pub yes: bool,
 }
 
-/// Why a member is not taken anew.
+/// Why a member was not rebuilt.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// It was only asked what it would mean.
+    /// A dry run, with a description of its effect.
     #[error("{0}")]
     Look(String),
-    /// Nothing says whose folder this is.
-    #[error("{0} is no member's folder: there is nothing to rebuild")]
+    /// The directory has no member identity.
+    #[error("{0} is not a cluster member's data directory: there is nothing to rebuild")]
     NoMember(String),
-    /// Nobody to ask.
-    #[error("no other member is known here")]
+    /// There is no member to contact.
+    #[error("no other cluster member is known")]
     NoAddress,
-    /// An address that nobody could connect to.
+    /// An invalid address.
     #[error("--from: {0}")]
     Address(String),
-    /// The others refused.
-    #[error("the cluster refused: {detail} ({code})")]
+    /// The cluster rejected the rebuild.
+    #[error("the cluster rejected the rebuild: {detail} ({code})")]
     Refused {
         /// Stable, snake_case.
         code: String,
         /// What happened and what to do.
         detail: String,
     },
-    /// A file could not be set aside.
+    /// A file could not be moved aside.
     #[error("{what}: {source}")]
     Io {
-        /// Which.
+        /// The file's path.
         what: String,
-        /// The system's error.
         source: io::Error,
     },
-    /// The folder cannot be locked.
+    /// The directory cannot be locked.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// What the member proves itself with.
+    /// The member's key or certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The other members could not be asked.
+    /// The other members could not be reached.
     #[error(transparent)]
     Join(#[from] JoinError),
 }
@@ -122,7 +122,7 @@ impl From<CaError> for RebuildError {
 }
 
 impl RebuildError {
-    /// Stable name; the cluster's own where it gave one.
+    /// Returns the stable error code; the cluster's own if it sent one.
     pub fn code(&self) -> &str {
         match self {
             Self::Look(_) => "rebuild_not_confirmed",
@@ -136,23 +136,23 @@ impl RebuildError {
         }
     }
 
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Look(_) => "nothing was changed",
-            Self::NoMember(_) => "name the member's --data-dir",
+            Self::NoMember(_) => "specify the member's --data-dir",
             Self::NoAddress => {
-                "--from HOST:8445 names one; if this is the only member, nobody has what it lost: restore a backup"
+                "specify one with --from HOST:8445; if this is the only member, restore a backup instead"
             }
-            Self::Address(_) => "--from HOST:8445 names a member",
+            Self::Address(_) => "specify a cluster member with --from HOST:8445",
             Self::Refused { code, .. } => match code.as_str() {
                 "quorum_would_be_lost" => {
-                    "start the others first: a majority of those that vote must be there without it"
+                    "start the other members first: the voters must have a quorum without this one"
                 }
                 "last_member" => "restore a backup",
                 _ => "`cvlanctl cluster status` shows the members",
             },
-            Self::Io { .. } => "check the disk and who may write there, then run it again",
+            Self::Io { .. } => "check the disk and the write permissions, then run it again",
             Self::Open(e) => open_hint(e),
             Self::Identity(e) => e.hint(),
             Self::Join(e) => e.hint(),
@@ -160,34 +160,34 @@ impl RebuildError {
     }
 }
 
-/// keys/rebuild.
+/// The contents of keys/rebuild.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RebuildState {
-    /// Random.
+    /// A random secret that makes the request idempotent.
     secret: String,
-    /// The member whose log is given up.
+    /// The old member id.
     from: u64,
-    /// Where it is put, in the data folder.
+    /// The subdirectory of the data directory to which the old files are moved.
     aside: String,
-    /// What it is now, once the others said so.
+    /// The new member id, once the cluster has assigned it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     to: Option<u64>,
 }
 
 impl RebuildState {
-    /// The first record of a rebuild of member `from`.
+    /// Creates the initial state of a rebuild of member `from`.
     fn new(from: u64) -> Self {
         let now: String = rfc3339(now_ms()).chars().take("2000-01-01T00:00:00".len()).collect();
         let aside = format!("set-aside-{}Z", now.replace(':', "-"));
         Self { secret: hex::encode(bytes::<32>()), from, aside, to: None }
     }
 
-    /// The record of a rebuild that was begun before, or the first one.
+    /// Returns the state of an interrupted rebuild, or a new one.
     fn resumed(keys: &Keys, member: u64) -> Result<Self, KeysError> {
         let begun = keys.json_read::<Self>(FILE)?.filter(|begun| begun.from == member);
         Ok(match begun {
-            // Something may be there already.
+            // Some files may already have been moved there.
             Some(begun) if begun.to.is_some() => begun,
             Some(begun) => Self { aside: Self::new(member).aside, ..begun },
             None => Self::new(member),
@@ -195,19 +195,20 @@ impl RebuildState {
     }
 }
 
-/// True where the others know this member under another id than the folder: it must not start.
+/// Returns true if the cluster has assigned a new id that this directory does not have yet. The
+/// member must not start then.
 pub fn half_done(keys: &Keys) -> Result<bool, KeysError> {
     let to = keys.json_read::<RebuildState>(FILE)?.and_then(|begun| begun.to);
     Ok(to.is_some() && to != keys.identity()?.map(|identity| identity.member))
 }
 
-/// Does it, or says what it would mean; `say` is told every step.
+/// Rebuilds the member, or describes the effect in a dry run. `report` is called for each step.
 pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), RebuildError> {
     let no_member = || RebuildError::NoMember(asked.data.display().to_string());
     if !asked.data.join("keys").is_dir() {
         return Err(no_member());
     }
-    // A second call in one process finds it installed: fine.
+    // A second call in the same process finds it already installed, which is fine.
     let _ = crate::base::tls::crypto_provider().install_default();
     let _lock = FileDisk::open(asked.data)?;
     let keys = Keys::open(asked.data)?;
@@ -215,7 +216,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
         return Err(no_member());
     };
     if !identity.settled && !asked.data.join("log").exists() && !half_done(&keys)? {
-        // It has not started since.
+        // The member has not started since the last rebuild.
         return done(&keys, identity.member, &say);
     }
     let mut begun = RebuildState::resumed(&keys, identity.member)?;
@@ -225,7 +226,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
     let secrets = Secrets::kept(&keys, &ca)?;
     let signer = secrets.as_ref().map(|secrets| &*secrets.signer);
     let shown = match (certified(&keys, &ca, signer, identity.member, now_ms()), begun.to) {
-        // Killed between the new certificate and the new id.
+        // Killed between writing the new certificate and the new id.
         (Err(IdentityError::Ended), Some(to)) => certified(&keys, &ca, signer, to, now_ms()),
         (shown, _) => shown,
     };
@@ -242,7 +243,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
     if asked.yes {
         keys.json_write(FILE, &begun)?;
     }
-    say(&format!("1/4 asking {}", addresses.join(", ")));
+    say(&format!("1/4 contacting {}", addresses.join(", ")));
     let response = match ask(tls, &addresses, &request, ASK_TIME).await {
         Err(JoinError::Refused { code, detail }) => {
             return Err(RebuildError::Refused { code, detail });
@@ -254,7 +255,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
     }
     let given = given(response.member_id, &ca.spki_sha256(), &key, &response, now_ms())?;
     say(&format!(
-        "2/4 {} is member {} now; {} is gone for good",
+        "2/4 {} is now member {}; id {} is permanently removed",
         response.name, response.member_id, identity.member
     ));
     begun.to = Some(response.member_id);
@@ -262,7 +263,7 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
     let aside = asked.data.join(&begun.aside);
     let kept = set_aside(asked.data, &aside)?;
     say(&format!(
-        "3/4 {kept} bytes are set aside in {}; delete it once this member votes again",
+        "3/4 moved {kept} bytes to {}; delete that directory once this member is a voter again",
         aside.display()
     ));
     given.keep(&keys)?;
@@ -272,8 +273,8 @@ pub async fn rebuild(asked: Asked<'_>, say: impl Fn(&str)) -> Result<(), Rebuild
 fn done(keys: &Keys, member: u64, say: &impl Fn(&str)) -> Result<(), RebuildError> {
     keys.remove(FILE)?;
     say(&format!(
-        "4/4 member {member} is ready: start cvlan-api as ever; it follows, catches up, and votes again by itself \
-         (`cvlanctl cluster status`)"
+        "4/4 member {member} is ready: start cvlan-api as usual; it catches up as a learner and \
+         becomes a voter automatically (`cvlanctl cluster status`)"
     ));
     Ok(())
 }
@@ -300,19 +301,21 @@ fn meaning(
     let bytes: u64 = ASIDE.iter().map(|name| size(&data.join(name))).sum();
     if response.member_id != identity.member {
         return format!(
-            "rebuild was begun: {} is member {} now; to finish it: --yes",
+            "a rebuild is in progress: {} is now member {}; pass --yes to finish it",
             response.name, response.member_id
         );
     }
     format!(
-        "rebuild takes {} anew from the other members of {}: member {} is removed for good, its name comes back under \
-         another id, and what is here ({bytes} bytes: log, snapshots, views) is set aside in {}; the new log needs as much \
-         room beside it. To go on: --yes",
+        "rebuild re-creates {} from the other members of {}: member {} is permanently removed, \
+         and its name rejoins under a new id. The local data ({bytes} bytes: log, snapshots, \
+         views) is moved to {}, and the new log needs as much free space again. Pass --yes to \
+         proceed",
         response.name, identity.epoch, identity.member, begun.aside
     )
 }
 
-/// Moves what a rebuild replaces; returns its bytes. What was moved before stays there.
+/// Moves aside the files that a rebuild replaces, and returns their size. Files moved earlier stay
+/// there.
 fn set_aside(data: &Path, aside: &Path) -> Result<u64, RebuildError> {
     let failed = |path: &Path| {
         let what = path.display().to_string();
@@ -334,7 +337,7 @@ fn set_aside(data: &Path, aside: &Path) -> Result<u64, RebuildError> {
     Ok(ASIDE.iter().map(|name| size(&aside.join(name))).sum())
 }
 
-/// Bytes of a file, or of all files in a folder; 0 of what is not there.
+/// Returns the size of a file or directory tree in bytes; 0 if it does not exist.
 fn size(path: &Path) -> u64 {
     let Ok(found) = fs::metadata(path) else { return 0 };
     if !found.is_dir() {
@@ -343,7 +346,7 @@ fn size(path: &Path) -> u64 {
     fs::read_dir(path).into_iter().flatten().flatten().map(|file| size(&file.path())).sum()
 }
 
-/// Serves one member that lost its log.
+/// Handles a rebuild request from a member that lost its log.
 pub async fn serve(
     log: &Log,
     cluster_keys: &ClusterKeyStore,
@@ -358,12 +361,12 @@ pub async fn serve(
     {
         Ok(Ok(response)) => response,
         Ok(Err(problem)) => refused(problem.code, &problem.detail),
-        Err(_) => refused("no_leader", "the cluster did not decide in time; try again"),
+        Err(_) => refused("no_leader", "the cluster did not commit the change in time; try again"),
     };
     if !response.refused.is_empty() {
-        tracing::warn!(member, %source, code = response.refused, "a rebuild was refused");
+        tracing::warn!(member, %source, code = response.refused, "rejected a rebuild request");
     } else if !look {
-        tracing::warn!(member, now = response.member_id, %source, "a member was taken anew through here");
+        tracing::warn!(member, now = response.member_id, %source, "rebuilt a cluster member");
     }
     timeout(QUESTION_TIME, message_write(&mut stream, &response)).await??;
     stream.shutdown().await
@@ -376,13 +379,13 @@ async fn anew(
     request: RebuildRequest,
     source: IpAddr,
 ) -> Result<JoinResponse, Problem> {
-    // Before anything is removed.
+    // Check this before anything is removed.
     cluster_keys.need_voting(log)?;
     let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &request.csr))?;
     if csr.key_sha256 != peer.key_sha256 {
         return Err(Problem::invalid(
             "csr_invalid",
-            "the certificate request is of another key than the certificate",
+            "the certificate request's key does not match the client certificate",
         ));
     }
     if !request.address.is_empty() {
@@ -393,8 +396,9 @@ async fn anew(
     let head = log.head();
     if request.epoch != head.epoch.to_string() {
         let detail = format!(
-            "that folder is of another log: the cluster is in epoch {}, it went on without this member; `cvlanctl cluster \
-             add` and an empty --data-dir make a new one",
+            "that data directory belongs to another log: the cluster has moved on to epoch {} \
+             without this member; add a new member with `cvlanctl cluster add` and an empty \
+             --data-dir",
             head.epoch
         );
         return Err(Problem::new(StatusCode::CONFLICT, "epoch_other", detail));
@@ -419,10 +423,11 @@ async fn anew(
     }
     let head = log.head();
     match state_of(&head.machine, id, &peer.key_sha256, &secret_hash)? {
-        // It has started since, and has promised things: whoever asks knows none of them.
+        // The new member has since started and voted, and the caller has none of that state.
         Rebuild::Done(now) if head.members.voters.iter().any(|set| set.contains(&now.0)) => {
             let detail = format!(
-                "member {now}, which this one became, votes already: this folder is an old copy of it"
+                "this member was already rebuilt as member {now}, which is a voter: this data \
+                 directory is an old copy"
             );
             Err(Problem::new(StatusCode::CONFLICT, "member_rebuilt", detail))
         }
@@ -435,14 +440,14 @@ async fn anew(
     }
 }
 
-/// A member that runs is not one that lost its log. Known limit: a voter that started a moment ago
-/// has heard from no other member yet, and takes a running one for a silent one.
+/// Fails if the member is still running. Known limit: a voter that has just started has not seen
+/// any other member yet, and mistakes a running one for a stopped one.
 fn silent(log: &Log, id: MemberId) -> Result<(), Problem> {
     let status = log.status();
     let peer = status.peers.iter().find(|p| p.id == id.0);
     let itself = status.member == id.0;
     if itself || peer.and_then(|p| p.heard_ms).is_some_and(|ms| ms <= SILENT_MS) {
-        let detail = format!("member {id} runs, or did a moment ago; stop it first");
+        let detail = format!("member {id} is running, or was a moment ago; stop it first");
         return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "member_alive", detail, 3));
     }
     Ok(())
@@ -462,7 +467,7 @@ mod tests {
             fs::write(data.join(folder).join("a"), folder).unwrap();
         }
         fs::write(data.join("views.db"), "views").unwrap();
-        // One that got as far as the views.
+        // A rebuild that was interrupted after moving the views.
         fs::create_dir(&aside).unwrap();
         fs::rename(data.join("snapshots"), aside.join("snapshots")).unwrap();
         let bytes = ("log".len() + "snapshots".len() + "views".len()) as u64;
@@ -475,7 +480,7 @@ mod tests {
             );
         }
         assert_eq!(fs::read(aside.join("log/a")).unwrap(), b"log");
-        // Another log is never put over it.
+        // Another log never overwrites it.
         fs::create_dir(data.join("log")).unwrap();
         fs::write(data.join("log/b"), "new").unwrap();
         assert!(matches!(set_aside(data, &aside), Err(RebuildError::Io { .. })));

@@ -1,11 +1,11 @@
-//! `cvlan-api restore`: a controller out of a backup and a copy of a voter's keys.
+//! `cvlan-api restore`: creates a controller from a backup and a copy of a voter's keys.
 //!
 //! ```text
 //!  backup, read through ─► DATA/.restoring: keys of that member ─► its log, entry by entry ─► a new epoch, it alone ─► DATA
 //! ```
-//! What was made comes to its place once it is durable, the keys last: a restore that ended on its
-//! way leaves nothing that starts, and the next one begins anew. The folder is locked meanwhile, as
-//! a controller locks it.
+//! Files are moved into place once they are durable, the keys last. An interrupted restore
+//! therefore leaves nothing that can start, and the next one starts over. The directory is locked
+//! meanwhile, as by a controller.
 
 use crate::base::clock::now_ms;
 use crate::base::random::uuid;
@@ -24,56 +24,54 @@ use openraft_rt_tokio::TokioRuntime;
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Where it is made.
+/// The staging directory.
 const RESTORING: &str = ".restoring";
-/// What a locked folder has.
+/// The lock file of a data directory.
 const LOCK: &str = "lock";
-/// What comes to its place before the keys, and is of no use without them.
+/// The entries that are moved into place before the keys, and are useless without them.
 const BEFORE_KEYS: [&str; 3] = ["log", "snapshots", "tiles"];
 
-/// Why nothing is restored.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The file.
+    /// The backup file is unusable.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// A file of the keys.
+    /// A key file is unusable.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// Not all that is needed was kept.
-    #[error("{folder} lacks {what}: it is to be a copy of keys/ of a member that voted")]
+    /// A required key file is missing.
+    #[error("{folder} lacks {what}: it must be a copy of a voter's keys/")]
     Lacks {
-        /// The folder that was named.
+        /// The given keys directory.
         folder: String,
-        /// The file.
+        /// The missing file.
         what: &'static str,
     },
-    /// The keys are of another log, or of one who was no member of it.
+    /// The keys belong to another log, or not to one of its members.
     #[error("{0}")]
     OtherKeys(String),
-    /// There is something already.
-    #[error("{0} is not empty: a backup comes into a folder of its own")]
+    /// The target directory is not empty.
+    #[error("{0} is not empty: restore into an empty directory")]
     NotEmpty(String),
-    /// The disk.
+    /// An I/O error.
     #[error("{file}: {source}")]
     Io {
-        /// Its path.
         file: String,
-        /// The system's error.
         source: std::io::Error,
     },
-    /// The log.
+    /// The log could not be created.
     #[error(transparent)]
     Log(#[from] OpenError),
 }
 
-/// What came back.
+/// The result of a restore.
 pub struct Restored {
-    /// What the backup held.
+    /// A summary of the backup.
     pub backup: BackupReport,
-    /// As which member it goes on.
+    /// The id of the restored member.
     pub member: u64,
-    /// The epoch that begins.
+    /// The new epoch.
     pub epoch: Epoch,
 }
 
@@ -82,8 +80,8 @@ fn io(path: &Path) -> impl Fn(std::io::Error) -> RestoreError {
     move |source| RestoreError::Io { file: file.clone(), source }
 }
 
-/// Does it, into a log that `store` keeps. `known`: the voters' keys that must have signed the
-/// backup; none = that is not looked at.
+/// Restores a backup into a log of the given `store`. `verifiers` are the voters' keys that must
+/// have signed it; if empty, signatures are not checked.
 pub async fn restored(
     from: &Path,
     kept: &Path,
@@ -93,13 +91,13 @@ pub async fn restored(
 ) -> Result<Restored, RestoreError> {
     let identity = identity(kept)?;
     begun(data)?;
-    // Before anything is written: a damaged backup changes nothing.
+    // Verify before writing, so that a damaged backup changes nothing.
     let path = from.to_owned();
     let checked = tokio::task::spawn_blocking(move || check(&path, known)).await;
     let backup = checked.map_err(|e| io(from)(std::io::Error::other(e)))??;
     let locked = FileDisk::open(data)?;
     let beside = data.join(RESTORING);
-    // What another one may have begun until then.
+    // Check again under the lock: another restore may have started meanwhile.
     for name in begun(data)? {
         removed(&data.join(name))?;
     }
@@ -111,14 +109,15 @@ pub async fn restored(
     {
         names.iter().try_for_each(|name| removed(&data.join(name)))?;
     }
-    // It has keys, and goes last: what is beside it is known by it.
+    // The staging directory has keys. It is removed last, because it marks the other entries as
+    // leftovers.
     removed(&beside)?;
     drop(locked);
     Ok(Restored { backup, member: identity.member, epoch: moved? })
 }
 
-/// A restore into this folder has begun, and has not finished. One that came to its end but for an
-/// empty folder has.
+/// Returns true if a restore into this directory was started but not finished. One that left only
+/// an empty staging directory counts as finished.
 pub fn half_done(data: &Path) -> Result<bool, RestoreError> {
     let beside = data.join(RESTORING);
     if names(&beside)?.iter().any(|name| name != LOCK)
@@ -129,7 +128,7 @@ pub fn half_done(data: &Path) -> Result<bool, RestoreError> {
     removed(&beside).map(|()| false)
 }
 
-/// What is in a folder; nothing where there is none.
+/// Lists a directory's entries; empty if it does not exist.
 fn names(folder: &Path) -> Result<Vec<OsString>, RestoreError> {
     match std::fs::read_dir(folder) {
         Ok(found) => found
@@ -141,13 +140,13 @@ fn names(folder: &Path) -> Result<Vec<OsString>, RestoreError> {
     }
 }
 
-/// What an earlier restore that did not finish has brought to its place already; an error where
-/// there is anything else.
+/// Returns the entries that an interrupted restore has already moved into place. Fails if the
+/// directory contains anything else.
 fn begun(data: &Path) -> Result<Vec<OsString>, RestoreError> {
     let there = names(data)?;
     let again = there.iter().any(|name| name == RESTORING);
     let moved = |name: &OsString| again && BEFORE_KEYS.iter().any(|moved| name == moved);
-    // A file system of its own has its folder too.
+    // The root of a file system also has lost+found.
     let own = |name: &OsString| name == RESTORING || name == LOCK || name == "lost+found";
     match there.iter().all(|name| own(name) || moved(name)) {
         true => Ok(there.into_iter().filter(moved).collect()),
@@ -162,8 +161,8 @@ fn removed(folder: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// A member's folder, whole. Known limit: the tests do not interrupt a restore at each of its writes,
-/// as they do with a forced new cluster.
+/// Builds a member's complete data directory. Known limit: the tests do not interrupt a restore at
+/// each write, as they do for a forced new cluster.
 async fn make(
     (from, kept): (&Path, &Path),
     folder: &Path,
@@ -174,7 +173,7 @@ async fn make(
     std::fs::create_dir(folder).map_err(io(folder))?;
     let keys = keys_copy(kept, folder)?;
     let other = |e: &dyn std::fmt::Display| {
-        RestoreError::OtherKeys(format!("the keys do not fit each other: {e}"))
+        RestoreError::OtherKeys(format!("the keys do not match each other: {e}"))
     };
     let ca = ca_kept(&keys).map_err(|e| other(&e))?.ok_or_else(|| lacks(kept, "ca.pem"))?;
     let secrets =
@@ -186,23 +185,24 @@ async fn make(
     let base = reader.base()?;
     let next = || Ok(reader.entry().map_err(std::io::Error::other)?.map(entry_restored));
     let fits = |state: &State| {
-        // The first start writes a later CA into the log (service/restored_ca.rs).
+        // The first start writes a newer CA into the log (service/restored_ca.rs).
         let is_later = ca.can_succeed(&state.system)
             && secrets.open(state)
             && secrets.signer.ca().der() == ca.der()
             && state.system.feature_level >= HEALTH_LEVEL;
         if state.system.ca_certificate != ca.der().to_vec() && !is_later {
-            return Err("these keys are of another cluster than the backup, or their certificate authority does not fit it; \
-                        use the copy of keys/ from the time of the backup"
+            return Err("these keys belong to a different cluster than the backup, or their certificate \
+                 authority does not match it; use the copy of keys/ from the time of the backup"
                 .to_owned());
         }
         if !secrets.open(state) {
-            return Err("these keys are from before the cluster key was replaced; take a later copy of keys/".to_owned());
+            return Err("these keys predate a rotation of the cluster key; use a newer copy of keys/".to_owned());
         }
         match state.members.contains_key(&MemberId(member)) {
             true => Ok(()),
             false => Err(format!(
-                "these keys are of member {member}, which was none when the backup was made"
+                "these keys belong to member {member}, which was not in the cluster when the \
+                 backup was taken"
             )),
         }
     };
@@ -212,7 +212,7 @@ async fn make(
     };
     if (forced.done, forced.seq.0) != (true, backup.events) {
         let what = format!(
-            "the log ends at event {} of {}: entries in it continue another history",
+            "the log ends at event {} of {}: it contains entries from a different history",
             forced.seq, backup.events
         );
         return Err(RestoreError::Log(OpenError::Incomplete(what)));
@@ -222,9 +222,9 @@ async fn make(
     Ok(epoch)
 }
 
-/// Everything to its place, the keys last: without them nothing starts.
+/// Moves everything into place, the keys last, because nothing starts without them.
 fn settle(beside: &Path, data: &Path) -> Result<(), RestoreError> {
-    // The folder has a lock of its own, which is held.
+    // The data directory has its own lock file, which is held.
     let mut names: Vec<_> = names(beside)?.into_iter().filter(|name| name != LOCK).collect();
     names.sort_by_key(|name| name == "keys");
     let synced =
@@ -240,12 +240,12 @@ fn lacks(folder: &Path, what: &'static str) -> RestoreError {
     RestoreError::Lacks { folder: folder.display().to_string(), what }
 }
 
-/// Whose copy it is.
+/// Reads the member identity from a copy of keys/.
 fn identity(folder: &Path) -> Result<Identity, RestoreError> {
     Keys::of(folder).identity()?.ok_or_else(|| lacks(folder, "identity"))
 }
 
-/// What a member cannot make again.
+/// Copies the keys that a member cannot regenerate.
 fn keys_copy(folder: &Path, data: &Path) -> Result<Keys, RestoreError> {
     let (from, to) = (Keys::of(folder), Keys::open(data)?);
     to.cluster_write(&from.cluster()?.ok_or_else(|| lacks(folder, "cluster"))?)?;

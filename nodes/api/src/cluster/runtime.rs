@@ -1,11 +1,12 @@
-//! A member with its keys and its place in the cluster, without the ports for people and machines.
+//! The runtime of a cluster member: its keys, log and peer transport, without the admin and agent
+//! listeners.
 //!
 //! ```text
 //!  Opening::prepare   keys/ ─► join (with a token) ─► own certificate ─► what the log is opened with
 //!  Opening::open      recover the log ─► answer other members ─► first entry, or wait for the log
 //! ```
-//! A founder begins a log where there is none. A member that joined waits for the log and never
-//! begins one.
+//! A founder starts a new log if there is none. A member that joined waits for the log and never
+//! starts one.
 
 use crate::Log;
 use crate::base::clock::now_ms;
@@ -34,64 +35,62 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The only voter must be ready for commands within this after its recovery.
+/// Time within which a sole voter must accept commands after recovery.
 pub const WRITABLE: Duration = Duration::from_secs(30);
-/// A controller that is there answers within this.
+/// Timeout for probing whether another controller is running.
 const OTHERS_TIME: Duration = Duration::from_secs(3);
-/// The log must begin to come to a new member within this.
+/// Time within which a new member must start receiving the log.
 pub const FIRST_STATE: Duration = Duration::from_secs(60);
-/// Between two looks whether it did.
+/// Polling interval for that wait.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a member is opened with.
+/// The options for opening a member.
 pub struct RuntimeOptions<'a> {
-    /// The data folder.
+    /// The data directory.
     pub data_dir: &'a Path,
-    /// HOST:PORT where other members reach this one; tools that work on a folder have none.
+    /// The HOST:PORT at which other members reach this one; empty for offline tools.
     pub address: String,
-    /// Members to join through; empty = those that the token names.
+    /// Members to join through; empty uses those in the token.
     pub join: &'a [String],
-    /// Makes this folder a member of an existing cluster, once.
+    /// Joins this directory to an existing cluster, once.
     pub join_token: Option<&'a str>,
-    /// No new cluster begins while a controller answers at one of these.
+    /// No new cluster is founded if a controller responds at one of these addresses.
     pub found_unless: &'a [String],
-    /// Bounds of the log.
     pub limits: &'a Limits,
-    /// History is written to a folder before it goes.
+    /// History is exported to a directory before it is pruned.
     pub exports_history: bool,
 }
 
-/// What this member answers other members with.
+/// The state needed to serve other cluster members.
 #[derive(Clone)]
 pub struct PeerContext {
-    /// The log.
     pub log: Log,
     /// DATA/keys.
     pub keys: Keys,
-    /// The cluster's keys, where they are here.
+    /// The cluster's keys, if this member has them.
     pub cluster_keys: Arc<ClusterKeyStore>,
-    /// The certificate that this member shows to others.
+    /// The certificate that this member presents to others.
     pub own: Arc<Live>,
-    /// Signs what this member's log comes to.
+    /// Signs the tree heads of this member's log.
     pub tree_head_signer: Arc<TreeHeadSigner>,
-    /// Accepts their connections.
+    /// Accepts connections from other members.
     pub transport: TlsTransport,
-    /// Open streams, and the memory of vrouters.
+    /// Open streams, and the in-memory vrouter state.
     pub streams: Arc<Streams>,
 }
 
-/// Begins to answer other members: the log comes to a new member over connections that they make.
+/// Starts serving other members. A new member receives the log over connections that they initiate.
 pub type ServePeers = Box<dyn FnOnce(PeerContext) -> JoinHandle<()> + Send>;
 
-/// A member whose keys are read, and whose log is not open yet.
+/// A member whose keys are loaded, but whose log is not open yet.
 pub struct Opening {
     /// DATA/keys.
     pub keys: Keys,
-    /// Which member of which log this is; `None` before a founder's first start.
+    /// The member id and epoch; `None` before a founder's first start.
     pub identity: Option<Identity>,
-    /// The cluster's keys, where they are here.
+    /// The cluster's keys, if this member has them.
     pub cluster_keys: Arc<ClusterKeyStore>,
-    /// What the log is opened with.
+    /// The options for opening the log.
     pub raft: cvlan_raft::Options<Rules>,
     data_dir: PathBuf,
     transport: TlsTransport,
@@ -102,46 +101,44 @@ pub struct Opening {
     applied: watch::Sender<u64>,
 }
 
-/// What members prove themselves to each other with.
+/// The credentials with which members authenticate each other.
 struct Proof {
-    /// The certificate that this one shows.
+    /// The certificate that this member presents.
     own: Arc<Live>,
-    /// Whom it trusts.
+    /// The trusted CA.
     ca: Arc<LiveCa>,
 }
 
-/// A member of the cluster: what `views rebuild` and `admin reset-password` work on, and what a
-/// controller is built on.
+/// An open cluster member. It is the base of a controller, and is used directly by `views rebuild`
+/// and `admin reset-password`.
 pub struct MemberRuntime {
-    /// The log.
     pub log: Log,
     /// DATA/keys.
     pub keys: Keys,
-    /// What the first start made, or the keys as they are.
+    /// The result of bootstrapping: newly created or existing keys.
     pub ready: Ready,
-    /// The views.
     pub views: Arc<ViewFeed>,
-    /// Who is connected.
+    /// The connected agents.
     pub streams: Arc<Streams>,
     /// The last applied event.
     pub applied: watch::Sender<u64>,
-    /// The way to other members.
+    /// The transport to other members.
     pub transport: TlsTransport,
-    /// The certificate that it shows to them.
+    /// The certificate that it presents to them.
     pub own: Arc<Live>,
     /// The certificate authority that it trusts.
     pub ca: Arc<LiveCa>,
-    /// The cluster's keys, where they are here.
+    /// The cluster's keys, if this member has them.
     pub cluster_keys: Arc<ClusterKeyStore>,
-    /// Signs what the log comes to.
+    /// Signs the log's tree heads.
     pub tree_head_signer: Arc<TreeHeadSigner>,
-    /// Answers other members, where it was asked to.
+    /// The task that serves other members, if one was requested.
     pub peers: Option<JoinHandle<()>>,
 }
 
 impl Opening {
-    /// Reads the keys of a folder that this process has locked, and joins the cluster where a token
-    /// says so.
+    /// Loads the keys of a directory that this process has locked, and joins the cluster if there
+    /// is a join token.
     pub async fn prepare(
         options: RuntimeOptions<'_>,
         disk: Arc<dyn Disk>,
@@ -180,7 +177,7 @@ impl Opening {
         raft.observers.push(Arc::new(observer));
         raft.limits = options.limits.clone();
         if options.exports_history {
-            // Nothing goes before it is known what was written.
+            // Nothing is pruned until it is known what has been exported.
             raft.limits.history_held = 1;
         }
         let data_dir = data_dir.to_owned();
@@ -234,7 +231,7 @@ impl Opening {
                 Some(proof) => proof,
                 None => shown(&keys, &ready.ca, &cluster_keys, member, &transport, &address)?,
             };
-            // The log may have another one than the files.
+            // The log may have a different CA than the files.
             proof.ca.set(ready.ca.clone()).map_err(IdentityError::from)?;
             serve(&proof.own);
             views.start(&log)?;
@@ -269,14 +266,14 @@ impl Opening {
 }
 
 impl MemberRuntime {
-    /// Folds the views, closes the log.
+    /// Flushes the views and closes the log.
     pub async fn close(self) {
         close(&self.log, self.views, self.peers).await;
     }
 }
 
-/// Closes what reads the log, then the log. Other members are answered to the end: a leader hands
-/// over through their connections.
+/// Stops the log's readers, then the log. Other members are served until the end, because a leader
+/// transfers leadership over their connections.
 pub async fn close(log: &Log, views: Arc<ViewFeed>, peers: Option<JoinHandle<()>>) {
     let _ = tokio::task::spawn_blocking(move || views.stop()).await;
     log.shutdown().await;
@@ -287,7 +284,7 @@ pub async fn close(log: &Log, views: Arc<ViewFeed>, peers: Option<JoinHandle<()>
     }
 }
 
-/// Which member this folder is, once it has joined where it had to.
+/// Returns this directory's keys and member identity, after joining the cluster if necessary.
 async fn identified(
     data_dir: &Path,
     join_token: Option<&str>,
@@ -312,7 +309,8 @@ async fn identified(
     Ok((keys, identity))
 }
 
-/// Before a new cluster: fails if a controller answers at one of these addresses. This one has lost its folder then.
+/// Fails if a controller responds at one of these addresses. This member has then lost its
+/// directory, and must not found a new cluster.
 async fn others_check(addresses: &[String]) -> Result<(), RuntimeError> {
     let looks = addresses.iter().map(|address| async move {
         matches!(timeout(OTHERS_TIME, TcpStream::connect(address)).await, Ok(Ok(_)))
@@ -324,7 +322,8 @@ async fn others_check(addresses: &[String]) -> Result<(), RuntimeError> {
     }
 }
 
-/// The certificate that this member shows to others; from here on it can connect to them.
+/// Loads this member's certificate and installs it in the transport, which can then connect to
+/// other members.
 fn shown(
     keys: &Keys,
     ca: &Arc<Ca>,
@@ -341,7 +340,7 @@ fn shown(
     Ok(Proof { own, ca })
 }
 
-/// True where no other member takes part: this one decides alone, and at once.
+/// Returns true if this is the only member, so it commits immediately on its own.
 pub fn alone(log: &Log, member: u64) -> bool {
     let members = &log.head().members;
     let voters = members.voters.iter().flatten();

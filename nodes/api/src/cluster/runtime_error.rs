@@ -1,4 +1,4 @@
-//! Why a member of the cluster does not open its log, and what to do about it.
+//! Errors that prevent a cluster member from opening its log, and their remedies.
 
 use crate::cluster::bootstrap::BootstrapError;
 use crate::cluster::join::JoinError;
@@ -10,58 +10,60 @@ use crate::security::key_files::KeysError;
 use cvlan_core::released_text::NO_NEW_CLUSTER;
 use cvlan_raft::OpenError;
 
-/// Why a member does not open its log.
+/// Why a member cannot open its log.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
-    /// The log's folder.
+    /// The log's directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Keys, CA, first entry.
+    /// Bootstrapping the keys, the CA or the first entry failed.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    /// It could not become a member.
+    /// Joining the cluster failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// A new folder, --join, and no token.
-    #[error("--join needs --join-token: `cvlanctl cluster add NAME` makes one")]
+    /// A new directory with --join, but no token.
+    #[error("--join requires --join-token: create one with `cvlanctl cluster add NAME`")]
     NoToken,
-    /// A new folder, no --join-token, and a controller at an address of --found-unless.
-    #[error("this folder is empty, but a controller answers at {0}: {NO_NEW_CLUSTER} beside it")]
+    /// A new directory without --join-token, while a controller responds at a --found-unless
+    /// address.
+    #[error("this data directory is empty, but a controller responds at {0}: {NO_NEW_CLUSTER} beside \
+         it")]
     OthersThere(String),
-    /// A join was begun in this folder and did not finish.
-    #[error("this folder has begun to join a cluster, and has not finished")]
+    /// A join was started in this directory but not finished.
+    #[error("the data directory has an unfinished cluster join")]
     Joining,
-    /// A rebuild was begun in this folder and did not finish.
-    #[error("a rebuild of this folder was begun, and has not finished")]
+    /// A rebuild was started in this directory but not finished.
+    #[error("the data directory has an unfinished rebuild")]
     Rebuilding,
-    /// A restore was begun in this folder and did not finish.
+    /// A restore was started in this directory but not finished.
     #[error(
-        "a restore into this folder was begun, and has not finished: its controller is not whole"
+        "the data directory has an unfinished restore, so its data is incomplete"
     )]
     Restoring,
-    /// The folder could not be searched for an unfinished restore.
+    /// The directory could not be checked for an unfinished restore.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// What the member proves itself with.
+    /// The member's key or certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// No other member sent the log.
     #[error("no member sent the log within {} s", FIRST_STATE.as_secs())]
     NoState,
-    /// The folder's keys are of a member whose log is missing.
-    #[error("this member's log is gone; one that forgot how it voted must not vote again")]
+    /// The directory has a member's keys, but its log is missing.
+    #[error("this member's log is missing; a member that has lost its votes must not vote again")]
     Lost,
     /// It was removed from the cluster.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// The views' file.
+    /// The views database cannot be opened.
     #[error("views.db: {0}")]
     Views(#[from] cvlan_projections::Error),
     /// A thread could not be started.
     #[error("{0}")]
     Setup(String),
-    /// The log is there but takes no commands.
-    #[error("the log takes no commands after {} s", WRITABLE.as_secs())]
+    /// The log is open but accepts no commands.
+    #[error("the log still accepts no commands after {} s", WRITABLE.as_secs())]
     NotWritable,
 }
 
@@ -78,46 +80,51 @@ impl From<CaError> for RuntimeError {
 }
 
 impl RuntimeError {
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Open(e) => open_hint(e),
             Self::Bootstrap(e) => e.hint(),
             Self::Join(e) => e.hint(),
             Self::NoToken => {
-                "run that on a machine that is logged in, and give this one what it prints"
+                "run that command on a host where cvlanctl is logged in, and pass the token to \
+                 this controller"
             }
             Self::OthersThere(_) => {
-                "let it join that cluster again: `cvlanctl cluster remove`, then `cluster add`, and start this one with the token"
+                "rejoin that cluster: run `cvlanctl cluster remove`, then `cluster add`, and start this controller with the token"
             }
             Self::Joining => {
                 "start it again with the same --join-token, or use an empty --data-dir"
             }
-            Self::Rebuilding => "`cvlan-api rebuild --yes` with this --data-dir finishes it",
+            Self::Rebuilding => "run `cvlan-api rebuild --yes` with this --data-dir to finish it",
             Self::Restoring => {
-                "`cvlan-api restore` with the same backup, keys and --data-dir begins anew and finishes it; nothing else is lost"
+                "run `cvlan-api restore` again with the same backup, keys and --data-dir; it \
+                 starts over, and no other data is lost"
             }
-            Self::Restore(_) => "check the disk and who may read there",
+            Self::Restore(_) => "check the disk and the read permissions",
             Self::Identity(e) => e.hint(),
             Self::NoState => {
-                "are the other members up, and does --advertise-cluster reach this one from there?"
+                "check that the other members are up, and that they can reach this member's \
+                 --advertise-cluster address"
             }
             Self::Lost => LOST,
             Self::Removed => {
-                "its --data-dir can be deleted; `cvlanctl cluster add` and an empty one make it a new member"
+                "its --data-dir can be deleted; to rejoin as a new member, use `cvlanctl cluster \
+                 add` and an empty directory"
             }
             Self::Views(_) => "delete views.db: it is rebuilt from the log",
-            Self::Setup(_) => "run with RUST_LOG=debug and look at the log",
+            Self::Setup(_) => "run with RUST_LOG=debug and check the log output",
             Self::NotWritable => {
-                "`cvlan-api log stats` shows the log, and the disk has its own errors"
+                "inspect the log with `cvlan-api log stats`, and check the disk for errors"
             }
         }
     }
 }
 
-const LOST: &str = "`cvlan-api rebuild` with this --data-dir takes it anew from the others; where there are none, restore a backup";
+const LOST: &str = "run `cvlan-api rebuild` with this --data-dir to re-create it from the other members; if \
+     there are none, restore a backup";
 
-/// What to do about a log that does not open.
+/// Returns the remedy for a log that cannot be opened.
 pub fn open_hint(error: &OpenError) -> &'static str {
     match error {
         OpenError::Locked { .. } => {
@@ -126,22 +133,25 @@ pub fn open_hint(error: &OpenError) -> &'static str {
         OpenError::Newer { .. } => "start the version that wrote it",
         OpenError::WrongMember { .. } => "use this member's own --data-dir",
         OpenError::OtherStore { .. } => {
-            "leave --log-store out, or name the one that keeps it; only a new log can have another: `cvlan-api rebuild`, or a backup restored into an empty folder"
+            "omit --log-store, or specify the store that holds the log; changing it requires a \
+             new log: run `cvlan-api rebuild`, or restore a backup into an empty directory"
         }
         OpenError::WrongEpoch { .. } => {
-            "log/ and snapshots/ were taken from different controllers; put back what belongs together"
+            "log/ and snapshots/ come from different controllers; restore a matching pair"
         }
         OpenError::Lost | OpenError::Regressed => LOST,
         OpenError::Forked(_) => {
             "`cvlan-api log events --from N` prints them; \"Lost events\" in docs/cluster.md shows how to recover them and rejoin"
         }
         OpenError::Damaged { .. } | OpenError::Incomplete(_) => {
-            "nothing was changed; `cvlan-api rebuild` with this --data-dir takes this member anew from the others; where there are none, restore a backup"
+            "nothing was changed; run `cvlan-api rebuild` with this --data-dir to re-create this \
+             member from the others; if there are none, restore a backup"
         }
         OpenError::Unreadable { .. } => {
-            "nothing was changed; start the version that wrote it, or, where that is the one, `cvlan-api rebuild` takes this member anew from the others"
+            "nothing was changed; start the version that wrote it or, if this is that version, \
+             run `cvlan-api rebuild` to re-create this member from the others"
         }
-        OpenError::Io { .. } => "check the disk and who may write there",
-        OpenError::Raft(_) => "run with RUST_LOG=debug and look at the log",
+        OpenError::Io { .. } => "check the disk and the write permissions",
+        OpenError::Raft(_) => "run with RUST_LOG=debug and check the log output",
     }
 }

@@ -1,4 +1,4 @@
-//! TLS 1.3 between members, and the frames in it.
+//! The transport between cluster members: length-prefixed frames over TLS 1.3.
 //!
 //! ```text
 //!  ALPN cvlan-member/1   both sides show a member's certificate; frames of Raft both ways, for as long as it lives
@@ -11,9 +11,10 @@
 //!            accepting side: one byte, WELCOME or REMOVED, once it has looked at the certificate
 //!            then frames = u32 LE length ‖ bytes          length ≤ FRAME_MAX, else the connection ends
 //! ```
-//! Bounded: [`FRAMES`] whole frames each way and one that is read or written; a connect is done
-//! within [`HANDSHAKE_TIME`], a write within [`WRITE_TIME`]; a peer that is silent at the TCP level
-//! is dropped after 15 s. Sessions are not resumed: every connection proves its certificate.
+//! Everything is bounded. Each direction queues at most [`FRAMES`] frames, plus the one being read
+//! or written. A connect must finish within [`HANDSHAKE_TIME`], and a write within [`WRITE_TIME`].
+//! TCP keepalives drop a dead peer after 15 s. Sessions are not resumed, so every connection
+//! presents its certificate.
 
 use crate::security::ca::{Live, LiveCa, MemberPeer, member_name, member_read};
 use crate::security::pin::JOIN;
@@ -39,52 +40,51 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// What members speak.
+/// ALPN protocol for Raft traffic between members.
 pub const MEMBER: &[u8] = b"cvlan-member/1";
-/// What a member speaks that lost its log.
+/// ALPN protocol for a member that lost its log.
 pub const REBUILD: &[u8] = b"cvlan-rebuild/1";
-/// What a member speaks that needs, or hands over, what voters alone have.
+/// ALPN protocol for requesting or handing over what only voters have.
 pub const VOTER: &[u8] = b"cvlan-voter/1";
-/// What a member's relay speaks.
+/// ALPN protocol between the members' relays.
 pub const RELAY: &[u8] = b"cvlan-relay/1";
 pub use cvlan_raft::peer::codec::FRAME_MAX;
 
-/// Frames that wait in each direction of a connection.
+/// Maximum number of queued frames in each direction of a connection.
 pub const FRAMES: usize = 16;
-/// The first byte of the accepting side: go on.
+/// The acceptor's first byte if it admits the member.
 const WELCOME: u8 = 0;
-/// The other first byte: the connecting member was removed. Known limit: any member may answer with
+/// The acceptor's first byte if the connecting member was removed. Known limit: any member may send
 /// this byte, and the connecting member believes it.
 const REMOVED: u8 = 1;
-/// A connection is there, TLS included, within this.
+/// Timeout for establishing a connection, including TLS.
 pub const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// What is written at once must be taken by the other side within this.
+/// Timeout for one write.
 pub const WRITE_TIME: Duration = Duration::from_secs(20);
-/// Frames are gathered up to so many bytes for one write; a longer one goes by itself.
+/// Frames are coalesced into writes of up to this many bytes. A longer frame is written on its own.
 const COALESCE: usize = 64 << 10;
-/// Frames up to this length are taken out of what was read.
+/// Frames up to this length are copied out of the read buffer.
 const COPIED: usize = 16 << 10;
-/// Read at once.
+/// Size of one read, in bytes.
 const READ: usize = 64 << 10;
-/// A peer whose machine is gone is noticed after 10 s of silence and one more second for each
-/// probe.
+/// TCP keepalive: a dead peer is detected after 10 s of idle time plus one second per probe.
 const IDLE: Duration = Duration::from_secs(10);
 const PROBE: Duration = Duration::from_secs(1);
 const PROBES: u32 = 5;
 
-/// One's own certificate and whom one trusts.
+/// The TLS configurations, with this member's certificate and trusted CA.
 struct Side {
     connector: TlsConnector,
-    /// The same, for [`VOTER`].
+    /// The connector for [`VOTER`].
     asker: TlsConnector,
-    /// The same, for [`RELAY`].
+    /// The connector for [`RELAY`].
     relayer: TlsConnector,
     acceptor: TlsAcceptor,
-    /// HOST:PORT of this member; empty where nobody is to connect to it.
+    /// This member's HOST:PORT; empty if it accepts no connections.
     address: String,
 }
 
-/// Connects to members; before [`TlsTransport::set`] to nobody.
+/// Connects to other members. It cannot connect before [`TlsTransport::set`].
 #[derive(Clone, Default)]
 pub struct TlsTransport(Arc<Inner>);
 
@@ -95,30 +95,29 @@ struct Inner {
     elsewhere: Mutex<Elsewhere>,
 }
 
-/// Where members are looked for in turns with where the log says: several that moved at once cannot
-/// tell it. Who answers there proves who it is.
+/// Alternative addresses of members, tried in turn with the one in the log. Members that move at
+/// the same time cannot update the log. The certificate identifies whichever member responds.
 #[derive(Default)]
 struct Elsewhere {
-    /// By whoever started this member: anybody's.
+    /// Given at startup; each may belong to any member.
     given: Vec<String>,
-    /// As they said themselves when they connected.
+    /// Reported by the members themselves when they connected.
     told: BTreeMap<u64, String>,
-    /// As they announced in the log: Raft's members follow later, and only where a majority is
-    /// found.
+    /// Announced in the log. Raft's membership follows later, and only with a quorum.
     announced: BTreeMap<u64, String>,
-    /// Tries that failed, by member.
+    /// The number of failed attempts, by member.
     failed: BTreeMap<u64, usize>,
-    /// Why it was not where the log says, the last time.
+    /// The last error at the address in the log, by member.
     why: BTreeMap<u64, String>,
 }
 
 impl Elsewhere {
-    /// The next place for `to`. It counts as one that fails until [`Elsewhere::reached`]: whoever
-    /// tries may be cut short.
+    /// Returns the next address to try for `to`. The attempt counts as failed until
+    /// [`Elsewhere::reached`], because the caller may be cancelled.
     fn next(&mut self, to: u64, address: &str) -> String {
         let mut places = vec![address];
-        // Of those that were given, the ones at which no other member is. What the log says of that
-        // is of before.
+        // Skip given addresses that another member has reported as its own. The log's addresses may
+        // be stale here.
         let known = |place: &String| self.told.iter().any(|(id, at)| *id != to && at == place);
         let given = self.given.iter().filter(|place| !known(place));
         for place in self.told.get(&to).into_iter().chain(self.announced.get(&to)).chain(given) {
@@ -132,8 +131,8 @@ impl Elsewhere {
         place
     }
 
-    /// It was not there. What is said of it is what is wrong where the log says that it is: so it
-    /// is one thing, and said once.
+    /// Records a failed attempt. It returns the error from the address in the log, so that the
+    /// message stays the same and is logged once.
     fn missed(&mut self, to: u64, elsewhere: bool, error: io::Error) -> io::Error {
         if !elsewhere {
             self.why.insert(to, error.to_string());
@@ -144,7 +143,7 @@ impl Elsewhere {
         }
     }
 
-    /// It is there: the next connection is made to the same place.
+    /// Records a success, so that the next connection uses the same address.
     fn reached(&mut self, to: u64) {
         if let Some(failed) = self.failed.get_mut(&to) {
             *failed -= 1;
@@ -152,17 +151,17 @@ impl Elsewhere {
     }
 }
 
-/// A connection that was accepted.
+/// An accepted connection.
 pub enum Accepted {
-    /// A member, proven by its certificate, and where it says that it is reached.
+    /// An authenticated member, with the address that it advertises.
     Member(MemberPeer, String, Box<server::TlsStream<TcpStream>>),
-    /// One who wants to become a member.
+    /// A controller that wants to join.
     Joiner(Box<server::TlsStream<TcpStream>>),
-    /// A member, or one that was one a moment ago, proven by its certificate, that lost its log.
+    /// An authenticated current or recently removed member that lost its log.
     Rebuilder(MemberPeer, Box<server::TlsStream<TcpStream>>),
-    /// A member, proven by its certificate, with a question about keys.
+    /// An authenticated member with a request that needs a voter.
     Asker(MemberPeer, Box<server::TlsStream<TcpStream>>),
-    /// A member, proven by its certificate, whose relay has packets for this one's.
+    /// An authenticated member whose relay forwards packets to this one.
     Relay(MemberPeer, Box<server::TlsStream<TcpStream>>),
 }
 
@@ -170,7 +169,8 @@ fn denied(what: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
     io::Error::new(io::ErrorKind::PermissionDenied, what)
 }
 
-/// Connects with this certificate, trusts this CA alone, and speaks one thing.
+/// Builds a client configuration with this certificate, this CA as the only trust anchor, and one
+/// ALPN protocol.
 pub fn client_config(
     ca: &Arc<LiveCa>,
     own: Arc<Live>,
@@ -187,8 +187,8 @@ pub fn client_config(
 }
 
 impl TlsTransport {
-    /// From here on it connects and accepts with this certificate, trusts this CA alone, and tells
-    /// its address. Counts once.
+    /// Sets the certificate, the only trusted CA and the advertised address. Only the first call
+    /// has an effect.
     pub fn set(
         &self,
         ca: &Arc<LiveCa>,
@@ -216,12 +216,12 @@ impl TlsTransport {
         Ok(())
     }
 
-    /// Members may be at these addresses, too.
+    /// Sets additional addresses at which members may be found.
     pub fn look_at(&self, addresses: &[String]) {
         self.elsewhere().given = addresses.to_vec();
     }
 
-    /// Where members are by the log.
+    /// Sets the addresses that members have announced in the log.
     pub fn announced(&self, addresses: BTreeMap<u64, String>) {
         self.elsewhere().announced = addresses;
     }
@@ -230,7 +230,7 @@ impl TlsTransport {
         self.0.elsewhere.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// True once a member said that this one was removed from the cluster.
+    /// Returns true once a member has reported that this one was removed from the cluster.
     pub fn removed(&self) -> bool {
         self.0.removed.load(Relaxed)
     }
@@ -241,7 +241,7 @@ impl TlsTransport {
         })
     }
 
-    /// Takes up a connection: who is it?
+    /// Completes the TLS handshake and identifies the peer.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Accepted> {
         tune(&tcp)?;
         let mut stream = timeout(HANDSHAKE_TIME, self.side()?.acceptor.accept(tcp)).await??;
@@ -252,13 +252,13 @@ impl TlsTransport {
         }
         if ![MEMBER, REBUILD, VOTER, RELAY].contains(&speaks.as_slice()) {
             return Err(denied(
-                "it speaks none of cvlan-member/1, cvlan-join/1, cvlan-rebuild/1, cvlan-voter/1 and \
-                 cvlan-relay/1",
+                "the peer negotiated none of cvlan-member/1, cvlan-join/1, cvlan-rebuild/1, \
+                 cvlan-voter/1 and cvlan-relay/1",
             ));
         }
         let certificate = session.peer_certificates().and_then(|chain| chain.first());
-        let peer = certificate.ok_or_else(|| denied("it shows no certificate"))?;
-        let peer = member_read(peer).ok_or_else(|| denied("its certificate is not a member's"))?;
+        let peer = certificate.ok_or_else(|| denied("the peer presented no certificate"))?;
+        let peer = member_read(peer).ok_or_else(|| denied("the peer's certificate is not a cluster member's"))?;
         if speaks == REBUILD {
             return Ok(Accepted::Rebuilder(peer, Box::new(stream)));
         }
@@ -275,7 +275,7 @@ impl TlsTransport {
         Ok(Accepted::Member(peer, address, Box::new(stream)))
     }
 
-    /// Connects to a member for one question, and says what its certificate does.
+    /// Connects to a member for one voter request, and returns the identity in its certificate.
     pub async fn ask(
         &self,
         to: u64,
@@ -290,7 +290,7 @@ impl TlsTransport {
         let (_, stream) = timeout(HANDSHAKE_TIME, connected).await??;
         match stream.get_ref().1.alpn_protocol() {
             Some(RELAY) => Ok(stream),
-            _ => Err(denied(format!("member {to} does not speak cvlan-relay/1"))),
+            _ => Err(denied(format!("member {to} does not support cvlan-relay/1"))),
         }
     }
 
@@ -305,7 +305,7 @@ impl TlsTransport {
         let stream = connector.connect(name, tcp).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let peer = certificate.and_then(|der| member_read(der)).filter(|peer| peer.member == to);
-        let peer = peer.ok_or_else(|| denied(format!("it is not member {to}")))?;
+        let peer = peer.ok_or_else(|| denied(format!("the peer is not member {to}")))?;
         Ok((peer, stream))
     }
 
@@ -316,7 +316,7 @@ impl TlsTransport {
         let side = self.side()?;
         let mut stream = side.connector.connect(name, tcp).await?;
         if stream.get_ref().1.alpn_protocol() != Some(MEMBER) {
-            return Err(denied(format!("member {to} does not speak cvlan-member/1")));
+            return Err(denied(format!("member {to} does not support cvlan-member/1")));
         }
         stream.write_u8(u8::try_from(side.address.len()).map_err(io::Error::other)?).await?;
         stream.write_all(side.address.as_bytes()).await?;
@@ -327,7 +327,7 @@ impl TlsTransport {
                 self.0.removed.store(true, Relaxed);
                 Err(denied("this member was removed from the cluster"))
             }
-            other => Err(denied(format!("member {to} greets with {other}"))),
+            other => Err(denied(format!("member {to} sent the unknown greeting {other}"))),
         }
     }
 }
@@ -338,7 +338,7 @@ async fn address_read(io: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-/// Lets a member in: from here on frames pass.
+/// Admits a member and starts exchanging frames.
 pub async fn welcome(
     mut io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> io::Result<Pipe<TokioRuntime>> {
@@ -346,7 +346,7 @@ pub async fn welcome(
     Ok(pipe(io))
 }
 
-/// Tells a member that it is none any more.
+/// Notifies a member that it was removed.
 pub async fn dismiss(mut io: impl AsyncWrite + Unpin) -> io::Result<()> {
     greet(&mut io, REMOVED).await?;
     io.shutdown().await
@@ -364,8 +364,8 @@ impl Transport<TokioRuntime> for TlsTransport {
     async fn connect(&self, to: u64, address: &str) -> io::Result<Pipe<TokioRuntime>> {
         let place = self.elsewhere().next(to, address);
         if place == address {
-            // Whoever asks may not wait for the end.
-            self.elsewhere().why.entry(to).or_insert_with(|| "no answer in time".to_owned());
+            // Set this in advance, because the caller may cancel the attempt.
+            self.elsewhere().why.entry(to).or_insert_with(|| "the connection timed out".to_owned());
         }
         let stream = match timeout(HANDSHAKE_TIME, self.dial(to, &place)).await {
             Ok(Ok(stream)) => stream,
@@ -374,13 +374,13 @@ impl Transport<TokioRuntime> for TlsTransport {
         };
         self.elsewhere().reached(to);
         if place != address {
-            tracing::warn!(member = to, place, address, "it is not where the log says, but here");
+            tracing::warn!(member = to, place, address, "reached the member at a different address than the log has");
         }
         Ok(pipe(stream))
     }
 }
 
-/// Small frames go at once; a machine that is gone is noticed.
+/// Disables Nagle's algorithm and enables TCP keepalives.
 pub(super) fn tune(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(tcp, true)?;
@@ -390,7 +390,7 @@ pub(super) fn tune(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// A stream of bytes as a pipe of frames; it ends when either side lets go of it.
+/// Wraps a byte stream as a pipe of frames. It closes when either side drops it.
 pub fn pipe(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Pipe<TokioRuntime> {
     let (tx, out) = Cfg::<TokioRuntime>::mpsc(FRAMES);
     let (back, rx) = Cfg::<TokioRuntime>::mpsc(FRAMES);
@@ -429,7 +429,7 @@ async fn frames_read(
     }
 }
 
-/// A whole frame out of what was read, if it is there.
+/// Takes a complete frame from the buffer, if there is one.
 fn frame_take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let Some(head) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*head) as usize;
@@ -444,8 +444,8 @@ fn frame_take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     if length > COPIED {
         return Ok(Some(buffer.split_to(length).freeze()));
     }
-    // A short frame that is kept, as an entry in the log's tail is, must not keep the buffer that
-    // it came in.
+    // Copy short frames: one that is retained, such as an entry in the log's tail, must not pin the
+    // whole read buffer.
     let frame = Bytes::copy_from_slice(buffer.get(..length).unwrap_or_default());
     buffer.advance(length);
     Ok(Some(frame))
@@ -454,7 +454,7 @@ fn frame_take(buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
 fn too_long(length: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("a frame of {length} bytes, of at most {FRAME_MAX}"),
+        format!("frame of {length} bytes exceeds the limit of {FRAME_MAX}"),
     )
 }
 
@@ -465,7 +465,7 @@ async fn frames_write(
     let mut buffer = BytesMut::with_capacity(COALESCE);
     while let Some(first) = out.recv().await {
         let mut next = Some(first);
-        // A frame that is too long to be gathered is written from where it is.
+        // A frame that is too long to coalesce is written without copying.
         let mut long = None;
         while let Some(frame) = next.take() {
             if frame.len() > FRAME_MAX {
@@ -489,7 +489,7 @@ async fn frames_write(
         timeout(WRITE_TIME, write).await??;
         buffer.clear();
     }
-    // The other side sees an end, not a reset; it may be gone already.
+    // Close cleanly instead of with a reset. The peer may already be gone.
     let _ = timeout(WRITE_TIME, io.shutdown()).await;
     Ok(())
 }
@@ -602,7 +602,7 @@ mod tests {
         let (refused, ()) = tokio::join!(one.connect(2, &address), leave);
         assert!(refused.is_err() && one.removed());
 
-        // Another member answers there; another CA; a member that has no certificate yet.
+        // A different member responds; a different CA; a member without a certificate.
         let (wrong, _) = tokio::join!(one.connect(3, &address), accept());
         assert!(wrong.is_err());
         let stranger = transport(&theirs, 2);
@@ -625,7 +625,7 @@ mod tests {
         assert_eq!(elsewhere.next(2, "a:1"), "a:1", "where it was reached");
         let mut elsewhere = Elsewhere::default();
         assert_eq!([elsewhere.next(2, "a:1"), elsewhere.next(2, "a:1")], ["a:1", "a:1"]);
-        // One that is given is somebody else's.
+        // A given address belongs to another member.
         elsewhere.given = vec!["b:1".into()];
         elsewhere.announced = BTreeMap::from([(3, "b:1".into())]);
         assert_eq!(

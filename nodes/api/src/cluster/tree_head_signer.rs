@@ -1,12 +1,11 @@
-//! Signed tree heads: each member has a key for them, and those that vote sign what their own log
-//! comes to.
+//! Signed tree heads. Each member has a signing key, and voters sign the root of their own log.
 //!
 //! ```text
 //!  size ─► root from the own tree ─► note, signed with keys/note.key ─► the other voters' signatures ─► majority? ─► notes/
 //! ```
-//! A voter that is asked over `cvlan-voter/1` signs what it has applied itself, never what it is
-//! told. The keys' public halves are in the log (`MemberJoined.note_key`). Notes are C2SP
-//! `tlog-checkpoint`, and can be made again at any size.
+//! A voter that is asked over `cvlan-voter/1` signs only what it has applied itself, never a root
+//! that it receives. The public keys are in the log (`MemberJoined.note_key`). Notes use the C2SP
+//! `tlog-checkpoint` format, and can be regenerated for any size.
 
 use crate::Log;
 use crate::base::problem::Problem;
@@ -29,21 +28,21 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// Notes that are kept: of the newest checkpoints. Older ones can be made again while voters have
-/// the tree.
+/// Maximum number of stored notes, for the newest checkpoints. Older ones can be regenerated while
+/// voters have the tree.
 const KEPT: usize = 1_024;
-/// People who ask for something of the tree at once, and those of one home; tree heads that other
-/// members ask for at once.
+/// Concurrency limits: proof requests in total and per tenant, and signature requests from other
+/// members.
 const ASKING: usize = 32;
 const ASKING_SHARE: usize = 8;
 const ANSWERING: usize = 16;
-/// A voter that has not applied what it is to sign within this does not sign.
+/// A voter does not sign unless it has applied the event within this time.
 const APPLY_TIME: Duration = Duration::from_secs(2);
-/// Between two looks whether it has, and whether there is a new checkpoint.
+/// Polling intervals for that wait, and for new checkpoints.
 const LOOK: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(5);
 
-/// What a member signs with, and where it keeps what was signed.
+/// Signs a member's tree heads and stores the signed notes.
 pub struct TreeHeadSigner {
     key: SigningKey,
     member: u64,
@@ -53,20 +52,20 @@ pub struct TreeHeadSigner {
     answering: Semaphore,
 }
 
-/// A tree head with all signatures that could be had.
+/// A tree head with all signatures that could be collected.
 pub struct Signed {
-    /// As text to keep.
+    /// The signed note.
     pub note: Note,
-    /// Who of the voters signed.
+    /// The voters that signed.
     pub signers: Vec<String>,
-    /// Voters that there are.
+    /// The total number of voters.
     pub voters: usize,
-    /// More than half of them did.
+    /// A majority of the voters signed.
     pub valid: bool,
 }
 
 impl TreeHeadSigner {
-    /// Of the member whose folder it is; makes its key where it has none.
+    /// Opens the signer for this data directory, generating its key if necessary.
     pub fn open(keys: &Keys, data: &Path, log: Log) -> Result<Arc<Self>, KeysError> {
         let seed = match keys.note_key()? {
             Some(seed) => seed,
@@ -81,17 +80,17 @@ impl TreeHeadSigner {
         Ok(Arc::new(Self { key, member, log, folder: data.join("notes"), asking, answering }))
     }
 
-    /// What others know it by.
+    /// Returns the public key.
     pub fn public(&self) -> [u8; 32] {
         self.key.verifying_key().to_bytes()
     }
 
-    /// The tree head at `size`, from this member's own log, not signed.
+    /// Returns the unsigned tree head at `size`, from this member's own log.
     async fn head(&self, size: Seq) -> Result<TreeHead, Problem> {
         let end = Instant::now() + APPLY_TIME;
         while self.log.head().seq < size {
             if Instant::now() >= end {
-                let detail = format!("event {size} is not applied here yet; try again");
+                let detail = format!("event {size} has not been applied on this controller yet; try again");
                 return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "behind", detail, 1));
             }
             sleep(LOOK).await;
@@ -107,7 +106,7 @@ impl TreeHeadSigner {
         Ok(TreeHead { origin: origin(self.log.head().epoch), size: size.0, root })
     }
 
-    /// This member's own note; signed where it votes.
+    /// Returns this member's own note, signed if it is a voter.
     pub async fn sign(&self, size: Seq) -> Result<Note, Problem> {
         let head = self.head(size).await?;
         let mut note = Note::new(head.text());
@@ -117,18 +116,18 @@ impl TreeHeadSigner {
         Ok(note)
     }
 
-    /// Answers another member.
+    /// Handles another member's signature request.
     pub async fn answer(&self, asked: &TreeHeadRequest) -> Result<Note, Problem> {
         let epoch = self.log.head().epoch;
         if !self.log.votes() || asked.epoch != epoch.to_string() {
-            let detail = "this member does not vote in that log; its signature would not count";
+            let detail = "this member is not a voter of that log, so its signature would not count";
             return Err(Problem::new(StatusCode::CONFLICT, "not_a_voter", detail));
         }
         let busy = || {
             Problem::later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "busy",
-                "too many ask for signatures",
+                "too many concurrent signature requests",
                 1,
             )
         };
@@ -136,22 +135,22 @@ impl TreeHeadSigner {
         self.sign(Seq(asked.size)).await
     }
 
-    /// Whoever asks for something of the tree, by itself, has one of a few turns. What has turns of
-    /// its own needs none.
+    /// Acquires one of the slots for standalone proof requests. Operations with their own
+    /// concurrency limit need none.
     pub fn turn(&self, home: TenantId) -> Result<Turn, Problem> {
         let busy = || {
             Problem::later(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "busy",
-                "too many ask for proofs; try again",
+                "too many concurrent proof requests; try again",
                 1,
             )
         };
         self.asking.take(home).ok_or_else(busy)
     }
 
-    /// The tree head at `size`, which is applied here, with as many voters' signatures as can be
-    /// had.
+    /// Returns the tree head at the locally applied `size`, with as many voters' signatures as can
+    /// be collected.
     pub async fn collect(&self, others: &Voters, size: Seq) -> Result<Signed, Problem> {
         let head = self.log.head();
         let known = verifiers(&head);
@@ -168,14 +167,14 @@ impl TreeHeadSigner {
         }
         for (member, theirs) in others.tree_heads(asked).await {
             match theirs {
-                // Its own signature, and what else it brings is no business of its.
+                // Accept only that member's own signature, and ignore any others that it sends.
                 Ok(theirs) if theirs.text() == note.text() => {
                     let key = key(&head.machine, head.epoch, member);
                     match key.and_then(|key| theirs.only(&key)) {
                         Some(own) => note.merge(&own),
                         None => tracing::warn!(
                             member,
-                            "it did not sign with the key that the log has of it"
+                            "the member did not sign with its key from the log"
                         ),
                     }
                 }
@@ -185,10 +184,10 @@ impl TreeHeadSigner {
                         member,
                         theirs,
                         ours,
-                        "another voter's log comes to another root: one of them is wrong"
+                        "another voter's log has a different root: one of the two is wrong"
                     );
                 }
-                Err(why) => tracing::info!(member, %size, why, "it did not sign the tree head"),
+                Err(why) => tracing::info!(member, %size, why, "the member did not sign the tree head"),
             }
         }
         let signed = signed(note, &known, &head);
@@ -202,14 +201,14 @@ impl TreeHeadSigner {
         format!("{:020}.note", size.0)
     }
 
-    /// What was signed at this size by a majority, if it is kept.
+    /// Returns the stored majority-signed note for this size, if any.
     pub async fn kept(&self, size: Seq) -> Option<Note> {
         let path = self.folder.join(Self::file(size));
         let read = tokio::task::spawn_blocking(move || std::fs::read(path)).await;
         Note::parse(&read.ok()?.ok()?).ok()
     }
 
-    /// A note that is not kept is no loss: it can be made again.
+    /// Stores a note. A failure is harmless, because the note can be regenerated.
     async fn keep(&self, size: Seq, note: &Note) {
         let (folder, name, text) = (self.folder.clone(), Self::file(size), note.to_string());
         let write = move || -> std::io::Result<()> {
@@ -224,16 +223,16 @@ impl TreeHeadSigner {
         };
         match tokio::task::spawn_blocking(write).await {
             Ok(Ok(())) => {}
-            failed => tracing::warn!(?failed, "a note was not kept"),
+            failed => tracing::warn!(?failed, "cannot store a signed note"),
         }
     }
 }
 
-/// Whoever votes and did not say with which key counts too, against it.
+/// Checks for a majority. A voter without a registered key counts as not having signed.
 fn signed(note: Note, known: &[Verifier], head: &Head<State>) -> Signed {
     let names = note.signers(known).unwrap_or_default();
     let signers: Vec<String> = names.iter().map(|v| v.name().to_owned()).collect();
-    // While voters change there are two sets of them, and both must.
+    // During a membership change there are two voter sets, and each needs a majority.
     let signed = |id: &&u64| signers.contains(&signer(head.epoch, **id));
     let sets = &head.members.voters;
     let valid = !sets.is_empty()
@@ -245,18 +244,18 @@ fn voters(head: &Head<State>) -> BTreeSet<u64> {
     head.members.voters.iter().flatten().copied().collect()
 }
 
-/// Key of a member that said which it has.
+/// Returns a member's verifier, if it has registered a key.
 fn key(state: &State, epoch: Epoch, id: u64) -> Option<Verifier> {
     let key = state.members.get(&MemberId(id))?.joined.as_ref()?.note_key?;
     Verifier::new(&signer(epoch, id), &key)
 }
 
-/// Those of the voters.
+/// Returns the voters' verifiers.
 fn verifiers(head: &Head<State>) -> Vec<Verifier> {
     voters(head).into_iter().filter_map(|id| key(&head.machine, head.epoch, id)).collect()
 }
 
-/// Everybody's; their names for whom the cluster is no secret.
+/// Lists all members' keys. Member names are included only if the caller may see the cluster.
 pub fn keys(head: &Head<State>, named: bool) -> LogKeyList {
     let voters = voters(head);
     let items = head.machine.members.values().filter_map(|member| {
@@ -268,8 +267,8 @@ pub fn keys(head: &Head<State>, named: bool) -> LogKeyList {
     LogKeyList { origin: origin(head.epoch), items: items.collect() }
 }
 
-/// Has the newest attested checkpoint signed, where this member votes. It also keeps the tree close
-/// to the log.
+/// On a voter, collects signatures for the newest attested checkpoint. This also keeps the tree up
+/// to date with the log.
 pub async fn keep(tree_head_signer: Arc<TreeHeadSigner>, others: Arc<Voters>) {
     let mut done = 0;
     loop {
@@ -280,15 +279,15 @@ pub async fn keep(tree_head_signer: Arc<TreeHeadSigner>, others: Arc<Voters>) {
             continue;
         }
         match tree_head_signer.collect(&others, Seq(newest)).await {
-            // With the others' signatures the next time, or at the next checkpoint.
+            // Retry on the next tick, or at the next checkpoint.
             Ok(signed) if !signed.valid => {
                 tracing::info!(newest, "no majority has signed this checkpoint yet")
             }
             Ok(_) => done = newest,
-            // Its tree begins behind that checkpoint: with the next one, then.
+            // The local tree starts after that checkpoint, so wait for the next one.
             Err(problem) if problem.code == "history_gone" => done = newest,
             Err(problem) => {
-                tracing::warn!(newest, code = problem.code, detail = %problem.detail, "a checkpoint was not signed");
+                tracing::warn!(newest, code = problem.code, detail = %problem.detail, "cannot sign a checkpoint");
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The SQL views, seen from async code: fed by the log's observer, waited for by readers.
+//! Async access to the SQL views. The log's observer feeds them, and readers wait for them to catch
+//! up.
 
 use crate::Log;
 use crate::base::problem::Problem;
@@ -16,23 +17,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a reader waits for the view to be where it wants it.
+/// Maximum time that a reader waits for the view to catch up.
 pub const WAIT: Duration = Duration::from_secs(5);
 
-/// Reads of one home's people at once, of the view's four: a search through a large tenant takes
+/// Maximum concurrent reads per tenant, out of the view's four. A search in a large tenant takes
 /// most of a second.
 const READS_SHARE: usize = 2;
 
-/// The views and the thread that keeps them.
+/// The views and their writer thread.
 pub struct ViewFeed {
     views: Arc<Views>,
     lines: FairQueue,
     /// `None` before the start and after the stop.
     writer: Mutex<Option<Writer>>,
     moved: watch::Sender<Checkpoint>,
-    /// Where the log was at the start. A view that is built anew is ready once it is there.
+    /// The log position at startup. A rebuilt view is ready once it has reached it.
     begins: Mutex<Checkpoint>,
-    /// The second view, where one was asked for. Nobody here waits for it.
+    /// The optional PostgreSQL view. No request waits for it.
     postgres: Mutex<Option<Postgres>>,
 }
 
@@ -63,7 +64,7 @@ impl From<Error> for Problem {
 }
 
 impl ViewFeed {
-    /// Opens the file; blocks.
+    /// Opens the database file. This blocks.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
         let views = Arc::new(Views::open(path)?);
         let moved = watch::channel(views.checkpoint()?).0;
@@ -73,7 +74,7 @@ impl ViewFeed {
         Ok(Arc::new(Self { views, lines, writer, moved, begins, postgres }))
     }
 
-    /// Starts to follow the log, from the view's own checkpoint on.
+    /// Starts following the log from the view's own checkpoint.
     pub fn start(self: &Arc<Self>, log: &Log) -> Result<(), Error> {
         let feed = self.clone();
         let advanced = move |checkpoint| {
@@ -86,8 +87,8 @@ impl ViewFeed {
         Ok(())
     }
 
-    /// Starts to keep a view in PostgreSQL too, or to stand by for the member that does. Waits for
-    /// nothing.
+    /// Starts maintaining a PostgreSQL view, or standing by for the member that does. Does not
+    /// block.
     pub fn start_postgres(&self, url: &PostgresUrl, log: &Log) -> Result<(), Error> {
         let leads = log.clone();
         let (writer, status) =
@@ -97,12 +98,12 @@ impl ViewFeed {
         Ok(())
     }
 
-    /// The view in PostgreSQL: where it is, without a password, and how.
+    /// Returns the PostgreSQL view's URL, without its password, and its status.
     pub fn postgres(&self) -> Option<(String, Arc<PostgresStatus>)> {
         lock(&self.postgres).as_ref().map(|p| (p.url.clone(), p.status.clone()))
     }
 
-    /// Folds what was pushed and stops; blocks.
+    /// Applies the queued events and stops. This blocks.
     pub fn stop(&self) {
         let (writer, postgres) = (self.writer().take(), lock(&self.postgres).take());
         drop((postgres, writer));
@@ -132,31 +133,32 @@ impl ViewFeed {
         }
     }
 
-    /// Takes an applied entry; never blocks.
+    /// Queues an applied entry. Never blocks.
     pub fn applied(&self, applied: &Applied<Rules>) {
         let events: Events<Event> = applied.events.clone();
         self.push_postgres(&applied.head, events.clone());
         self.push(&applied.head, events);
     }
 
-    /// Up to where the view is.
+    /// Returns the view's checkpoint.
     pub fn checkpoint(&self) -> Checkpoint {
         *self.moved.borrow()
     }
 
-    /// Where the view must have been once: in another epoch than at the start, where the log is now.
+    /// Returns the checkpoint that the view must reach to be ready: the startup position, or the
+    /// current head if the epoch has changed.
     fn due(&self, log: &Log) -> Checkpoint {
         let (begins, head) = (*lock(&self.begins), log.head().checkpoint());
         if begins.epoch == head.epoch { begins } else { head }
     }
 
-    /// True once the view has seen everything that the log had at the start.
+    /// Returns true once the view has applied everything that the log had at startup.
     pub fn is_built(&self, log: &Log) -> bool {
         let (due, at) = (self.due(log), self.checkpoint());
         at.epoch == due.epoch && (at.seq >= due.seq || *lock(&self.begins) != due)
     }
 
-    /// Waits until the view has seen everything up to there.
+    /// Waits until the view has applied everything up to this checkpoint.
     pub async fn reach(&self, wanted: Checkpoint) -> Result<(), Problem> {
         let there = |at: &Checkpoint| at.epoch == wanted.epoch && at.seq >= wanted.seq;
         if there(&self.moved.borrow()) {
@@ -169,7 +171,8 @@ impl ViewFeed {
         let behind = || {
             let (wanted, at) = (wanted.seq, self.checkpoint().seq);
             let detail = format!(
-                "lists here are at event {at}, and the log is at event {wanted}; try again, or ask another controller"
+                "this controller's view is at event {at}, but the log is at event {wanted}; try \
+                 again, or use another controller"
             );
             Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1)
         };
@@ -179,7 +182,7 @@ impl ViewFeed {
         }
     }
 
-    /// Reads for somebody of this home, on a thread that may block.
+    /// Runs a read for this tenant on a blocking thread.
     pub async fn read<T: Send + 'static>(
         &self,
         home: TenantId,
@@ -196,8 +199,8 @@ impl ViewFeed {
     }
 }
 
-/// What was applied between the recovery and the start of a writer reached no observer that feeds
-/// it.
+/// Pushes the current head, because entries applied between recovery and the writer's start did not
+/// reach it through the observer.
 fn newest(log: &Log, push: impl Fn(&Head<State>)) {
     loop {
         let head = log.head();
@@ -208,7 +211,7 @@ fn newest(log: &Log, push: impl Fn(&Head<State>)) {
     }
 }
 
-/// Reads events for a view's thread.
+/// Returns the event source for a view's writer thread.
 fn history(log: &Log) -> History {
     let (past, runtime) = (log.clone(), tokio::runtime::Handle::current());
     Box::new(move |from: Seq, limit: usize| {

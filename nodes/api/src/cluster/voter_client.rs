@@ -1,11 +1,12 @@
-//! Who has no keys asks who has: `cvlan-voter/1`, one connection, one question, one answer.
+//! The client for `cvlan-voter/1`, over which members without the cluster's keys ask a voter. Each
+//! connection carries one request and one response.
 //!
 //! ```text
 //!  request that takes keys ─┐
 //!  token never seen here ───┼─► the leader, else the next voter ─► answer        none: 503 voter_unreachable
 //!  certificate of one's own ┘     connected, then lost: asked again elsewhere only where that does no harm
 //! ```
-//! And the other way round: a voter hands the keys to one that is about to vote
+//! In the other direction, a voter hands the keys to a member that is about to be promoted
 //! ([`keys_hand_over`]).
 
 use crate::Log;
@@ -27,24 +28,25 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The longest answer.
+/// Maximum response size.
 pub const ANSWER_MAX: usize = 16 << 20;
-/// An answer may take a write, a wait for a leader, and a turn for a password.
+/// Response timeout. It allows for a write, a leader election, and queueing for a password hash.
 pub const ANSWER_TIME: Duration = Duration::from_secs(20);
-/// Questions on their way at once: what is to be carried out, and whether tokens are good. Anybody
-/// can ask with a token that nobody knows, and is not to take the others' turns.
+/// Maximum numbers of concurrent forwarded requests, and of token validations. The limits are
+/// separate because any client can send an unknown token, which must not starve other requests.
 const ASKING: usize = 256;
 const VOUCHING: usize = 32;
-/// Maximum number of concurrent questions to single members. After a failover every agent causes one.
+/// Maximum number of concurrent requests to single members. After a failover every agent causes
+/// one.
 const PROBING: usize = 32;
-/// A voter that cannot be connected to within this is not there.
+/// A voter that cannot be connected to within this time counts as unreachable.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
-/// Where all are asked, one that has not answered within this is not waited for.
+/// Timeout per voter for a request that is sent to all.
 const EACH_TIME: Duration = Duration::from_secs(5);
-/// All voters together.
+/// Total timeout across all voters.
 const ASK_TIME: Duration = Duration::from_secs(30);
 
-/// The way to the voters.
+/// A client for the cluster's voters.
 pub struct Voters {
     log: Log,
     transport: TlsTransport,
@@ -54,19 +56,18 @@ pub struct Voters {
 }
 
 enum Failed {
-    /// Nothing was done there.
+    /// The request was not delivered.
     NotThere(String),
-    /// It may have been done.
+    /// The request may have been executed.
     Unknown(String),
 }
 
 fn unreachable(why: &str) -> Problem {
-    let detail = format!("this needs a member that votes, and none can be asked: {why}; try again");
+    let detail = format!("this request needs a voter, but none is reachable: {why}; try again");
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_unreachable", detail, 2)
 }
 
 impl Voters {
-    /// Of this log, over this transport.
     pub fn new(log: Log, transport: TlsTransport) -> Self {
         Self {
             log,
@@ -77,7 +78,7 @@ impl Voters {
         }
     }
 
-    /// Who votes, with addresses; who leads comes first.
+    /// Returns the other voters with their addresses, the leader first.
     fn all(&self) -> Vec<(u64, String)> {
         let (status, head) = (self.log.status(), self.log.head());
         let voters: BTreeSet<u64> = head.members.voters.iter().flatten().copied().collect();
@@ -88,7 +89,7 @@ impl Voters {
         all
     }
 
-    /// What the other voters sign of the log, each by itself.
+    /// Returns each other voter's signed tree head.
     pub async fn tree_heads(&self, asked: TreeHeadRequest) -> Vec<(u64, Result<Note, String>)> {
         let signed =
             |answer: VoterAnswer| Note::parse(answer.note.as_bytes()).map_err(|e| e.to_string());
@@ -96,7 +97,8 @@ impl Voters {
         answers.map(|(id, answer)| (id, answer.and_then(signed))).collect()
     }
 
-    /// Gives another cluster key to all other voters. Returns the first voter that does not have it, and why.
+    /// Sends a new cluster key to all other voters. On failure, returns the first voter that did
+    /// not receive it, and why.
     pub async fn next_key(&self, next: &ClusterKey) -> Result<(), (u64, String)> {
         let given =
             ClusterKeys { id: next.id.clone(), key: next.key.to_vec(), ca_key: String::new() };
@@ -104,13 +106,13 @@ impl Voters {
         answers.try_for_each(|(id, answer)| answer.map(drop).map_err(|why| (id, why)))
     }
 
-    /// What the other voters answer, without those that do not.
+    /// Returns the responses of the other voters, skipping those that fail.
     pub async fn ask_each(&self, kind: Kind) -> Vec<VoterAnswer> {
         let Ok(_turn) = self.turns.try_acquire() else { return Vec::new() };
         self.each(kind).await.into_iter().filter_map(|(_, answer)| answer.ok()).collect()
     }
 
-    /// Asks all other voters at the same time.
+    /// Sends a request to all other voters concurrently.
     async fn each(&self, kind: Kind) -> Vec<(u64, Result<VoterAnswer, String>)> {
         let question = VoterQuestion { kind: Some(kind) };
         let each = self.all().into_iter().map(|(id, address)| {
@@ -123,7 +125,7 @@ impl Voters {
                         Err(format!("{detail} ({refused})"))
                     }
                     Ok(Err(Failed::NotThere(why) | Failed::Unknown(why))) => Err(why),
-                    Err(_) => Err("no answer in time".to_owned()),
+                    Err(_) => Err("the request timed out".to_owned()),
                 };
                 (id, answer)
             }
@@ -131,18 +133,19 @@ impl Voters {
         join_all(each).await
     }
 
-    /// Asks one voter after the other. `again`: it does no harm if two of them do it.
+    /// Tries the voters in turn. `idempotent` means that it is harmless if two of them execute the
+    /// request.
     pub async fn ask(&self, kind: Kind, again: bool) -> Result<VoterAnswer, Problem> {
         self.asked(&self.turns, kind, again).await
     }
 
-    /// Asks the member that leads, and no other one.
+    /// Sends the request only to the leader.
     pub async fn ask_leader(&self, kind: Kind) -> Result<VoterAnswer, Problem> {
         let leader = self.log.status().leader;
         let found = self.all().into_iter().find(|(id, _)| leader == Some(*id));
-        let (id, address) = found.ok_or_else(|| unreachable("no other member leads now"))?;
+        let (id, address) = found.ok_or_else(|| unreachable("no other member is the leader at the moment"))?;
         let Ok(_turn) = self.turns.try_acquire() else {
-            return Err(unreachable("too many requests wait for it"));
+            return Err(unreachable("too many requests are waiting for the leader"));
         };
         let question = VoterQuestion { kind: Some(kind) };
         match ask_one(&self.log, &self.transport, id, &address, &question).await {
@@ -152,7 +155,8 @@ impl Voters {
         }
     }
 
-    /// Asks one member, which may be a learner. Returns `None` if it gives no reply, or too many questions are open.
+    /// Sends the request to one member, which may be a learner. Returns `None` if it does not
+    /// respond, or too many requests are pending.
     pub async fn ask_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
         let _turn = self.probing.try_acquire().ok()?;
         let address = self.log.head().members.addresses.get(&member.0)?.clone();
@@ -162,7 +166,7 @@ impl Voters {
         reply.refused.is_empty().then_some(reply)
     }
 
-    /// Like [`Voters::ask`], about a token that was not seen before.
+    /// Like [`Voters::ask`], for validating a token that has not been seen before.
     pub async fn vouch(&self, kind: Kind) -> Result<VoterAnswer, Problem> {
         self.asked(&self.vouching, kind, true).await
     }
@@ -174,17 +178,17 @@ impl Voters {
         again: bool,
     ) -> Result<VoterAnswer, Problem> {
         let busy = || {
-            let detail = "too many requests wait for members that vote; try again";
+            let detail = "too many requests are waiting for voters; try again";
             Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
         };
         let _turn = turns.try_acquire().map_err(|_| busy())?;
         let (end, question) = (Instant::now() + ASK_TIME, VoterQuestion { kind: Some(kind) });
-        let mut why = "none is known here".to_owned();
+        let mut why = "no other voter is known".to_owned();
         for (id, address) in self.all() {
             let asked =
                 timeout_at(end, ask_one(&self.log, &self.transport, id, &address, &question)).await;
             let failed =
-                asked.unwrap_or_else(|_| Err(Failed::Unknown("no answer in time".to_owned())));
+                asked.unwrap_or_else(|_| Err(Failed::Unknown("the request timed out".to_owned())));
             why = match failed {
                 Ok(answer) if answer.refused.is_empty() => return Ok(answer),
                 Ok(VoterAnswer { refused, detail, .. }) => format!("{detail} ({refused})"),
@@ -192,7 +196,8 @@ impl Voters {
                 Err(Failed::Unknown(why)) if again => why,
                 Err(Failed::Unknown(why)) => {
                     let detail = format!(
-                        "member {id} was asked and did not answer ({why}); look before you repeat it"
+                        "member {id} received the request but did not respond ({why}); check \
+                         whether it took effect before you retry"
                     );
                     return Err(Problem::later(
                         StatusCode::SERVICE_UNAVAILABLE,
@@ -202,13 +207,13 @@ impl Voters {
                     ));
                 }
             };
-            tracing::warn!(member = id, why, "it could not be asked");
+            tracing::warn!(member = id, why, "request to a voter failed");
         }
         Err(unreachable(&why))
     }
 }
 
-/// Opens a TLS connection for each question. Keep connections if many machines register through
+/// Opens a TLS connection for each request. Pool the connections if many machines enrol through
 /// learners.
 async fn ask_one(
     log: &Log,
@@ -223,7 +228,7 @@ async fn ask_one(
     let head = log.head();
     let known = head.machine.members.get(&MemberId(id)).and_then(|m| m.joined.as_ref());
     if known.is_some_and(|joined| joined.key_sha256 != peer.key_sha256) {
-        return Err(not_there(io::Error::other("the log knows another key of it")));
+        return Err(not_there(io::Error::other("its key differs from the one in the log")));
     }
     let exchange = async {
         message_write(&mut stream, question).await?;
@@ -233,7 +238,8 @@ async fn ask_one(
     answered.map_err(|e| Failed::Unknown(format!("member {id} at {address}: {e}")))
 }
 
-/// Gives the cluster's keys to a member that is about to vote; afterwards it has them, durably.
+/// Sends the cluster's keys to a member that is about to become a voter. On success it has stored
+/// them durably.
 pub async fn keys_hand_over(
     log: &Log,
     transport: &TlsTransport,
@@ -241,7 +247,7 @@ pub async fn keys_hand_over(
     to: u64,
 ) -> Result<(), Problem> {
     let head = log.head();
-    // Raft may have one still that the log has removed.
+    // Raft may still have a member that the log has removed.
     if head.machine.members.get(&MemberId(to)).is_none_or(|m| m.joined.is_none()) {
         return Err(MemberError::Unknown(to).into());
     }
@@ -253,6 +259,6 @@ pub async fn keys_hand_over(
         Err(Failed::NotThere(why) | Failed::Unknown(why)) => why,
     };
     let detail =
-        format!("member {to} does not have the cluster's keys yet, and cannot vote without: {why}");
+        format!("member {to} does not have the cluster's keys yet, and cannot vote without them: {why}");
     Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "keys_not_handed_over", detail, 2))
 }

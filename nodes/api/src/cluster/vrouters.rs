@@ -1,4 +1,4 @@
-//! This member's memory of vrouters, on the clock of this process. The rules are in
+//! This member's in-memory vrouter liveness state, on the process clock. The logic is in
 //! [`cvlan_core::vrouter_memory`].
 
 use cvlan_core::State;
@@ -10,9 +10,8 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// The memory.
 pub struct Vrouters {
-    /// Times in the memory count from here.
+    /// The origin of all timestamps in the state.
     started: Instant,
     memory: Mutex<VRouterMemory>,
 }
@@ -33,7 +32,7 @@ impl Vrouters {
         now.saturating_duration_since(self.started).as_millis() as u64
     }
 
-    /// Takes a vrouter's sign of life, and answers it.
+    /// Handles a vrouter's heartbeat, and returns the response.
     pub fn hear(
         &self,
         state: &State,
@@ -44,19 +43,19 @@ impl Vrouters {
         self.memory().hear(state, from, said, self.ms(now))
     }
 
-    /// The gateways that should move now, with the addresses of their next vrouter. To be asked all the
-    /// time: `leads` is whether this member leads.
+    /// Returns the gateways that should fail over now, with the addresses of their next vrouter.
+    /// Call it regularly, whether or not this member is the leader.
     pub fn due(&self, state: &State, leads: bool, now: Instant) -> Vec<(Due, Vec<IpAddr>)> {
         self.memory().due(state, leads, self.ms(now))
     }
 
-    /// What the log is to be told of vrouters that stand by; nothing unless this member leads.
+    /// Returns the standby changes to write to the log; empty unless this member is the leader.
     pub fn standby_news(&self, state: &State, now: Instant) -> Vec<StandbyNews> {
         self.memory().standby_news(state, self.ms(now))
     }
 
-    /// Whether a vrouter is connected, and how many ms ago it was last heard; `None` unless this member leads and
-    /// has listened for long enough.
+    /// Returns whether a vrouter is connected, and the milliseconds since it was last seen. `None`
+    /// unless this member has been the leader for long enough.
     pub fn seen(&self, vrouter: VRouterId, now: Instant) -> Option<(bool, Option<u64>)> {
         self.memory().seen(vrouter, self.ms(now))
     }

@@ -1,4 +1,4 @@
-//! Bodies: of requests, read whole and bounded; of answers that are ready before they are sent.
+//! Reads request bodies with size limits, and streams buffered response bodies.
 
 use crate::base::problem::Problem;
 use crate::base::quota::Turn;
@@ -18,34 +18,37 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The longest body that is read.
+/// Default maximum body size.
 pub const BODY_MAX: usize = 1 << 20;
-/// The longest body with a whole policy, or with the devices of a dry run.
+/// Maximum size of a body with a whole policy, or with the devices of a dry run.
 pub const BODY_LARGE_MAX: usize = cvlan_core::policy::size::REQUEST_BYTES_MAX;
-/// JSON objects in such a body. Parsed, an empty object takes some 200 bytes, so the length alone does not bound memory.
+/// Maximum number of JSON objects in such a body. A parsed empty object takes about 200 bytes, so
+/// the length alone does not bound memory.
 const OBJECTS_MAX: usize = 100_000;
-/// And of who has proven nothing yet: a registration with the longest token and request for a
-/// certificate fits.
+/// Maximum body size for unauthenticated callers. It fits a registration with the longest token and
+/// CSR.
 pub const BODY_UNPROVEN_MAX: usize = 32 << 10;
-/// Of a longer one so much is read and thrown away, so that its sender sees the answer; then the
-/// connection ends. Over HTTP/2 the rest stays unread, and the stream ends with NO_ERROR (RFC 9113,
-/// section 8.1). curl 7.88 reports that as an error while it is still sending.
+/// Up to this much of an oversized body is read and discarded, so that its sender sees the
+/// response; then the connection is closed. Over HTTP/2 the rest stays unread, and the stream ends
+/// with NO_ERROR (RFC 9113, section 8.1). curl 7.88 reports that as an error while it is still
+/// sending.
 pub const DISCARD_MAX: usize = 8 << 20;
-/// A request that is refused before its body was read: the rest must come within this.
+/// Time allowed for draining the body of a request that was rejected before it was read.
 const UNREAD_TIME: Duration = Duration::from_secs(2);
-/// A body must be there within this.
+/// Timeout for reading a request body.
 pub const BODY_TIME: Duration = Duration::from_secs(30);
-/// An answer that is longer waits for its reader in pieces of so many bytes.
+/// A longer response is streamed in chunks of this size.
 pub const PIECE: usize = 16 << 10;
-/// It must be read within this.
+/// Time allowed for the client to read such a response.
 pub const READ_TIME: Duration = Duration::from_secs(300);
 
-/// What a connection is broken with whose answer ends before its end.
+/// The error that aborts a connection whose response is incomplete.
 #[derive(Debug, thiserror::Error)]
-#[error("the answer was ended before its end")]
+#[error("the response was aborted before it was complete")]
 pub struct Broken;
 
-/// A long answer, in pieces: until the last one is taken, or this time is over, it has a turn.
+/// Streams a large response in chunks. It holds the permit until the last chunk is taken or the
+/// time is up.
 pub fn body_with_permit(answer: Bytes, turn: Turn, within: Duration) -> Body {
     let rest = Arc::new(Mutex::new(Some((answer, turn))));
     let (taken, (alive, gone)) = (rest.clone(), oneshot::channel::<()>());
@@ -64,17 +67,17 @@ pub fn body_with_permit(answer: Bytes, turn: Turn, within: Duration) -> Body {
     }))
 }
 
-/// Reads a request's body whole, at most `most` bytes.
+/// Reads a request's entire body, up to `max_bytes`.
 pub async fn body_read(body: Body, most: usize) -> Result<Bytes, Problem> {
     let read = tokio::time::timeout(BODY_TIME, gather(body, most)).await;
     read.map_err(|_| {
-        Problem::new(StatusCode::REQUEST_TIMEOUT, "body_slow", "the body did not come in 30 s")
+        Problem::new(StatusCode::REQUEST_TIMEOUT, "body_slow", "the request body was not received within 30 s")
     })?
 }
 
 async fn gather(body: Body, most: usize) -> Result<Bytes, Problem> {
-    let cut = |_| Problem::invalid("body_invalid", "the body was cut off");
-    // Most come in one piece, which is not copied.
+    let cut = |_| Problem::invalid("body_invalid", "the request body was truncated");
+    // Most bodies arrive in one chunk, which is not copied.
     let (mut whole, mut more, mut length) = (Bytes::new(), BytesMut::new(), 0);
     let mut pieces = body.into_data_stream();
     while let Some(piece) = pieces.next().await {
@@ -83,7 +86,8 @@ async fn gather(body: Body, most: usize) -> Result<Bytes, Problem> {
         if length > DISCARD_MAX {
             break;
         } else if length > most {
-            // Read on without keeping it: one who is still sending does not see the answer.
+            // Keep reading and discard the rest, because a client that is still sending would not
+            // see the response.
             (whole, more) = (Bytes::new(), BytesMut::new());
         } else if whole.is_empty() && more.is_empty() {
             whole = piece;
@@ -95,23 +99,23 @@ async fn gather(body: Body, most: usize) -> Result<Bytes, Problem> {
         }
     }
     if length > most {
-        let detail = format!("a body is at most {} KiB here", most >> 10);
+        let detail = format!("the request body exceeds the limit of {} KiB", most >> 10);
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail));
     }
     Ok(if more.is_empty() { whole } else { more.freeze() })
 }
 
-/// The body of a request. What of it is not read comes back when it is dropped.
+/// A request body that hands back its unread remainder when it is dropped.
 pub struct Watched {
     body: Option<Incoming>,
     back: Option<oneshot::Sender<Incoming>>,
 }
 
-/// The rest of a request's body that was not read. A client that is still sending may not see an
-/// answer that comes before.
+/// The unread remainder of a request body. A client that is still sending may miss an early
+/// response.
 pub struct Unread(Option<oneshot::Receiver<Incoming>>);
 
-/// Watches whether a request's body is read.
+/// Wraps a request, so that an unread body can be drained later.
 pub fn with_unread(request: Request<Incoming>) -> (Request<Watched>, Unread) {
     // A client that waits for "100 Continue" has sent nothing of its body.
     let watch = !request.body().is_end_stream() && !request.headers().contains_key(header::EXPECT);
@@ -120,7 +124,7 @@ pub fn with_unread(request: Request<Incoming>) -> (Request<Watched>, Unread) {
 }
 
 impl Unread {
-    /// Reads and throws away what is left, if it is short enough to be a request's body.
+    /// Reads and discards the remainder, unless it exceeds the body size limit.
     pub async fn discard(self) {
         let Some(body) = self.0.and_then(|mut unread| unread.try_recv().ok()) else { return };
         if body.size_hint().lower() > BODY_MAX as u64 {
@@ -136,7 +140,7 @@ impl Unread {
                 }
             }
         };
-        // A client that is slower gets its answer all the same.
+        // A slower client still gets its response.
         let _ = timeout(UNREAD_TIME, read).await;
     }
 }
@@ -169,13 +173,13 @@ impl Drop for Watched {
         if let Some((body, back)) = self.body.take().zip(self.back.take())
             && !body.is_end_stream()
         {
-            // The request may be over.
+            // The request may already be finished.
             let _ = back.send(body);
         }
     }
 }
 
-/// Refuses a body that is not sent as JSON, or not as it is.
+/// Rejects a body that is not uncompressed JSON.
 pub fn json_expected(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().trim();
     let unsupported =
@@ -187,33 +191,33 @@ pub fn json_expected(headers: &HeaderMap) -> Result<(), Problem> {
     }
     let coding = text(header::CONTENT_ENCODING);
     if !coding.is_empty() && !coding.eq_ignore_ascii_case(IDENTITY) {
-        let detail = "send the body without Content-Encoding: it is not unpacked here";
+        let detail = "send the body without Content-Encoding: compressed requests are not supported";
         let problem = unsupported("content_encoding", detail);
         return Err(problem.with_header(header::ACCEPT_ENCODING, IDENTITY));
     }
     Ok(())
 }
 
-/// Refuses a large body that would take far more memory than any valid request.
+/// Rejects a large body that would take far more memory than any valid request.
 pub fn check_object_count(body: &[u8]) -> Result<(), Problem> {
     if body.len() <= BODY_MAX || body.iter().filter(|byte| **byte == b'{').count() <= OBJECTS_MAX {
         return Ok(());
     }
-    let detail = format!("a body has at most {OBJECTS_MAX} JSON objects here");
+    let detail = format!("the request body exceeds the limit of {OBJECTS_MAX} JSON objects");
     Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail))
 }
 
 const JSON: &str = "application/json";
 const IDENTITY: &str = "identity";
 
-/// Reads JSON; an unknown field is refused.
+/// Parses JSON, rejecting unknown fields.
 pub fn json_read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(body).map_err(|e| {
         // serde has no error kind for this.
         let cause = e.to_string().starts_with(UNKNOWN_FIELD).then_some(Unknown::Field);
         Problem {
             cause,
-            ..Problem::invalid("body_invalid", format!("the body cannot be read: {e}"))
+            ..Problem::invalid("body_invalid", format!("invalid request body: {e}"))
         }
     })
 }
@@ -229,8 +233,8 @@ impl IntoResponse for Problem {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            // RFC 9110, section 15.5.2. Machines prove themselves by a token or a certificate; only
-            // the first has a scheme.
+            // RFC 9110, section 15.5.2. Machines authenticate with a token or a certificate; only
+            // the former has a scheme.
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         for (name, value) in self.headers {

@@ -1,5 +1,5 @@
-//! Port 80, where an ACME server checks that a name leads to this cluster (HTTP-01, RFC 8555, section 8.3). Browsers that
-//! come to this port are sent to the page.
+//! The port 80 listener for ACME HTTP-01 challenges (RFC 8555, section 8.3). It redirects browsers
+//! to the web UI.
 
 use crate::base::problem::Problem;
 use crate::base::urls::host_of;
@@ -16,18 +16,17 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-/// Where challenges are.
 pub const PATH: &str = "/.well-known/acme-challenge/";
-/// Open connections.
+/// Maximum number of open connections.
 const CONNECTIONS: usize = 256;
-/// Of these, the connections of one address.
+/// Maximum number of connections per address.
 const ADDRESS_SHARE: usize = 32;
-/// A connection ends when its client takes nothing for this time.
+/// A connection is closed if its client reads nothing for this long.
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
-/// An address that is in use is tried again after this time.
+/// Retry delay if the address is in use.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// Until it is dropped: answers challenges, as soon as the address is free.
+/// Serves challenges as soon as the address can be bound. Runs until it is dropped.
 pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
     let address = page.asked.listen;
     let mut said = String::new();
@@ -36,8 +35,9 @@ pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
             Ok(listener) => break listener,
             Err(error) => {
                 let fault = format!(
-                    "--acme-listen {address}: {error}; this controller cannot answer the ACME server. \
-                     Free that port, or choose another one and let port 80 of the domain lead to it"
+                    "--acme-listen {address}: {error}; this controller cannot respond to ACME \
+                     challenges. Free that port, or choose another one and forward port 80 of \
+                     the domain to it"
                 );
                 if fault != said {
                     tracing::error!("{fault}");
@@ -81,18 +81,19 @@ async fn request(
             Redirect::temporary(&format!("{url}{rest}")).into_response()
         }
         None => {
-            (StatusCode::NOT_FOUND, "the page is at another port, with https\n").into_response()
+            (StatusCode::NOT_FOUND, "the web UI is served over https on another port\n").into_response()
         }
     }
 }
 
-/// The answer to a challenge of any voter. A learner, which has no keys, asks a voter for it.
+/// Responds to a challenge that any voter requested. A learner has no keys, so it forwards the
+/// request to a voter.
 pub async fn answer(app: &App, client: &Client, method: &Method, uri: &Uri) -> Response {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
     let unknown = || {
-        let detail = "this controller answers no such challenge; name the domain in --acme-domain";
+        let detail = "unknown ACME challenge; add the domain to --acme-domain";
         Problem::not_found("challenge_not_found", detail).into_response()
     };
     if app.security.page.is_none() {

@@ -1,4 +1,4 @@
-//! The numbers of one moment as Prometheus text (exposition format 0.0.4).
+//! Renders a snapshot of the metrics as Prometheus text (exposition format 0.0.4).
 
 use crate::base::clock::now_ms;
 use crate::base::counters::{CLASSES, Metrics, OTHERS, OUTCOMES, Requests, SENT};
@@ -20,16 +20,16 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 
-/// What a sink has got.
+/// The metrics of one sink.
 struct SinkNumbers {
-    /// Two sinks may be shown alike: the number tells them apart.
+    /// Includes the sink's number, because two sinks may have the same name.
     labels: String,
     seq: u64,
     failing: bool,
     skipped: u64,
 }
 
-/// The numbers of one moment.
+/// A snapshot of all metrics.
 pub struct Snapshot {
     metrics: Arc<Metrics>,
     head: Arc<Head<State>>,
@@ -54,7 +54,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Of now, with the last results of the policy tests.
+    /// Takes a snapshot, with the latest results of the policy tests.
     pub fn of(app: &App) -> Self {
         let sink = |sink: &Arc<crate::service::sinks::Sink>| {
             let name = sink.name().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
@@ -131,7 +131,7 @@ impl Snapshot {
     }
 }
 
-/// The text.
+/// Renders the snapshot as text.
 pub fn render(now: &Snapshot) -> String {
     let mut out = String::with_capacity(32 << 10);
     for (name, value) in now.gauges() {
@@ -241,14 +241,14 @@ fn counters(out: &mut String, name: &str, values: Vec<(String, u64)>) {
     }
 }
 
-/// This machine's clock beside those of the other voters.
+/// Writes this member's clock offset from the other voters.
 fn clock(out: &mut String, offset_ms: i64) {
     let name = "cvlan_clock_offset_ms";
     header(out, name);
     let _ = writeln!(out, "{name} {offset_ms}");
 }
 
-/// The certificates that this member shows.
+/// Writes the validity of the certificates that this member presents.
 fn certificates(out: &mut String, certificates: &[(&'static str, Validity)]) {
     let name = "cvlan_certificate_expiry_timestamp_seconds";
     header(out, name);
@@ -263,7 +263,7 @@ fn certificates(out: &mut String, certificates: &[(&'static str, Validity)]) {
     }
 }
 
-/// What streams the record out of this member.
+/// Writes the metrics of the sinks that stream the audit log from this member.
 fn sinks(out: &mut String, sinks: &[SinkNumbers]) {
     if sinks.is_empty() {
         return;
@@ -279,7 +279,7 @@ fn sinks(out: &mut String, sinks: &[SinkNumbers]) {
     each("cvlan_sink_skipped_events_total", |sink| sink.skipped);
 }
 
-/// The view in PostgreSQL, where this member was asked for one.
+/// Writes the metrics of the optional PostgreSQL view.
 fn postgres(out: &mut String, status: &PostgresStatus, head: Checkpoint) {
     for (name, value) in [
         ("cvlan_postgres_up", u64::from(status.is_up())),
@@ -296,12 +296,12 @@ fn postgres(out: &mut String, status: &PostgresStatus, head: Checkpoint) {
     }
 }
 
-/// Events that a view is behind.
+/// Returns the number of events by which a view lags.
 fn lag(view: Checkpoint, head: Checkpoint) -> u64 {
     if view.epoch == head.epoch { head.seq.0.saturating_sub(view.seq.0) } else { head.seq.0 }
 }
 
-/// The other members, as this one sees them. What it does not know of a member is left out.
+/// Writes the metrics of the other members, as seen by this one. Unknown values are omitted.
 fn peers(out: &mut String, peers: &[PeerStatus]) {
     let mut each = |name: &str, value: fn(&PeerStatus) -> Option<i64>| {
         header(out, name);
@@ -314,13 +314,13 @@ fn peers(out: &mut String, peers: &[PeerStatus]) {
     each("cvlan_peer_skew_ms", |p| p.skew_ms);
 }
 
-/// What a histogram counts.
+/// The unit and range of a histogram.
 #[derive(Clone, Copy)]
 struct Scale {
-    /// So many make one of the metric's unit.
+    /// Number of counted units per unit of the metric.
     unit: f64,
-    /// Powers of two that have a bucket. They are the same in every series of a metric, whatever was
-    /// counted: Prometheus adds up buckets of one name over routes and members.
+    /// Number of power-of-two buckets. All series of a metric must have the same buckets, because
+    /// Prometheus sums them across routes and members.
     buckets: usize,
 }
 

@@ -1,5 +1,4 @@
-//! Requests that take the cluster's keys, at a member that has none: the whole request goes to a
-//! voter.
+//! Forwards requests that need the cluster's keys from a member without them to a voter.
 //!
 //! ```text
 //!  door ─► limits, body ─► ask (a voter's own door carries it out, on the caller's credentials) ─► its answer
@@ -24,7 +23,7 @@ use cvlan_proto::v1::{ForwardedHeader, ForwardedRequest, VoterAnswer};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use std::sync::Arc;
 
-/// Headers that go along.
+/// The headers that are forwarded.
 const ALONG: [HeaderName; 11] = [
     header::AUTHORIZATION,
     API_KEY,
@@ -39,29 +38,26 @@ const ALONG: [HeaderName; 11] = [
     HeaderName::from_static(FEATURES),
 ];
 
-/// A request to be carried out by a voter.
+/// A request to be executed by a voter.
 pub struct Forward<'a> {
-    /// It came to the machines' door.
+    /// True if it arrived on the agent listener.
     pub machines: bool,
-    /// Its method.
     pub method: &'a Method,
     /// Path and query.
     pub uri: &'a Uri,
-    /// Its head.
     pub headers: &'a HeaderMap,
-    /// Its body.
     pub body: Vec<u8>,
-    /// Where from.
+    /// The original client.
     pub client: &'a Client,
-    /// The door's name for it.
+    /// The request id that the listener assigned.
     pub request_id: &'a str,
-    /// It does no harm if it is carried out twice.
+    /// True if executing it twice is harmless.
     pub again: bool,
 }
 
 impl Forward<'_> {
-    /// The answer; where it is a success that names a checkpoint and `applied` asks for it, this
-    /// member has applied it.
+    /// Forwards the request. If `applied` is set and a successful response has a checkpoint, waits
+    /// until this member has applied it.
     pub async fn send(self, app: &App, applied: bool) -> Result<Response, Problem> {
         let again = self.again;
         let response = response(app.peers.voters.ask(self.question(), again).await?)?;
@@ -79,7 +75,7 @@ impl Forward<'_> {
         Ok(response)
     }
 
-    /// What a voter is asked.
+    /// Builds the request to the voter.
     pub fn question(self) -> Kind {
         let mut headers: Vec<ForwardedHeader> = Vec::new();
         for name in &ALONG {
@@ -107,7 +103,7 @@ impl Forward<'_> {
 }
 
 fn response(answer: VoterAnswer) -> Result<Response, Problem> {
-    let unread = || Problem::internal("a voter's answer is none");
+    let unread = || Problem::internal("a voter sent an invalid response");
     let mut response = Response::new(Body::from(answer.body));
     let status = u16::try_from(answer.status).ok().and_then(|s| StatusCode::from_u16(s).ok());
     *response.status_mut() = status.ok_or_else(unread)?;
@@ -118,8 +114,7 @@ fn response(answer: VoterAnswer) -> Result<Response, Problem> {
     Ok(response)
 }
 
-/// Who bears this token, as a voter vouches for it: once, then this member remembers it until it
-/// ends.
+/// Has a voter validate this token, and caches the claims until the token expires.
 pub async fn vouched(
     app: &App,
     client: &Client,
@@ -127,7 +122,7 @@ pub async fn vouched(
     token: &str,
     request_id: &str,
 ) -> Result<Arc<Claims>, Problem> {
-    // What is cheap to know costs nobody a question.
+    // Do the cheap local checks before contacting a voter.
     let head = app.log.head();
     let claims = claims_likely(&head.machine.system, token, now_ms() / 1000)?;
     app.quotas.rate.ask.check(client.address, &app.metrics)?;
@@ -151,7 +146,7 @@ pub async fn vouched(
         StatusCode::UNAUTHORIZED => Err(session_over()),
         status => {
             let detail = format!(
-                "a member that votes could not say whether this session is good ({status}); try again"
+                "a voter could not validate this session ({status}); try again"
             );
             Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_unreachable", detail, 2))
         }

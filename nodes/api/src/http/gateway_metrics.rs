@@ -1,11 +1,11 @@
-//! The numbers of gateways that are connected to this controller, for Prometheus. Each gateway
-//! reports its own on its stream.
+//! Prometheus metrics of the gateways connected to this controller. Each gateway reports its own on
+//! its sync stream.
 
 use crate::http::metric_table::header;
 use crate::service::App;
 use std::fmt::Write;
 
-/// The figures that a gateway has reported.
+/// The metrics that a gateway has reported.
 pub struct GatewayNumbers {
     labels: String,
     connected: u32,
@@ -14,7 +14,7 @@ pub struct GatewayNumbers {
 }
 
 impl GatewayNumbers {
-    /// Of now. Only a connected gateway has any.
+    /// Collects the current values. Only connected gateways have any.
     pub fn of(app: &App) -> Vec<Self> {
         let head = app.log.head();
         let all = head.machine.tenants.values().flat_map(|home| home.gateways.values());
@@ -40,7 +40,7 @@ pub struct SiteNumber {
 }
 
 impl SiteNumber {
-    /// Of now, as the log has it: the same on each controller.
+    /// Collects the current values from the log, so they are the same on every controller.
     pub fn of(app: &App) -> Vec<Self> {
         let head = app.log.head();
         let all = head.machine.tenants.values().flat_map(|home| home.sites.values());
@@ -57,7 +57,7 @@ impl SiteNumber {
     }
 }
 
-/// Writes them.
+/// Writes the site metrics.
 pub(super) fn sites(out: &mut String, sites: &[SiteNumber]) {
     if !sites.is_empty() {
         header(out, "cvlan_site_connected");
@@ -73,7 +73,7 @@ pub(super) fn sites(out: &mut String, sites: &[SiteNumber]) {
     }
 }
 
-/// Writes them.
+/// Writes the gateway metrics.
 pub(super) fn gateways(out: &mut String, gateways: &[GatewayNumbers]) {
     if gateways.is_empty() {
         return;

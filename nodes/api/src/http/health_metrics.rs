@@ -1,5 +1,5 @@
-//! Machines by state, and gateways and networks that no packet reaches, for Prometheus: as the log has
-//! them, the same on each controller.
+//! Prometheus metrics for machine states and for unreachable gateways and subnets. They come from
+//! the log, so they are the same on every controller.
 
 use crate::http::metric_table::header;
 use cvlan_core::State;
@@ -9,7 +9,7 @@ use cvlan_core::state::TenantState;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// True if a vrouter plays this gateway, and packets pass.
+/// Returns true if the gateway has an active vrouter and forwards packets.
 fn is_up(home: &TenantState, gateway: &Gateway) -> bool {
     let node = gateway.node.filter(|node| home.nodes.contains_key(node));
     node.is_some_and(|node| home.fault_of(node).is_none())
@@ -49,7 +49,7 @@ fn rollouts(out: &mut String, state: &State) {
     }
 }
 
-/// Writes them.
+/// Writes the health metrics.
 pub(super) fn health(out: &mut String, state: &State) {
     header(out, "cvlan_machines");
     for (machines, count) in state.machine_counts() {

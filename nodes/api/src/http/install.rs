@@ -1,5 +1,6 @@
-//! GET /install/NAME: what a new machine fetches before it is in a CVLAN. The controller's package puts these files
-//! beside the program; they have no secret. Both doors serve them: people's, and that of machines.
+//! `GET /install/NAME`: serves the files that a new machine fetches before it enrols. The
+//! controller's package installs them, and they contain no secrets. Both the admin and the agent
+//! listener serve them.
 
 use crate::base::problem::Problem;
 use crate::http::body::PIECE;
@@ -12,16 +13,16 @@ use std::path::{Path, PathBuf};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, Take};
 
-/// Where the files are.
 pub const PATH: &str = "/install/";
 
-/// The folder of the files for a program in `bin/`: /usr/share/cvlan/install for /usr/bin/cvlan-api.
+/// Returns the files' directory for a program in `bin/`: /usr/share/cvlan/install for
+/// /usr/bin/cvlan-api.
 pub fn folder_beside(program: &Path) -> PathBuf {
     let prefix = program.parent().and_then(Path::parent).unwrap_or(Path::new("/usr"));
     prefix.join("share/cvlan/install")
 }
 
-/// The answer with one file of the folder.
+/// Serves one file from the directory.
 pub async fn serve(folder: &Path, method: &Method, name: &str) -> Result<Response, Problem> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(PATH, "GET, HEAD".to_owned()));
@@ -30,7 +31,7 @@ pub async fn serve(folder: &Path, method: &Method, name: &str) -> Result<Respons
     let is_name = !name.starts_with('.') && name.chars().all(is_plain);
     let opened = if is_name { open(&folder.join(name)).await } else { None };
     let Some((file, length)) = opened else {
-        let detail = format!("this controller has no file {name:?} for new machines");
+        let detail = format!("install file {name:?} not found on this controller");
         return Err(Problem::not_found("file_not_found", detail));
     };
     let body = match *method {
@@ -46,14 +47,14 @@ pub async fn serve(folder: &Path, method: &Method, name: &str) -> Result<Respons
     Ok(response)
 }
 
-/// A regular file, and how long it is now.
+/// Opens a regular file, and returns it with its current length.
 async fn open(path: &Path) -> Option<(Take<File>, u64)> {
     let file = File::open(path).await.ok()?;
     let known = file.metadata().await.ok()?;
     known.is_file().then(|| (file.take(known.len()), known.len()))
 }
 
-/// The next piece of the file, and what is left to read.
+/// Reads the next chunk of the file, and returns it with the remainder.
 async fn piece(mut file: Take<File>) -> std::io::Result<Option<(Bytes, Take<File>)>> {
     let mut piece = Vec::with_capacity(PIECE);
     let is_end = file.read_buf(&mut piece).await? == 0;

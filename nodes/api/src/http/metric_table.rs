@@ -50,7 +50,7 @@ metrics! {
     gauge "cvlan_diverged" []
         "1 if this controller's state differs from the leader's.";
     gauge "cvlan_entries_in_flight" []
-        "Entries proposed here and not yet applied.";
+        "Entries proposed by this member and not yet applied.";
     histogram "cvlan_entry_events" []
         "Events per entry proposed here.";
     gauge "cvlan_feature_level" []
@@ -116,7 +116,7 @@ metrics! {
     gauge "cvlan_raft_term" []
         "Current Raft term.";
     counter "cvlan_rate_limited_total" []
-        "Requests refused by a rate limit.";
+        "Requests rejected by a rate limit.";
     counter "cvlan_registrations_refused_total" ["code"]
         "Refused registrations, by error code. `cvlanctl node refusals` lists them.";
     counter "cvlan_relay_bytes_total" []

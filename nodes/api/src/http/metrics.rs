@@ -1,5 +1,5 @@
-//! The plain port for probes and Prometheus: /metrics, /livez, /readyz. Loopback by default; it
-//! changes nothing.
+//! The plain HTTP listener for probes and Prometheus: /metrics, /livez, /readyz. It is read-only,
+//! and binds to loopback by default.
 
 use crate::base::disk::DISK_FULL;
 use crate::cluster::membership_reconciler::DIVERGED;
@@ -14,7 +14,6 @@ use http::{StatusCode, header};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Its router.
 pub fn router(app: Arc<App>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
@@ -46,11 +45,10 @@ async fn ready(State(app): State<Arc<App>>) -> (StatusCode, String) {
     }
 }
 
-/// Entries that are known to be committed and not applied here, beyond which this member says that
-/// it is behind.
+/// Maximum number of committed but unapplied entries before this member reports that it is lagging.
 const BEHIND: u64 = 10_000;
 
-/// Why this member is not ready.
+/// Returns the reason if this member is not ready.
 pub fn not_ready(app: &App) -> Option<String> {
     let raft = app.log.status();
     if let Some(lost) = raft.lost_events {
@@ -69,7 +67,7 @@ pub fn not_ready(app: &App) -> Option<String> {
     } else if let Some(why) = liveness::why(&raft, &app.log.head().members) {
         Some(why)
     } else if raft.behind > BEHIND {
-        Some("this member is behind")
+        Some("this member is lagging behind the cluster")
     } else if !app.views.is_built(&app.log) {
         Some("the view is being built")
     } else {

@@ -1,5 +1,5 @@
-//! HTTP servers: where requests from outside come in. They prove who asks, bound what is taken, and
-//! speak HTTP. What is done is in `service`.
+//! The HTTP listeners. They authenticate callers, bound the input and speak HTTP; the operations
+//! themselves are in `service`.
 //!
 //! ```text
 //!  8443  admin    TLS, HTTP/1.1 + 2     people and scripts: ROUTES, live events, the web page

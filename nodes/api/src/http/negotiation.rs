@@ -1,5 +1,4 @@
-//! What a request's headers choose (RFC 9110): the form of the answer, and whether it is carried out
-//! at all.
+//! Content negotiation and conditional requests (RFC 9110).
 
 use crate::base::problem::Problem;
 use cvlan_core::id::CvlanId;
@@ -8,7 +7,7 @@ use cvlan_core::sync::FEATURES;
 use cvlan_proto::v1::{NodeCreateRequest, Policy};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 
-/// The weight that `Accept` or `Accept-Encoding` gives to this name; 0 if it does not have it.
+/// Returns the weight that `Accept` or `Accept-Encoding` gives to this name; 0 if it is not listed.
 fn weight(headers: &HeaderMap, header: &HeaderName, wanted: &str) -> f32 {
     let lines = headers.get_all(header).iter().filter_map(|line| line.to_str().ok());
     let ranges = lines.flat_map(|line| line.split(','));
@@ -24,13 +23,13 @@ fn weight(headers: &HeaderMap, header: &HeaderName, wanted: &str) -> f32 {
     found.fold(0.0, f32::max)
 }
 
-/// True if the caller reads compressed answers.
+/// Returns true if the caller accepts gzip responses.
 pub fn takes_gzip(headers: &HeaderMap) -> bool {
     weight(headers, &header::ACCEPT_ENCODING, "gzip") > 0.0
 }
 
-/// The one of these media types that `Accept` names with the greatest weight; of equal ones, the
-/// first of `offered`. `None` where it names none of them, or wildcards alone.
+/// Returns the offered media type with the highest weight in `Accept`; ties go to the first in
+/// `offered`. Returns `None` if `Accept` names none of them, or has only wildcards.
 pub fn preferred<'a>(headers: &HeaderMap, offered: &[&'a str]) -> Option<&'a str> {
     let mut best = None;
     for kind in offered {
@@ -42,22 +41,22 @@ pub fn preferred<'a>(headers: &HeaderMap, offered: &[&'a str]) -> Option<&'a str
     best.map(|(kind, _)| kind)
 }
 
-/// cvlanctl 0.1, which may not know gateways: the settings that it prints for a device have all machines as peers. So
-/// they have to reach the device directly. Builds of 0.1 that do know gateways name the CVLAN as it was typed, the
-/// others always by its id.
+/// cvlanctl 0.1, which may predate gateways. The device configuration that it prints lists all
+/// machines as peers, so they must reach the device directly. Builds of 0.1 that support gateways
+/// send the CVLAN as typed; the others always send its id.
 const FIRST_CVLANCTL: &str = "cvlanctl/0.1.0";
 
 fn is_first_cvlanctl(headers: &HeaderMap) -> bool {
     headers.get(header::USER_AGENT).is_some_and(|agent| agent == FIRST_CVLANCTL)
 }
 
-/// The highest feature level of events that the caller can read as JSON. cvlanctl 0.1 takes a whole export for forged if
-/// it has a field that it does not know.
+/// Returns the highest feature level of events that the caller can read as JSON. cvlanctl 0.1
+/// reports a whole export as forged if it has an unknown field.
 pub fn event_level_max(headers: &HeaderMap) -> u32 {
     if is_first_cvlanctl(headers) { EDITS_LEVEL } else { u32::MAX }
 }
 
-/// Completes new devices for what the caller knows of gateways.
+/// Makes new devices bypass the gateway by default, if the caller predates gateways.
 pub fn gateway_unknown<'d>(
     headers: &HeaderMap,
     devices: impl IntoIterator<Item = &'d mut NodeCreateRequest>,
@@ -72,8 +71,8 @@ pub fn gateway_unknown<'d>(
     }
 }
 
-/// Omits the fields that a cvlanctl without the feature `subnets` would print, and then refuse in `policy apply`. Its
-/// request has no subnets and no mode, so both stay.
+/// Omits the fields that a cvlanctl without the feature `subnets` would print, and then reject in
+/// `policy apply`. Its request has no subnets and no mode, so both remain unchanged.
 pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let knows_subnets = text(FEATURES).split(',').any(|feature| feature.trim() == "subnets");
@@ -97,17 +96,17 @@ struct Tag {
 /// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// `*`: whatever there is.
+    /// `*`: matches any existing resource.
     any: bool,
     tags: Vec<Tag>,
 }
 
 impl Condition {
-    /// Reads one of the two headers. A number without quotes is taken for a tag: earlier versions of
-    /// the API took it.
+    /// Parses one of the two headers. An unquoted number is accepted as a tag, as in earlier
+    /// versions of the API.
     pub fn read(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, Problem> {
         let invalid = || {
-            let detail = format!("{name} takes ETags that this API gave, as in \"42\", or *");
+            let detail = format!("{name} must contain ETags returned by this API, such as \"42\", or *");
             Problem::invalid("if_match_invalid", detail)
         };
         let mut condition = Self { any: false, tags: Vec::new() };
@@ -134,8 +133,8 @@ impl Condition {
         }
     }
 
-    /// The revision that `If-Match` names, where it is one alone: the log itself compares it, so
-    /// nothing comes in between.
+    /// Returns the revision if `If-Match` names exactly one. The log then compares it atomically
+    /// with the write.
     pub fn single(&self) -> Option<u64> {
         match self.tags.as_slice() {
             [Tag { text, weak: false }] => text.parse().ok(),
@@ -143,7 +142,7 @@ impl Condition {
         }
     }
 
-    /// True for `*`.
+    /// Returns true for `*`.
     pub fn is_any(&self) -> bool {
         self.any
     }
@@ -159,7 +158,7 @@ impl Condition {
     }
 }
 
-/// The first tag of a list, `None` for `*`, and what stands behind it.
+/// Parses the first tag of a list (`None` for `*`), and returns it with the rest.
 fn tag_take(text: &str) -> Option<(Option<Tag>, &str)> {
     if let Some(rest) = text.strip_prefix('*') {
         return Some((None, rest));
@@ -177,14 +176,15 @@ fn tag_take(text: &str) -> Option<(Option<Tag>, &str)> {
     (!weak && digits > 0).then(|| (Some(Tag { text: number.to_owned(), weak }), rest))
 }
 
-/// The text of an answer's `ETag`, without its quotes.
+/// Returns a response's `ETag` without its quotes.
 pub fn etag_of(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::ETAG)?.to_str().ok().map(|tag| tag.trim_matches('"'))
 }
 
-/// 412, in the words of the log.
+/// Returns the 412 problem, with the same code as the log's.
 pub fn changed() -> Problem {
-    let detail = "its ETag does not meet the condition in If-Match or If-None-Match; read it again";
+    let detail = "the resource's ETag does not meet the condition in If-Match or If-None-Match; read it \
+         again";
     Problem::new(StatusCode::PRECONDITION_FAILED, "revision_mismatch", detail)
 }
 
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn conditions() {
-        // Header, the one revision, strongly and weakly the same as "42".
+        // Header, its single revision, and whether it matches "42" strongly and weakly.
         for (lines, single, strong, weak) in [
             (&["\"42\""][..], Some(42), true, true),
             (&["42"], Some(42), true, true),

@@ -1,11 +1,11 @@
-//! Clients behind a reverse proxy or a load balancer. Limits, locks and the record go by the
-//! client's address, so the proxies that may name it are set by `--trusted-proxies`.
+//! Determines the client's address behind a reverse proxy or load balancer. Rate limits, lockouts
+//! and the audit log depend on it, so only `--trusted-proxies` may supply it.
 //!
 //! ```text
 //!  TCP   proxy ─► PROXY protocol, version 1 or 2 ─► the connection's address
 //!  HTTP  proxy ─► Forwarded (RFC 7239), X-Forwarded-For ─► from the right: the first that is no trusted proxy
 //! ```
-//! From any other address nothing of this is believed.
+//! Proxy headers from any other address are ignored.
 
 use cvlan_core::address::network_parse;
 use http::{HeaderMap, HeaderName, header};
@@ -20,27 +20,27 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The first bytes of each version of the PROXY protocol. Neither TLS nor HTTP begins like that.
+/// The signature of each PROXY protocol version. Neither TLS nor HTTP starts with these bytes.
 const V1: &[u8] = b"PROXY ";
 const V2: &[u8] = v2::PROTOCOL_PREFIX;
-/// The longest header of version 1, with its line end.
+/// Maximum length of a version 1 header, including CRLF.
 const V1_MAX: usize = 107;
-/// The longest rest of a header of version 2 that is read: addresses and what a proxy adds.
+/// Maximum length of the variable part of a version 2 header: addresses and TLVs.
 const V2_MAX: usize = 4 << 10;
-/// The byte of version 2 with the command LOCAL: a connection of the proxy itself, such as a health check.
+/// The version 2 byte for the LOCAL command: the proxy's own connection, such as a health check.
 const V2_LOCAL: u8 = 0x20;
-/// A header must be there within this.
+/// Timeout for receiving the header.
 const HEADER_TIME: Duration = Duration::from_secs(5);
-/// Between two looks whether enough of it came to tell.
+/// Interval between checks whether enough bytes have arrived to recognise it.
 const LOOK: Duration = Duration::from_millis(5);
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Addresses whose word on a client's address counts.
+/// Addresses that are trusted to report a client's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustedProxies(Arc<[IpNet]>);
 
 impl TrustedProxies {
-    /// Reads networks and single addresses; an error is the text that is neither.
+    /// Parses networks and single addresses. The error is the first invalid entry.
     pub fn parse(texts: &[String]) -> Result<Self, String> {
         let network = |text: &String| {
             let address = IpAddr::from_str(text).ok().map(IpNet::from);
@@ -49,13 +49,14 @@ impl TrustedProxies {
         Ok(Self(texts.iter().map(network).collect::<Result<_, _>>()?))
     }
 
-    /// True where this is such a proxy.
+    /// Returns true if the address is a trusted proxy.
     pub fn contain(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))
     }
 
-    /// The client of a new connection: as its proxy says, where it comes from a trusted one.
+    /// Returns the client address of a new connection, from the PROXY header if the peer is
+    /// trusted.
     pub async fn connected(&self, tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<IpAddr> {
         let peer = peer.ip().to_canonical();
         if !self.contain(peer) {
@@ -65,7 +66,7 @@ impl TrustedProxies {
         Ok(told.map_or(peer, |address| address.to_canonical()))
     }
 
-    /// The client of a request that came over a connection of `peer`.
+    /// Returns the client address of a request received from `peer`.
     pub fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         if !self.contain(peer) {
             return peer;
@@ -75,8 +76,8 @@ impl TrustedProxies {
         match (forwarded, x_forwarded_for) {
             (None, None) => peer,
             (Some(hops), None) | (None, Some(hops)) => self.first_client(peer, &hops),
-            // A proxy sets one of them and may pass on the other as the client sent it. Where they
-            // differ it cannot be told which is which, and neither counts.
+            // A proxy sets one header and may pass the other through from the client. If they
+            // differ, the genuine one is unknown, so neither is used.
             (Some(one), Some(other)) => {
                 let (one, other) = (self.first_client(peer, &one), self.first_client(peer, &other));
                 if one == other { one } else { peer }
@@ -84,11 +85,11 @@ impl TrustedProxies {
         }
     }
 
-    /// From the right, where the nearest proxy wrote: the first address that is no trusted proxy's.
+    /// Returns the first untrusted address from the right, where the nearest proxy appends.
     fn first_client(&self, peer: IpAddr, hops: &[Option<IpAddr>]) -> IpAddr {
         let mut client = peer;
         for hop in hops.iter().rev() {
-            // An address that is hidden or unreadable: the hop behind it is the last that is known.
+            // For an obfuscated or invalid address, use the last known hop.
             let Some(hop) = hop else { return client };
             client = *hop;
             if !self.contain(client) {
@@ -99,7 +100,7 @@ impl TrustedProxies {
     }
 }
 
-/// The addresses of a header that proxies add to; `None` where there is no such header.
+/// Returns the addresses in a forwarding header, or `None` if it is absent.
 fn hops(
     headers: &HeaderMap,
     name: HeaderName,
@@ -117,7 +118,7 @@ fn forwarded_for(element: &str) -> Option<&str> {
     pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("for")).map(|(_, value)| value)
 }
 
-/// An address as proxies write it: quoted, with brackets, with a port.
+/// Parses an address as proxies write it, with optional quotes, brackets and port.
 fn address_read(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
     let address = text.parse().ok().or_else(|| text.parse().ok().map(|at: SocketAddr| at.ip()));
@@ -125,8 +126,8 @@ fn address_read(text: &str) -> Option<IpAddr> {
     address.or_else(bare).map(|address: IpAddr| address.to_canonical())
 }
 
-/// Takes the header of the PROXY protocol off a connection that begins with one; `None` where it
-/// does not, or where the proxy speaks for itself.
+/// Consumes a PROXY protocol header. Returns `None` if there is none, or if the connection is the
+/// proxy's own.
 async fn header_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut begin = [0; V2.len()];
     loop {
@@ -154,7 +155,7 @@ async fn v1_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut line = Vec::with_capacity(V1_MAX);
     while !line.ends_with(b"\r\n") {
         if line.len() == V1_MAX {
-            return Err(broken("a header that is too long"));
+            return Err(broken("header too long"));
         }
         line.push(tcp.read_u8().await?);
     }
@@ -172,7 +173,7 @@ async fn v2_take(tcp: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let [.., command, _, high, low] = head;
     let length = usize::from(u16::from_be_bytes([high, low]));
     if length > V2_MAX {
-        return Err(broken("a header that is too long"));
+        return Err(broken("header too long"));
     }
     let mut rest = vec![0; length];
     tcp.read_exact(&mut rest).await?;
@@ -207,7 +208,7 @@ mod tests {
             ("198.51.100.1", vec![(x, "203.0.113.9")], "198.51.100.1"),
             ("10.0.0.1", vec![(x, "203.0.113.9")], "203.0.113.9"),
             ("::ffff:10.0.0.1", vec![(x, "203.0.113.9")], "203.0.113.9"),
-            // What the client sent itself stands on the left.
+            // Values that the client sent itself are on the left.
             ("10.0.0.1", vec![(x, "1.1.1.1, 203.0.113.9, 10.0.0.2")], "203.0.113.9"),
             ("10.0.0.1", vec![(x, "1.1.1.1"), (x, "203.0.113.9")], "203.0.113.9"),
             ("10.0.0.1", vec![(x, "10.0.0.3, 10.0.0.2")], "10.0.0.3"),
@@ -279,7 +280,7 @@ mod tests {
                 assert!(rest == *b"OST /" || rest == *b"POST ");
             }
         }
-        // A client that is no proxy is not asked.
+        // A header from an untrusted address is not read.
         let mut near = TcpStream::connect(address).await.unwrap();
         let (mut far, peer) = listener.accept().await.unwrap();
         near.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 1 2\r\n").await.unwrap();

@@ -1,4 +1,4 @@
-//! The accept loop of every HTTP port.
+//! The accept loop of every HTTP listener.
 //!
 //! ```text
 //!  listener ─► permit (connections_max) ─► client's address ─► TLS handshake (10 s) ─► share ─► ALPN ─► HTTP/1.1 or 2 ─► Router
@@ -38,57 +38,57 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
-/// A TLS handshake must be done within this.
+/// Timeout of a TLS handshake.
 pub const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// A request's head must be there within this; a connection without any is closed after it.
+/// Timeout for receiving a request head. An idle connection is closed after the same time.
 pub const HEADER_TIME: Duration = Duration::from_secs(60);
-/// Headers of a request.
+/// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// Bytes of a request's head, and of what is buffered of its body.
+/// Maximum size of a request head, and of the buffered part of its body.
 const BUFFER_MAX: usize = 64 << 10;
-/// Requests at once on one HTTP/2 connection.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// After a failed accept (no file descriptor left, say) the loop rests.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
-/// Connections of one node: an agent has one, and one for a question beside it. A sync stream is
-/// none any more.
+/// Connection limit per node. An agent normally has one, plus one for other requests. An upgraded
+/// sync stream does not count.
 const NODE_SHARE: usize = 16;
-/// Connections of one vrouter: it speaks for up to a thousand nodes.
+/// Connection limit per vrouter, which represents up to a thousand nodes.
 const VROUTER_SHARE: usize = 256;
 
-/// One side of a connection, known since its handshake; handlers get it as
+/// The client of a connection, known from the handshake. Handlers get it as
 /// `Extension<Arc<Client>>`.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Its address.
     pub address: IpAddr,
-    /// Its certificate, proven against the CA.
+    /// Its certificate, verified against the CA.
     pub certificate: Option<CertificateDer<'static>>,
 }
 
-/// A door: where it listens and how.
+/// The socket and settings of a listener.
 pub struct Door {
-    /// Bound already.
+    /// Already bound.
     pub listener: TcpListener,
     /// `None` = plain HTTP.
     pub tls: Option<Arc<ServerConfig>>,
-    /// Open connections; further ones wait in the listener's queue. A client without a session can
-    /// hold a connection by requesting a file of the web page and not reading it; the limit for each
-    /// address bounds this.
+    /// Maximum number of open connections; further ones wait in the listen backlog. An
+    /// unauthenticated client can hold one by requesting a web UI file and not reading it. The
+    /// per-address limit bounds this.
     pub connections_max: usize,
-    /// Who takes nothing of what is sent to it for so long is gone (`TCP_USER_TIMEOUT`, RFC 5482);
-    /// `None`: it may take its time, as a person does who pages through an export.
+    /// Disconnects a client that accepts no data for this long (`TCP_USER_TIMEOUT`, RFC 5482).
+    /// `None` allows any delay, as for a user paging through an export.
     pub taken_within: Option<Duration>,
-    /// Connections of one address (IPv6: one /64) that have shown no node's certificate, or not
-    /// yet; `None`: any number. A node has [`NODE_SHARE`] of its own.
+    /// Limit on connections per address (IPv6: per /64) that have not presented a node certificate;
+    /// `None` means unlimited. Each node has its own [`NODE_SHARE`].
     pub address_share: Option<usize>,
-    /// Proxies that may say whose connection or request it is.
+    /// Proxies that are trusted to report the client's address.
     pub trusted_proxies: TrustedProxies,
-    /// Counts what fails before a request.
+    /// Counts failures that occur before a request.
     pub metrics: Arc<Metrics>,
 }
 
-/// Serves until draining, then until the open connections are done.
+/// Serves until draining starts, then until the open connections have finished.
 pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<bool>) {
     let permits = Arc::new(Semaphore::new(door.connections_max));
     let router = TowerToHyperService::new(router);
@@ -104,7 +104,7 @@ pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<boo
         metrics: door.metrics,
         router,
     });
-    // They end with this task where it is aborted.
+    // They are aborted together with this task.
     let mut connections = JoinSet::new();
     loop {
         let accepted = async {
@@ -138,7 +138,7 @@ pub async fn serve(door: Door, router: Router, mut draining: watch::Receiver<boo
         }
     }
     drop(door.listener);
-    // The caller limits the time.
+    // The caller applies a timeout.
     while connections.join_next().await.is_some() {}
 }
 
@@ -146,7 +146,7 @@ struct Shares {
     /// Nodes and vrouters, by the id in their certificates.
     known: PerKeyLimit<Uuid>,
     addresses: PerKeyLimit<IpAddr>,
-    /// Of one address.
+    /// Limit per address.
     most: usize,
 }
 
@@ -158,7 +158,7 @@ struct Shared {
     router: TowerToHyperService<Router>,
 }
 
-/// The router for one connection: it tells every request whose it is.
+/// The router for one connection, which attaches the client to each request.
 struct Routed {
     router: TowerToHyperService<Router>,
     trusted_proxies: TrustedProxies,
@@ -194,12 +194,11 @@ async fn connection(
     draining: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,
 ) {
-    // Without it small answers may wait for the other side's acknowledgement. It fails only on a
-    // dead socket.
+    // Without it, small responses may wait for the peer's ACK. It fails only on a dead socket.
     let _ = tcp.set_nodelay(true);
     let address = match shared.trusted_proxies.connected(&mut tcp, address).await {
         Ok(address) => address,
-        Err(error) => return tracing::debug!(%address, %error, "a proxy did not say for whom"),
+        Err(error) => return tracing::debug!(%address, %error, "cannot read the PROXY protocol header"),
     };
     let routed = |certificate| Routed {
         router: shared.router.clone(),
@@ -211,7 +210,7 @@ async fn connection(
         tracing::debug!(%who, "too many connections");
     };
     let mut place = None;
-    // A proxy has the connections of all its clients.
+    // A proxy carries the connections of all its clients, so it is exempt.
     if let Some(shares) = &shared.shares
         && !shared.trusted_proxies.contain(address)
     {
@@ -229,7 +228,7 @@ async fn connection(
         }
         Err(_) => {
             shared.metrics.handshakes_failed.fetch_add(1, Relaxed);
-            return tracing::debug!(%address, "TLS handshake too slow");
+            return tracing::debug!(%address, "TLS handshake timed out");
         }
     };
     let (_, session) = stream.get_ref();
@@ -254,7 +253,7 @@ async fn connection(
     }
 }
 
-/// Whose certificate, DER, this is, and how many connections that one may have.
+/// Returns the id in a DER certificate, and that client's connection limit.
 fn own_share(der: &[u8]) -> Option<(Uuid, usize)> {
     let node = peer_read(der).map(|peer| (peer.node.0, NODE_SHARE));
     node.or_else(|| vrouter_read(der).map(|peer| (peer.vrouter.0, VROUTER_SHARE)))
@@ -273,7 +272,7 @@ async fn http1_serve(
         .serve_connection(TokioIo::new(io), routed)
         .with_upgrades();
     let mut connection = std::pin::pin!(connection);
-    // A connection that ends with an error has no one left to tell.
+    // There is no client left to report a connection error to.
     tokio::select! {
         _ = connection.as_mut() => return,
         () = drained(&mut draining) => connection.as_mut().graceful_shutdown(),
@@ -281,8 +280,8 @@ async fn http1_serve(
     let _ = connection.await;
 }
 
-/// What runs the requests of one HTTP/2 connection, each until its answer is written: so it is
-/// known when there is none.
+/// An executor that counts the requests of one HTTP/2 connection until their responses are written,
+/// to detect when it is idle.
 #[derive(Clone, Default)]
 struct Requests(Arc<Counts>);
 
@@ -292,7 +291,7 @@ struct Counts {
     ended: AtomicUsize,
 }
 
-/// Counts where the request ends, however it does.
+/// Counts a request as finished when dropped.
 struct Begun(Arc<Counts>);
 
 impl Drop for Begun {
@@ -316,8 +315,8 @@ where
     }
 }
 
-/// One that has had no request for `patience` is closed: hyper waits for the client's first bytes
-/// for ever, and for requests as long as its pings are answered.
+/// Closes a connection that has been idle for the timeout. hyper alone would wait forever for the
+/// first bytes, and for requests as long as pings are answered.
 async fn http2_serve(
     routed: Routed,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -345,7 +344,7 @@ async fn http2_serve(
         } else if told || ended == 0 {
             return;
         } else {
-            // A request that is on its way meanwhile still gets its answer.
+            // A request already in flight still gets its response.
             connection.as_mut().graceful_shutdown();
             told = true;
         }
@@ -368,7 +367,7 @@ mod tests {
     async fn who_takes_nothing_of_its_answer_is_gone_after_a_while() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        // Ends with the connection alone: the other side is dropped then.
+        // The stream ends only when the connection closes and drops it.
         let (held, gone) = oneshot::channel::<()>();
         let held = Arc::new(std::sync::Mutex::new(Some(held)));
         let endless = move || {
@@ -400,8 +399,8 @@ mod tests {
         serving.abort();
     }
 
-    /// The router of one connection: `/` answers at once, `/slow` later than a connection without a
-    /// request is left open.
+    /// A router for one connection. `/` responds immediately, and `/slow` only after the idle
+    /// timeout.
     fn routed() -> Routed {
         let slow = || async { tokio::time::sleep(IDLE_TIMEOUT * 5).await };
         let router = Router::new()
@@ -481,7 +480,7 @@ mod tests {
         let router = Router::new().route("/", axum::routing::get(async || ()));
         let serving = tokio::spawn(serve(door, router, draining));
         let ask = async |client: &mut TcpStream| {
-            // Whoever is refused may not even get to write.
+            // A rejected client may not even get to write.
             let _ = client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             client.read(&mut [0; 512]).await.is_ok_and(|read| read > 0)
         };

@@ -1,5 +1,5 @@
-//! Answers that are made while they are sent. So many bytes of one wait for its reader, whatever the
-//! pieces are, and the answer has its turn until the reader has taken all of it.
+//! Streamed responses. Each buffers a bounded number of bytes, regardless of chunk size, and holds
+//! its permit until the reader has consumed everything.
 //!
 //! ```text
 //!  send ─► room? ─ yes ─► queue, QUEUE_BYTES ─► hyper, when the connection takes more ─► reader
@@ -19,31 +19,31 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Bytes of one answer that wait to be written to its connection.
+/// Maximum bytes of one response waiting to be written to its connection.
 pub const QUEUE_BYTES: usize = 256 << 10;
-/// A reader takes a piece within this.
+/// Time allowed for the reader to consume a chunk.
 pub const SEND_TIME: Duration = Duration::from_secs(60);
 
-/// Why an answer is not sent any further.
+/// Why a response cannot be sent any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unsent {
     /// The connection is closed.
-    #[error("its reader has gone")]
+    #[error("the client has disconnected")]
     Gone,
-    /// The connection is open, and nothing is read from it.
-    #[error("its reader takes nothing")]
+    /// The connection is open, but the client is not reading.
+    #[error("the client has stopped reading")]
     Idle,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// More may come.
+    /// More data may follow.
     Open,
-    /// All of it is in the queue.
+    /// The whole response has been queued.
     Ended,
-    /// It ends before its end, which its reader has to notice.
+    /// The response was aborted, which its reader must be able to detect.
     Broken,
-    /// The reader has gone.
+    /// The reader has disconnected.
     Gone,
 }
 
@@ -56,7 +56,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// Gives back what the answer has.
+    /// Releases the response's buffers and permit.
     fn close(&mut self, state: State) -> Option<Waker> {
         self.state = state;
         (self.pieces, self.bytes, self.turn) = (VecDeque::new(), 0, None);
@@ -66,7 +66,7 @@ impl Queue {
 
 struct Shared {
     queue: Mutex<Queue>,
-    /// The reader took something, or has gone.
+    /// Notified when the reader consumes a chunk or disconnects.
     taken: Notify,
     patience: Duration,
 }
@@ -82,19 +82,19 @@ impl Shared {
     }
 }
 
-/// The writer's side of an answer.
+/// The writer's side of a response.
 pub struct Pieces {
     shared: Arc<Shared>,
-    /// An answer that is dropped before [`Pieces::end`].
+    /// The final state if this is dropped before [`Pieces::end`].
     unended: State,
 }
 
-/// An answer that may end at any time.
+/// Creates a response that may end at any time.
 pub fn stream(turn: Turn) -> (Pieces, Body) {
     answer(Some(turn), State::Ended, SEND_TIME)
 }
 
-/// An answer whose body is broken, and not merely shorter, if its end is not said.
+/// Creates a response whose body is aborted, not just truncated, unless it is ended explicitly.
 pub fn whole(turn: Option<Turn>) -> (Pieces, Body) {
     answer(turn, State::Broken, SEND_TIME)
 }
@@ -106,13 +106,13 @@ fn answer(turn: Option<Turn>, unended: State, patience: Duration) -> (Pieces, Bo
 }
 
 impl Pieces {
-    /// Returns once the last of these bytes is in the queue.
+    /// Returns once the last of these bytes has been queued.
     pub async fn send(&self, mut piece: Bytes) -> Result<(), Unsent> {
         while !piece.is_empty() {
             self.until(|queue| queue.bytes < QUEUE_BYTES).await?;
             let mut next = piece.split_to(piece.len().min(PIECE));
             if !piece.is_empty() {
-                // A part of it would keep all of it in memory.
+                // A slice would keep the whole buffer in memory.
                 next = Bytes::copy_from_slice(&next);
             }
             let mut queue = self.shared.queue();
@@ -125,13 +125,12 @@ impl Pieces {
         Ok(())
     }
 
-    /// Returns once the reader has taken all that was sent.
+    /// Returns once the reader has consumed everything sent so far.
     pub async fn taken(&self) -> Result<(), Unsent> {
         self.until(|queue| queue.pieces.is_empty()).await
     }
 
-    /// Says that this was all. Returns once the reader has taken it; the answer has its turn until
-    /// then.
+    /// Ends the response. Returns once the reader has consumed it, holding the permit until then.
     pub async fn end(self) -> Result<(), Unsent> {
         let reader = {
             let mut queue = self.shared.queue();
@@ -146,14 +145,14 @@ impl Pieces {
         Ok(())
     }
 
-    /// Returns once the reader has gone.
+    /// Returns once the reader has disconnected.
     pub async fn gone(&self) {
         while self.shared.queue().state != State::Gone {
             self.shared.taken.notified().await;
         }
     }
 
-    /// Waits for the reader for as long as it takes something now and then.
+    /// Waits for the condition, as long as the reader keeps making progress.
     async fn until(&self, holds: impl Fn(&Queue) -> bool) -> Result<(), Unsent> {
         loop {
             {
@@ -225,7 +224,7 @@ mod tests {
 
     const LONG: usize = 4 * QUEUE_BYTES + 5;
 
-    /// The only turn, and an answer that has it.
+    /// Creates a pool with a single permit, and a response that holds it.
     fn begun(unended: State, patience: Duration) -> (Slots, Pieces, Body) {
         let turns = Slots::new(1, 1);
         let turn = turns.take(TenantId::default());
@@ -269,7 +268,7 @@ mod tests {
         assert!(is_free(&turns) && pieces.shared.queue().pieces.is_empty());
         assert!(to_bytes(body, usize::MAX).await.is_err(), "no shorter answer than there was");
 
-        // The same where all of it fits.
+        // The same applies if the whole response fits into the queue.
         let (turns, pieces, _body) = begun(State::Broken, soon);
         pieces.send(vec![7; 5].into()).await.unwrap();
         assert_eq!(pieces.end().await, Err(Unsent::Idle));

@@ -1,5 +1,5 @@
-//! The settings of a controller. Each is declared once, in [`Settings`]: flag, variable, YAML key and
-//! help follow from that line.
+//! The controller's settings. Each is declared once in [`Settings`], which yields its flag,
+//! environment variable, YAML key and help.
 //!
 //! ```text
 //!  flags ─► environment (CVLAN_…) ─► YAML file (--config) ─► defaults        the first that is set counts
@@ -33,16 +33,16 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// URLs of one kind that may be advertised.
+/// Maximum number of advertised URLs of one kind.
 pub const URLS_MAX: usize = cvlan_core::system::URLS_MAX;
-/// Networks of proxies that may be trusted.
+/// Maximum number of trusted proxy networks.
 pub const PROXIES_MAX: usize = 64;
 
-/// `name: type, "VARIABLE", "VALUE"` and, in brackets, what clap is told besides; behind `yaml`, what
-/// reads the key of the file.
+/// Each entry is `name: type, "VARIABLE", "VALUE"`, then optional clap attributes in brackets, then
+/// an optional deserializer after `yaml`.
 macro_rules! settings {
     ($($(#[doc = $help:tt])* $name:ident: $type:ty, $variable:tt, $value:tt $([$($more:tt)*])? $(yaml $reader:tt)?;)*) => {
-        /// What can be set. `None` = not set here.
+        /// The settings from one source. `None` means not set.
         #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
         #[serde(deny_unknown_fields, rename_all = "kebab-case")]
         pub struct Settings {
@@ -53,15 +53,15 @@ macro_rules! settings {
                 $(#[serde(default, deserialize_with = $reader)])?
                 pub $name: Option<$type>,
             )*
-            /// A majority is lost for good: this controller goes on alone, in a new cluster. Without
-            /// EPOCH it only says what that means
+            /// Recover from a permanent loss of quorum: continue with only this controller, as a
+            /// new cluster. Without EPOCH, only show what would happen
             #[arg(long, value_name = "EPOCH", num_args = 0..=1, require_equals = true, default_missing_value = "")]
             #[serde(skip)]
             pub force_new_cluster: Option<String>,
         }
 
         impl Settings {
-            /// What is not set here is taken from `weaker`.
+            /// Fills unset values from `weaker`.
             pub fn or(self, weaker: Self) -> Self {
                 Self {
                     $($name: self.$name.or(weaker.$name),)*
@@ -73,100 +73,104 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Folder of the log, snapshots, views and keys [default: ./cvlan-data]
+    /// Directory for the log, snapshots, views and keys [default: ./cvlan-data]
     data_dir: PathBuf, "CVLAN_DATA_DIR", "DIR";
-    /// What keeps the log: wal or sled; for good, once it is begun [default: what it was begun
-    /// with; at first, wal]
+    /// Storage engine of the log: wal or sled; it cannot be changed later [default: that of the
+    /// existing log, otherwise wal]
     log_store: LogStore, "CVLAN_LOG_STORE", "wal|sled" [value_parser = trimmed::<LogStore>];
-    /// REST API and web UI, TLS [default: 127.0.0.1:8443]
+    /// Address of the admin listener: REST API and web UI, over TLS [default: 127.0.0.1:8443]
     listen: SocketAddr, "CVLAN_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
-    /// Show browsers this certificate, of a public CA for example: PEM, with its chain. Others still
-    /// get the cluster's own
+    /// Certificate for browsers, for example from a public CA: PEM, with its chain. Other clients
+    /// still get the cluster's own
     tls_cert: PathBuf, "CVLAN_TLS_CERT", "FILE";
-    /// The private key of --tls-cert, PEM; both files are read again when they change
+    /// Private key for --tls-cert, in PEM; both files are reloaded when they change
     tls_key: PathBuf, "CVLAN_TLS_KEY", "FILE";
     /// Keep a world-readable copy of the cluster's CA certificate in this file
     ca_export: PathBuf, "CVLAN_CA_EXPORT", "FILE";
-    /// Get a certificate for browsers from an ACME server, such as Let's Encrypt, for these DNS names, and renew it.
-    /// Port 80 of the names has to lead to --acme-listen
+    /// Obtain and renew a certificate for browsers for these DNS names from an ACME server, such as
+    /// Let's Encrypt. Port 80 of each name must reach --acme-listen
     acme_domain: Vec<String>, "CVLAN_ACME_DOMAIN", "NAME" [value_delimiter = ','] yaml "one_or_many";
-    /// The directory of the ACME server, as in https://acme-v02.api.letsencrypt.org/directory. With it you agree to the
-    /// server's terms
+    /// Directory URL of the ACME server, such as https://acme-v02.api.letsencrypt.org/directory. By
+    /// setting it you agree to the server's terms
     acme_directory: String, "CVLAN_ACME_DIRECTORY", "URL";
-    /// The ACME server may write to this e-mail address
+    /// Contact e-mail address for the ACME account
     acme_contact: String, "CVLAN_ACME_CONTACT", "ADDRESS";
-    /// The certificate authorities of the ACME server's own certificate, PEM [default: those of the system]
+    /// CA certificates for verifying the ACME server, in PEM [default: the system's]
     acme_ca: PathBuf, "CVLAN_ACME_CA", "FILE";
-    /// The ACME server's challenges are answered here, plain HTTP [default with --acme-domain: [::]:80]
+    /// Address on which to serve ACME challenges, over plain HTTP [default with --acme-domain:
+    /// [::]:80]
     acme_listen: SocketAddr, "CVLAN_ACME_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
-    /// Let this step-ca sign the certificates of machines and gateways, in place of the cluster's own CA
+    /// Have this step-ca sign the certificates of machines and gateways, instead of the cluster's
+    /// own CA
     step_ca: String, "CVLAN_STEP_CA", "URL";
-    /// SHA-256 fingerprint of the root certificate of --step-ca, as `step certificate fingerprint` prints it
+    /// SHA-256 fingerprint of the root certificate of --step-ca, as printed by
+    /// `step certificate fingerprint`
     step_ca_root: String, "CVLAN_STEP_CA_ROOT", "HEX";
     /// The X5C provisioner of --step-ca for this cluster [default with --step-ca: cvlan]
     step_ca_provisioner: String, "CVLAN_STEP_CA_PROVISIONER", "NAME";
-    /// Machines connect here, TLS [default: 127.0.0.1:8444]
+    /// Address of the agent listener, to which machines connect over TLS [default: 127.0.0.1:8444]
     node_listen: SocketAddr, "CVLAN_NODE_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
-    /// /metrics, /livez, /readyz, plain HTTP [default: 127.0.0.1:9443]
+    /// Address for /metrics, /livez and /readyz, over plain HTTP [default: 127.0.0.1:9443]
     metrics_listen: SocketAddr, "CVLAN_METRICS_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
-    /// Other controllers connect here, TLS on both sides [default: 127.0.0.1:8445]
+    /// Address of the peer listener, to which other controllers connect over mutual TLS [default:
+    /// 127.0.0.1:8445]
     cluster_listen: SocketAddr, "CVLAN_CLUSTER_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
-    /// Where other controllers reach --cluster-listen [default: what --cluster-listen says]
+    /// Address at which other controllers reach --cluster-listen [default: that of
+    /// --cluster-listen]
     advertise_cluster: String, "CVLAN_ADVERTISE_CLUSTER", "HOST:PORT";
-    /// Join an existing cluster through these members [default: those that the token names]. A
-    /// member looks for the others here, too: so a cluster that moved as a whole finds itself again
+    /// Join an existing cluster through these members [default: those in the token]. Existing
+    /// members also try these addresses, so a cluster that has moved as a whole can reconnect
     join: Vec<String>, "CVLAN_JOIN", "HOST:PORT" [value_delimiter = ','] yaml "one_or_many";
-    /// The token to join with, from `cvlanctl cluster add NAME`; of no use to a folder that has
-    /// joined
+    /// Join token from `cvlanctl cluster add NAME`; not needed once the controller has joined
     join_token: String, "CVLAN_JOIN_TOKEN", "cvm_…" [hide_env_values = true];
-    /// File with that token; until the file is there, the controller has none
+    /// File that contains the join token; a missing file means no token
     join_token_file: PathBuf, "CVLAN_JOIN_TOKEN_FILE", "FILE";
-    /// Start no new cluster in an empty folder while a controller answers at one of these: it is for the first
-    /// controller, which may lose its folder
+    /// Do not start a new cluster in an empty data directory while a controller responds at one of
+    /// these addresses. This protects the first controller if it loses its data
     found_unless: Vec<String>, "CVLAN_FOUND_UNLESS", "HOST:PORT" [value_delimiter = ','] yaml "one_or_many";
-    /// Where people reach the API [default: https:// + what --listen says]
+    /// URLs at which users reach the API [default: https:// and the address of --listen]
     advertise_api: Vec<String>, "CVLAN_ADVERTISE_API", "URL" [value_delimiter = ','] yaml "one_or_many";
-    /// Where machines reach --node-listen; tokens carry it [default: https:// + what --node-listen
-    /// says]
+    /// URLs at which machines reach --node-listen; tokens contain them [default: https:// and the
+    /// address of --node-listen]
     advertise_node: Vec<String>, "CVLAN_ADVERTISE_NODE", "URL" [value_delimiter = ','] yaml "one_or_many";
-    /// What the kernels of machines are not to do with many packets at a time, where one damages them: udp-send,
-    /// udp-receive, tun-tcp, tun-udp. It holds for machines that follow this member
+    /// Kernel offloads that machines must disable, for kernels that corrupt batched packets:
+    /// udp-send, udp-receive, tun-tcp, tun-udp. Applies to machines that sync with this member
     offloads_off: Vec<String>, "CVLAN_MACHINES_OFFLOADS_OFF", "NAME" [value_delimiter = ',', value_parser = ["udp-send", "udp-receive", "tun-tcp", "tun-udp"]] yaml "one_or_many";
-    /// Make backups of the log by itself, into this folder; each is read back
+    /// Write periodic backups of the log to this directory; each is verified after writing
     backup_dir: PathBuf, "CVLAN_BACKUP_DIR", "DIR";
-    /// Seconds between two backups [default: 86400, a day]
+    /// Seconds between backups [default: 86400, a day]
     backup_every: NonZeroU64, "CVLAN_BACKUP_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
-    /// How many backups stay in --backup-dir [default: 7]
+    /// Number of backups to keep in --backup-dir [default: 7]
     backup_keep: NonZeroU64, "CVLAN_BACKUP_KEEP", "N" [value_parser = trimmed::<NonZeroU64>];
-    /// Let go of history that is older than so many days; what it led to stays, as a state; 0: keep
-    /// all [default: 90]
+    /// Prune history older than this many days; the resulting state is kept as a snapshot. 0 keeps
+    /// all history [default: 90]
     history_days: u32, "CVLAN_HISTORY_DAYS", "DAYS" [value_parser = trimmed::<u32>];
-    /// Before history goes, write it to this folder, as an export that proves itself
+    /// Before pruning history, write it to this directory as a verifiable export
     history_export: PathBuf, "CVLAN_HISTORY_EXPORT", "DIR";
-    /// Play an older version that knows features up to this level, to try an upgrade
+    /// Emulate an older version with this maximum feature level, to test an upgrade
     play_level: u32, "CVLAN_PLAY_LEVEL", "LEVEL" [hide = true, value_parser = trimmed::<u32>];
-    /// Stream the record out: file:/PATH[?rotate=BYTES&keep=N], https://URL, http://URL,
-    /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT; several times
+    /// Stream the audit log to a sink: file:/PATH[?rotate=BYTES&keep=N], https://URL, http://URL,
+    /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT; may be repeated
     sink: Vec<String>, "CVLAN_SINK", "SINK" [value_delimiter = ' ', hide_env_values = true] yaml "one_or_many";
-    /// The certificate authorities of sinks with TLS, PEM
+    /// CA certificates for verifying TLS sinks, in PEM
     sink_ca: PathBuf, "CVLAN_SINK_CA", "FILE";
-    /// Show this certificate to sinks that ask for one: PEM, with its chain
+    /// Client certificate for sinks that request one: PEM, with its chain
     sink_cert: PathBuf, "CVLAN_SINK_CERT", "FILE";
-    /// The private key of --sink-cert, PEM; both files are read again for each connection
+    /// Private key for --sink-cert, in PEM; both files are reloaded for each connection
     sink_key: PathBuf, "CVLAN_SINK_KEY", "FILE";
-    /// Keep the SQL views in PostgreSQL, 15 or newer, too:
+    /// Also maintain the SQL views in PostgreSQL 15 or newer:
     /// postgres://USER:PASSWORD@HOST:PORT/DATABASE[?sslmode=…] [default: sqlite]
     views: String, "CVLAN_VIEWS", "sqlite|URL" [hide_env_values = true];
-    /// Machines of a member that is silent for so many seconds count as offline [default: 60]
+    /// Mark a cluster member's machines offline once that member has been unreachable for this many
+    /// seconds [default: 60]
     presence_expiry: NonZeroU64, "CVLAN_PRESENCE_EXPIRY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
-    /// Addresses and networks of your reverse proxies and load balancers. Only they may name the
-    /// client's address: by Forwarded, X-Forwarded-For or the PROXY protocol
+    /// Addresses and networks of your reverse proxies and load balancers. Only they may supply the
+    /// client's address, through Forwarded, X-Forwarded-For or the PROXY protocol
     trusted_proxies: Vec<String>, "CVLAN_TRUSTED_PROXIES", "CIDR" [value_delimiter = ','] yaml "one_or_many";
-    /// Tell browsers to use HTTPS alone for this host name, on every port, for so many seconds
-    /// [default: browsers are not told]
+    /// Send HSTS, so that browsers use only HTTPS for this host name, on every port, for this many
+    /// seconds [default: no HSTS]
     hsts_max_age: NonZeroU64, "CVLAN_HSTS_MAX_AGE", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
-    /// Relay packets, which stay encrypted, between machines that have no direct way to each other
-    /// [default: on]
+    /// Relay encrypted packets between machines that have no direct path [default: on]
     relay: Switch, "CVLAN_RELAY", "on|off" [value_parser = trimmed::<Switch>];
 }
 
@@ -187,24 +191,24 @@ impl FromStr for Switch {
         match text {
             "on" => Ok(Self::On),
             "off" => Ok(Self::Off),
-            _ => Err("on or off"),
+            _ => Err("expected on or off"),
         }
     }
 }
 
-/// A value without the spaces and line ends around it: files of other systems bring them along.
+/// Parses a value without surrounding whitespace, which files from other systems often add.
 fn trimmed<T: FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
 }
 
-/// A list of the YAML file. A single value needs no brackets.
+/// Deserializes a YAML list. A single value needs no brackets.
 fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     struct Texts;
     impl<'de> Visitor<'de> for Texts {
         type Value = Option<Vec<String>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a text, or a list of texts as in [a, b]")
+            f.write_str("a string, or a list of strings such as [a, b]")
         }
 
         fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
@@ -223,82 +227,81 @@ fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>
 }
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// After the upgrade of a single controller the older version can come back for this time.
+/// How long after upgrading a single controller it can still be rolled back to the older version.
 const LEVEL_TRIAL_MS: u64 = 3600 * 1000;
-/// Between two backups, where nothing else is said.
+/// Default interval between backups.
 const BACKUP_EVERY_S: u64 = 24 * 3600;
-/// Backups that stay, likewise.
+/// Default number of backups to keep.
 const BACKUP_KEEP: u64 = 7;
 
-/// What a controller runs with: [`Settings`], checked and complete.
+/// The validated and complete [`Settings`] that a controller runs with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// All settings that count, without secrets.
+    /// The effective settings, without secrets.
     pub shown: Settings,
-    /// Folder of the log, snapshots, views and keys.
+    /// Directory for the log, snapshots, views and keys.
     pub data_dir: PathBuf,
-    /// Folder of what new machines fetch; it need not be there.
+    /// Directory of the install files for new machines. It need not exist.
     pub install_dir: PathBuf,
-    /// What keeps the log; `None` = what it was begun with.
+    /// The log's storage engine; `None` uses that of the existing log.
     pub log_store: Option<LogStore>,
-    /// REST API and web page; port 0 = any, here and below.
+    /// The admin listener. Port 0 selects any free port, here and below.
     pub listen: SocketAddr,
-    /// What browsers are shown; `None` = the cluster's own certificate.
+    /// The certificate for browsers; `None` uses the cluster's own.
     pub certificate: Option<CertificateFiles>,
-    /// What browsers are shown, if it is from an ACME server.
+    /// The ACME settings, if the certificate for browsers comes from an ACME server.
     pub acme: Option<AcmeSettings>,
-    /// The outside CA for machines and gateways.
+    /// The external CA for machines and gateways.
     pub step_ca: Option<StepCaSettings>,
-    /// For machines.
+    /// The agent listener.
     pub node_listen: SocketAddr,
-    /// For probes and Prometheus.
+    /// The listener for probes and Prometheus.
     pub metrics_listen: SocketAddr,
-    /// For other controllers.
+    /// The peer listener.
     pub cluster_listen: SocketAddr,
-    /// HOST:PORT where other members reach that; `None` = as it listens.
+    /// The advertised HOST:PORT of the peer listener; `None` uses its listen address.
     pub advertise_cluster: Option<String>,
-    /// Members to join through; empty = those that the token names.
+    /// Members to join through; empty uses those in the token.
     pub join: Vec<String>,
-    /// Makes this folder a member of an existing cluster, once.
+    /// Joins this directory to an existing cluster, once.
     pub join_token: Option<String>,
-    /// No new cluster begins while a controller answers at one of these.
+    /// No new cluster is founded if a controller responds at one of these addresses.
     pub found_unless: Vec<String>,
-    /// This member is to go on alone.
+    /// Forces a new cluster with only this member.
     pub force: Option<Force>,
-    /// Where people reach the API; empty = as it listens.
+    /// The advertised URLs of the API; empty uses the listen address.
     pub advertise_api: Vec<String>,
-    /// Where machines reach it; empty = as it listens.
+    /// The advertised URLs of the agent listener; empty uses the listen address.
     pub advertise_node: Vec<String>,
-    /// What machines do without.
+    /// The offloads that machines must disable.
     pub offloads_off: Vec<String>,
-    /// Where the record is streamed to.
+    /// The audit log sinks.
     pub sinks: Vec<Target>,
-    /// The certificate authorities of those with TLS, PEM.
+    /// The CA certificates for TLS sinks, in PEM.
     pub sink_ca: Option<PathBuf>,
-    /// What those with TLS are shown, if they ask for a certificate.
+    /// The client certificate for TLS sinks that request one.
     pub sink_certificate: Option<CertificateFiles>,
-    /// The second view, in PostgreSQL.
+    /// The optional PostgreSQL view.
     pub views: Option<PostgresUrl>,
-    /// Backups that it makes by itself.
+    /// The schedule of automatic backups.
     pub backup: Option<Schedule>,
-    /// Where history is written to before it goes.
+    /// The directory to which history is exported before it is pruned.
     pub history_export: Option<PathBuf>,
-    /// Bounds of the log.
     pub log_limits: cvlan_raft::Limits,
-    /// A member that is silent for so long has lost its machines.
+    /// A member's machines are marked offline once it has been unreachable for this long.
     pub presence_expiry: Duration,
-    /// Proxies that may name a client's address.
+    /// Proxies that may supply a client's address.
     pub trusted_proxies: TrustedProxies,
-    /// For how long browsers are told to use HTTPS alone; `None` = they are not told.
+    /// The HSTS max-age; `None` disables HSTS.
     pub hsts_max_age: Option<Duration>,
-    /// Relays packets between machines that have no direct way to each other.
+    /// Whether to relay packets between machines that have no direct path.
     pub relay: bool,
-    /// Rate limits of requests that need no proof. Only tests and benchmarks do without.
+    /// Whether to rate-limit unauthenticated requests. Only tests and benchmarks disable this.
     pub rate_limits: bool,
 }
 
 impl Settings {
-    /// Reads a YAML file; an unknown name in it is an error.
+    /// Reads a YAML file. An unknown key is an error.
     pub fn file_read(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
         let text = std::fs::read_to_string(path)
@@ -307,12 +310,12 @@ impl Settings {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        // One line: the position is in it.
+        // Flatten the message to one line; it includes the position.
         serde_saphyr::from_str(text)
             .map_err(|e| ConfigError::Yaml { file, detail: one_line(&e.to_string()) })
     }
 
-    /// What counts where nothing is set.
+    /// Returns the default settings.
     pub fn defaults() -> Self {
         let local = |port| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         Self {
@@ -329,13 +332,13 @@ impl Settings {
         }
     }
 
-    /// All settings that count, each written in one way. Set to nothing is not set: unit files and
-    /// compose files leave variables so.
+    /// Returns the normalised effective settings. An empty value counts as unset, because unit
+    /// files and compose files often leave variables empty.
     pub fn effective(self) -> Result<Self, ConfigError> {
         let text = |given: Option<String>| {
             given.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
         };
-        // The file may have the form of the environment.
+        // The file may use the same delimited form as the environment.
         let split = |given: Option<Vec<String>>, delimiter: char| {
             let given = given.unwrap_or_default();
             let given = given.iter().flat_map(|one| one.split(delimiter));
@@ -393,7 +396,7 @@ impl Settings {
         Ok(set.or(defaults).or(Self::defaults()))
     }
 
-    /// Checked, with defaults where nothing is set.
+    /// Validates the settings and fills in the defaults.
     pub fn options(self) -> Result<Options, ConfigError> {
         let set = self.effective()?;
         let whole = set.clone();
@@ -428,7 +431,7 @@ impl Settings {
         let views = views_read(set.views.as_deref())?;
         let sinks_shown: Vec<_> = sinks.iter().map(Target::shown).collect();
         let shown = Self {
-            // A secret, and used up once the controller has joined.
+            // A secret, and consumed once the controller has joined.
             join_token: None,
             force_new_cluster: None,
             sink: (!sinks.is_empty()).then_some(sinks_shown),
@@ -470,24 +473,24 @@ impl Settings {
         })
     }
 
-    /// As a file of settings.
+    /// Serializes the settings as a YAML file.
     pub fn yaml(&self) -> String {
         serde_saphyr::to_string(self).unwrap_or_else(|error| error.to_string())
     }
 }
 
-/// A file that is not there is a token that has not come yet, or is not needed any more.
+/// A missing file means that the token has not arrived yet, or is no longer needed.
 fn token_read(file: &Path) -> Option<String> {
     let text = std::fs::read_to_string(file).ok()?;
     Some(text.trim().to_owned()).filter(|token| !token.is_empty())
 }
 
 impl Options {
-    /// Opens the files that settings name; returns what is odd about them.
+    /// Checks the files that the settings refer to, and returns warnings.
     pub fn files_check(&self) -> Result<Vec<String>, ConfigError> {
         let mut warnings = Vec::new();
         let certificates = [
-            (TLS_FILES, &self.certificate, "cvlan-api does not start without it"),
+            (TLS_FILES, &self.certificate, "cvlan-api cannot start without it"),
             (SINK_FILES, &self.sink_certificate, NO_SINK),
         ];
         for ((flag, key_flag), files, without) in certificates {
@@ -504,13 +507,13 @@ impl Options {
             let leaf = loaded.certified.cert.first().and_then(|leaf| server_read(leaf));
             if leaf.is_some_and(|leaf| leaf.not_after_ms <= now_ms()) {
                 warnings
-                    .push(format!("{}: this certificate has ended", files.certificate.display()));
+                    .push(format!("{}: this certificate has expired", files.certificate.display()));
             }
         }
         let acme_ca = self.acme.as_ref().and_then(|acme| acme.ca.as_ref());
         for (flag, file, without) in [
             ("--sink-ca", self.sink_ca.as_ref(), NO_SINK),
-            ("--acme-ca", acme_ca, "the ACME server is not trusted without it"),
+            ("--acme-ca", acme_ca, "the ACME server cannot be verified without it"),
         ] {
             let Some(file) = file else { continue };
             let missing = missing([file], without);
@@ -525,13 +528,13 @@ impl Options {
     }
 }
 
-/// The flags of a certificate and its key.
+/// The flags for a certificate and its key.
 const TLS_FILES: (&str, &str) = ("--tls-cert", "--tls-key");
 const SINK_FILES: (&str, &str) = ("--sink-cert", "--sink-key");
-/// What a file's absence means.
-const NO_SINK: &str = "sinks with TLS get no events without it";
+/// The consequence of a missing sink TLS file.
+const NO_SINK: &str = "TLS sinks receive no events without it";
 
-/// A certificate needs its key.
+/// Pairs a certificate with its key. Either alone is an error.
 fn pair(
     (certificate_flag, key_flag): (&'static str, &'static str),
     certificate: Option<PathBuf>,
@@ -546,22 +549,22 @@ fn pair(
     }
 }
 
-/// Settings may be checked on another machine than the one that they are for: a file that is not
-/// here is a warning.
+/// Returns a warning for each missing file. It is not an error, because settings may be checked on
+/// a different host.
 fn missing<const N: usize>(files: [&PathBuf; N], without: &str) -> Vec<String> {
     let missing = files.into_iter().filter(|file| !file.exists());
-    missing.map(|file| format!("{}: there is no such file; {without}", file.display())).collect()
+    missing.map(|file| format!("{}: file not found; {without}", file.display())).collect()
 }
 
-/// What a path leads to.
+/// The expected type of a path.
 #[derive(Clone, Copy)]
 enum PathKind {
     Folder,
     File,
 }
 
-/// A path as it was meant: a file with the line ends of Windows leaves one at the end of its values,
-/// and a folder with another name would be a new, empty one.
+/// Validates a path and strips trailing line endings. A file with Windows line endings leaves one
+/// on each value, which would select a new, empty directory.
 fn path(
     flag: &'static str,
     given: Option<PathBuf>,
@@ -575,14 +578,15 @@ fn path(
         return Ok(None);
     }
     let meant = PathBuf::from(OsStr::from_bytes(bytes));
-    // An older version may have made a folder whose name has the line end. It is not left behind.
+    // An older version may have created a directory whose name includes the line ending. Do not
+    // silently abandon it.
     let is_left = meant != given && given.exists();
     let fault = path_fault(&if is_left { &given } else { &meant }.to_string_lossy());
-    // What is there has the name that somebody gave it, but for line ends.
+    // An existing path is accepted with any name, unless it has control characters.
     let is_named = !is_left && !bytes.iter().any(u8::is_ascii_control) && meant.exists();
     let fault = fault.filter(|_| !is_named).or_else(|| match kind {
-        PathKind::Folder if meant.is_file() => Some("the path leads to a file; name a folder"),
-        PathKind::File if meant.is_dir() => Some("the path leads to a folder; name a file"),
+        PathKind::Folder if meant.is_file() => Some("the path is a file, but a directory is required"),
+        PathKind::File if meant.is_dir() => Some("the path is a directory, but a file is required"),
         PathKind::Folder | PathKind::File => None,
     });
     match fault {
@@ -617,7 +621,8 @@ fn sinks_read(given: Vec<String>, has_ca: bool) -> Result<Vec<Target>, ConfigErr
     if sinks.len() > SINKS_MAX { Err(ConfigError::TooManySinks(sinks.len())) } else { Ok(sinks) }
 }
 
-/// Every member has the view in SQLite, and lists are answered from it.
+/// Parses `--views`. Every member has the SQLite view and serves lists from it; PostgreSQL is
+/// additional.
 fn views_read(given: Option<&str>) -> Result<Option<PostgresUrl>, ConfigError> {
     match given {
         None | Some("sqlite") => Ok(None),
@@ -637,12 +642,12 @@ fn address_fits(flag: &'static str, address: &str) -> Result<(), ConfigError> {
         .map_err(|r| ConfigError::Address { flag, detail: r.detail })
 }
 
-/// URLs of controllers, each written in one way.
+/// Validates and normalises controller URLs.
 pub fn urls_read(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, ConfigError> {
     if urls.len() > URLS_MAX {
         return Err(ConfigError::TooManyUrls { flag, count: urls.len() });
     }
-    // In one form: scheme and host may be written in capitals, and clients compare texts.
+    // Scheme and host are case-insensitive, but clients compare URLs as strings.
     let read = |url: String| {
         let uri: Option<http::Uri> = url.parse().ok();
         let uri = uri.filter(|u| {
@@ -658,7 +663,7 @@ pub fn urls_read(flag: &'static str, urls: Vec<String>) -> Result<Vec<String>, C
     urls.into_iter().map(read).collect()
 }
 
-/// A message on one line.
+/// Collapses a message to one line.
 pub fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -741,7 +746,7 @@ mod tests {
             let refused = folder(left).unwrap_err().to_string();
             assert!(refused.starts_with(&format!("--data-dir {left:?}: the path ")), "{refused}");
         }
-        // A folder that is there keeps its name.
+        // An existing directory keeps its name.
         let there = tempfile::tempdir().unwrap();
         let odd = |name: &str| {
             let path = there.path().join(name);
@@ -865,7 +870,7 @@ mod tests {
             (acme(Some("*.vpn.example"), Some("https://ca/"), None), "write a DNS name"),
             (acme(Some("https://vpn.example"), Some("https://ca/"), None), "write a DNS name"),
             (acme(None, Some("http://ca/"), None), "which begins with https://"),
-            (acme(None, Some("https://ca/"), Some("me")), "write one e-mail address"),
+            (acme(None, Some("https://ca/"), Some("me")), "expected a single e-mail address"),
             (
                 Settings {
                     acme_domain: Some(vec!["vpn.example".into()]),

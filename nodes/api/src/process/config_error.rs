@@ -1,4 +1,4 @@
-//! Errors in the settings: what is wrong, and what to write instead.
+//! Errors in the settings, with their remedies.
 
 use crate::process::config::{PROXIES_MAX, URLS_MAX};
 use crate::security::ca::CertificateError;
@@ -8,114 +8,100 @@ use std::path::PathBuf;
 /// An error in the settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The value of `--force-new-cluster` is no epoch.
+    /// The value of `--force-new-cluster` is not a valid epoch.
     #[error(
-        "--force-new-cluster={0}: an epoch is 32 hex digits; without one, what it would mean is said"
+        "--force-new-cluster={0}: an epoch is 32 hex digits; omit the value to see what would happen"
     )]
     Epoch(String),
     /// The file cannot be read.
     #[error("{file}: {source}")]
     File {
-        /// Its path.
         file: String,
-        /// The system's error.
         source: std::io::Error,
     },
-    /// The file of settings has an error.
+    /// The settings file is invalid.
     #[error("{file}: {detail}")]
     Yaml {
-        /// Its path.
         file: String,
         /// What is wrong, and where.
         detail: String,
     },
     /// A URL that is not `https://HOST:PORT`.
-    #[error("{flag} {url:?} is not https://HOST:PORT")]
+    #[error("{flag} {url:?} is not a valid URL of the form https://HOST:PORT")]
     Url {
-        /// Which flag.
         flag: &'static str,
-        /// What was given.
         url: String,
     },
-    /// An address that no member could connect to.
+    /// An invalid member address.
     #[error("{flag}: {detail}")]
     Address {
-        /// Which flag.
         flag: &'static str,
-        /// What is wrong.
         detail: String,
     },
-    /// A certificate without its key, or the other way round.
-    #[error("{0} and {1} go together")]
+    /// A certificate without its key, or vice versa.
+    #[error("{0} and {1} must be set together")]
     HalfCertificate(&'static str, &'static str),
-    /// The value of a setting for an outside CA is wrong.
+    /// An invalid setting for an external CA.
     #[error("{flag} {given:?}: {detail}")]
     OutsideCa {
-        /// Which flag.
         flag: &'static str,
-        /// What was given.
         given: String,
-        /// What is wrong, and what to write.
+        /// The problem and its remedy.
         detail: &'static str,
     },
-    /// A setting needs another one, which is missing.
-    #[error("{0} needs {1}")]
+    /// A setting requires another one, which is missing.
+    #[error("{0} requires {1}")]
     Needs(&'static str, &'static str),
     /// Two certificates for browsers.
     #[error(
-        "--tls-cert and --acme-domain: each sets the certificate for browsers; leave one of them out"
+        "--tls-cert and --acme-domain both set the certificate for browsers; use only one of them"
     )]
     TwoCertificates,
-    /// The settings say when to make backups, or how many to keep, and name no folder for them.
-    #[error("--backup-every and --backup-keep need --backup-dir")]
+    /// A backup interval or count is set without a backup directory.
+    #[error("--backup-every and --backup-keep require --backup-dir")]
     NoBackupDir,
-    /// The value of `--sink` is no sink.
+    /// The value of `--sink` is invalid.
     #[error(transparent)]
     Sink(#[from] SinkError),
     /// The certificate authority of a sink is missing.
-    #[error("--sink {0} needs --sink-ca: a PEM file with the certificate authority of its server")]
+    #[error("--sink {0} requires --sink-ca: a PEM file with the certificate authority of its server")]
     NoSinkCa(String),
-    /// Two sinks that would write over each other.
+    /// Two sinks have the same destination.
     #[error(
-        "--sink {0} and --sink {1} come to the same place: every event would be there twice; leave one out"
+        "--sink {0} and --sink {1} have the same destination, which would receive every event \
+         twice; remove one"
     )]
     SinksClash(String, String),
-    /// There are more sinks than a controller feeds.
-    #[error("{0} sinks, of at most {SINKS_MAX}")]
+    /// Too many sinks.
+    #[error("{0} sinks exceed the limit of {SINKS_MAX}")]
     TooManySinks(usize),
-    /// The value of `--views` is wrong.
+    /// The value of `--views` is invalid.
     #[error("--views: {0}")]
     Views(cvlan_projections::Error),
-    /// No file can have this path.
+    /// An invalid path.
     #[error("{flag} {path:?}: {fault}")]
     Path {
-        /// Which flag.
         flag: &'static str,
-        /// What was given.
         path: PathBuf,
-        /// What is wrong with it.
         fault: &'static str,
     },
-    /// A value of `--trusted-proxies` is no network.
-    #[error("--trusted-proxies {0:?} is no address and no network, as in 10.0.0.0/8")]
+    /// A value of `--trusted-proxies` is not a valid network.
+    #[error("--trusted-proxies {0:?} is not a valid address or network, such as 10.0.0.0/8")]
     Proxy(String),
-    /// `--trusted-proxies` has too many networks: a controller compares each request with all of them.
-    #[error("--trusted-proxies has {0} networks, of at most {PROXIES_MAX}")]
+    /// `--trusted-proxies` has too many networks. A controller compares each request with all of
+    /// them.
+    #[error("--trusted-proxies has {0} networks, but the limit is {PROXIES_MAX}")]
     TooManyProxies(usize),
-    /// A file that a setting names.
+    /// A certificate or key file is unusable.
     #[error("{flag}: {source}")]
     Certificate {
-        /// Which flags.
         flag: String,
-        /// What is wrong.
         source: CertificateError,
     },
     /// More URLs than can be advertised.
-    #[error("{flag} has {count} URLs, of at most {URLS_MAX}")]
+    #[error("{flag} has {count} URLs, but the limit is {URLS_MAX}")]
     TooManyUrls {
-        /// Which flag.
         flag: &'static str,
-        /// How many.
         count: usize,
     },
 }

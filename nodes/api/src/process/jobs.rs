@@ -1,4 +1,4 @@
-//! What a controller does by itself, beside its requests.
+//! The controller's background jobs.
 
 use crate::cluster::membership_reconciler::{self, Reconciler};
 use crate::cluster::tree_head_signer;
@@ -16,17 +16,17 @@ use tokio::task::JoinHandle;
 
 /// Certificates that are renewed while they are in use.
 pub struct Certificates {
-    /// Of this member's servers, for these names.
+    /// The certificate of this member's listeners.
     pub server: Arc<Live>,
-    /// Host names and addresses that it is for.
+    /// The host names and addresses that it covers.
     pub names: Vec<String>,
-    /// What this member shows to other members.
+    /// The certificate that this member presents to other members.
     pub member: Arc<Live>,
-    /// What browsers are shown, where files were named for it.
+    /// The certificate for browsers, if one is configured.
     pub public: Option<Arc<Live>>,
 }
 
-/// Starts all of them; each runs until it is aborted.
+/// Starts all jobs. Each runs until it is aborted.
 pub fn start(app: &Arc<App>, options: &Options, shown: Certificates) -> Vec<JoinHandle<()>> {
     let Certificates { server, names, member, public } = shown;
     let reconciler = Reconciler {

@@ -1,4 +1,4 @@
-//! What a process is made of: its settings, and how it starts and stops.
+//! The controller process: its settings, startup and shutdown.
 
 pub mod config;
 pub mod config_error;

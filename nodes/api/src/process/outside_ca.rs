@@ -1,4 +1,4 @@
-//! The settings of certificate authorities outside of the cluster.
+//! Validates the settings for external certificate authorities.
 
 use crate::process::config::{Settings, URLS_MAX, urls_read};
 use crate::process::config_error::ConfigError;
@@ -6,7 +6,7 @@ use crate::security::acme::{AcmeSettings, FIRST_WAIT};
 use crate::service::step_ca::StepCaSettings;
 use std::net::Ipv6Addr;
 
-/// What is asked of an ACME server. Nothing is asked unless an operator names a domain.
+/// Parses the ACME settings. ACME is disabled unless a domain is set.
 pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
     let Some(domains) = &set.acme_domain else {
         let others = [
@@ -30,19 +30,20 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
         return Err(ConfigError::TwoCertificates);
     }
     if domains.len() > URLS_MAX {
-        return Err(wrong("--acme-domain", &domains.join(","), "write at most 16 names"));
+        return Err(wrong("--acme-domain", &domains.join(","), "specify at most 16 names"));
     }
     let name = |given: &String| match url::Host::parse(given.trim_end_matches('.')) {
         Ok(url::Host::Domain(name)) if !name.contains('*') => Ok(name),
         _ => Err(wrong(
             "--acme-domain",
             given,
-            "write a DNS name, as in vpn.example; addresses, ports and wildcards do not go",
+            "expected a DNS name, such as vpn.example; addresses, ports and wildcards are not \
+             supported",
         )),
     };
     let is_https = |url: &url::Url| url.scheme() == "https" && url.has_host();
     let url = url::Url::parse(directory).ok().filter(is_https).ok_or_else(|| {
-        let detail = "write the address of the ACME server's directory, which begins with https://";
+        let detail = "expected the ACME server's directory URL, starting with https://";
         wrong("--acme-directory", directory, detail)
     })?;
     let contact = set.acme_contact.as_ref().map(|given| {
@@ -52,7 +53,7 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
         });
         match is_address {
             true => Ok(format!("mailto:{address}")),
-            false => Err(wrong("--acme-contact", given, "write one e-mail address")),
+            false => Err(wrong("--acme-contact", given, "expected a single e-mail address")),
         }
     });
     Ok(Some(AcmeSettings {
@@ -65,7 +66,8 @@ pub fn acme_read(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
     }))
 }
 
-/// The outside CA for machines. Its root is named by its fingerprint, because no system knows it.
+/// Parses the settings of the external CA for machines. Its root is pinned by fingerprint, because
+/// no system trust store has it.
 pub fn step_ca_read(set: &Settings) -> Result<Option<StepCaSettings>, ConfigError> {
     let Settings { step_ca, step_ca_root, step_ca_provisioner, .. } = set;
     let (url, root, provisioner) = match (step_ca, step_ca_root, step_ca_provisioner) {
@@ -81,12 +83,12 @@ pub fn step_ca_read(set: &Settings) -> Result<Option<StepCaSettings>, ConfigErro
         Err(ConfigError::OutsideCa { flag, given: given.to_owned(), detail })
     };
     let Ok([url]) = <[String; 1]>::try_from(urls_read("--step-ca", vec![url.clone()])?) else {
-        return wrong("--step-ca", url, "write https://HOST:PORT");
+        return wrong("--step-ca", url, "expected https://HOST:PORT");
     };
     let hex = root.strip_prefix("sha256:").unwrap_or(root).replace(':', "");
     let mut root_sha256 = [0; 32];
     if hex::decode_to_slice(hex, &mut root_sha256).is_err() {
-        let detail = "write the 64 hex digits that `step certificate fingerprint` prints";
+        let detail = "expected the 64 hex digits that `step certificate fingerprint` prints";
         return wrong("--step-ca-root", root, detail);
     }
     Ok(Some(StepCaSettings { url, root_sha256, provisioner: provisioner.clone() }))

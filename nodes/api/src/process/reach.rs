@@ -1,22 +1,22 @@
-//! Whether other computers can reach a controller, and which settings change that.
+//! Checks whether other hosts can reach a controller, and names the settings that would allow it.
 
 use crate::base::urls::is_local;
 use std::net::SocketAddr;
 
-/// A port, and what others are told of it.
+/// A listener and its advertised URLs.
 pub struct Reach<'a> {
-    /// Flag of the address that it listens on.
+    /// The flag that sets its listen address.
     pub listen_flag: &'static str,
-    /// Flag of its URLs.
+    /// The flag that sets its URLs.
     pub advertise_flag: &'static str,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// The URLs that people or machines are given.
+    /// The URLs advertised to users or machines.
     pub urls: &'a [String],
 }
 
-/// The settings without which other computers cannot reach these ports; empty if they can. A proxy on
-/// this computer reaches a port on loopback.
+/// Returns the settings needed for other hosts to reach these listeners; empty if they already can.
+/// A local proxy can reach a loopback listener.
 pub fn settings_missing(ports: &[Reach<'_>], has_proxy: bool) -> Vec<String> {
     let mut missing = Vec::new();
     for Reach { listen_flag, advertise_flag, address, urls } in ports {

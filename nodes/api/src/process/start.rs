@@ -1,13 +1,13 @@
-//! A process: what it is made of, in which order it comes up and goes down.
+//! Assembles a controller, and defines its startup and shutdown order.
 //!
 //! ```text
 //!  up    lock the folder ─► bind the ports ─► keys, join ─► log, other members ─► first state ─► tell the others ─► serve ─► announce
 //!  down  hand over leadership ─► draining: no new connection, streams are sent elsewhere, requests finish
 //!        ─► views folded ─► log synced and closed ─► other members                                        ≤ 10 s
 //! ```
-//! Ports are bound first, so that a taken one changes nothing. They listen last, but for other
-//! members: machines that connect while the log is still being read would wait in a queue, and are
-//! better off with another controller.
+//! Ports are bound first, so that a port conflict changes nothing. All but the peer listener start
+//! listening last: machines that connected during log recovery would only queue, and are better off
+//! with another controller.
 
 pub use crate::process::config::Options;
 pub use crate::process::start_error::StartError;
@@ -66,46 +66,46 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
-/// Open connections of people and scripts.
+/// Maximum number of connections on the admin listener.
 const ADMIN_CONNECTIONS: usize = 10_000;
-/// Open connections of machines.
+/// Maximum number of connections on the agent listener.
 const AGENT_CONNECTIONS: usize = 120_000;
-/// Of people's connections, those of one address: an office may be behind it.
+/// Maximum number of admin connections per address. A whole office may share one.
 const ADMIN_ADDRESS_SHARE: usize = 2_048;
-/// Of machines' connections, those of one address that show no node's certificate: many machines may
-/// be behind it.
+/// Maximum number of agent connections per address without a node certificate. Many machines may
+/// share one address.
 const AGENT_ADDRESS_SHARE: usize = 4_096;
-/// Open connections of Prometheus and probes.
+/// Maximum number of connections on the metrics listener.
 const METRICS_CONNECTIONS: usize = 64;
-/// Connections that wait to be accepted, as far as the kernel allows (`net.core.somaxconn`): after a
-/// restart all machines come at once.
+/// The listen backlog, capped by the kernel (`net.core.somaxconn`). After a restart all machines
+/// reconnect at once.
 const LISTEN_QUEUE: u32 = 65_535;
-/// Requests for reads at the newest state that wait at once.
+/// Maximum number of concurrently waiting linearizable reads.
 const WAITERS: usize = 4_096;
-/// Of the 10 s that a stop may take: to hand over leadership.
+/// The part of the 10 s shutdown budget for transferring leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// And for open requests to finish.
+/// The part for draining open requests.
 const DRAIN: Duration = Duration::from_secs(5);
-/// Between two attempts to tell the others where this member is: from … to.
+/// Backoff range for announcing this member's addresses.
 const ANNOUNCE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(200)..=Duration::from_secs(30);
-/// How often it is looked whether the member goes on.
+/// Interval for checking whether the member has failed or was removed.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A controller that runs.
+/// A running controller.
 pub struct Running {
     app: Arc<App>,
     at: Addresses,
-    /// Shown once: the first superadmin's password, where this start made it.
+    /// The first superadmin's password, if this start generated it. It is shown once.
     password: Option<String>,
-    /// The CA's certificate at the start.
+    /// The CA certificate at startup.
     ca_pem: String,
     servers: Vec<JoinHandle<()>>,
     peers: Option<JoinHandle<()>>,
     jobs: Vec<JoinHandle<()>>,
 }
 
-/// Where it listens.
+/// The listen addresses.
 #[derive(Clone, Copy)]
 struct Addresses {
     admin: SocketAddr,
@@ -114,22 +114,22 @@ struct Addresses {
     cluster: SocketAddr,
 }
 
-/// Why a controller that ran does not any more.
+/// Why a running controller stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It must not go on: why.
+    /// A fatal error, with its reason.
     Failed(String),
     /// It was removed from the cluster.
     Removed,
 }
 
-/// Brings a controller up.
+/// Starts a controller.
 pub async fn start(options: Options) -> Result<Running, StartError> {
     start_with(options, |_| {}).await
 }
 
-/// The same. `announce` is called before the controller says that it is ready: a script that waits
-/// for that finds the first password.
+/// Like `start`, but calls `announce` before the controller reports ready, so that a script waiting
+/// for readiness finds the first password.
 pub async fn start_with(
     options: Options,
     announce: impl FnOnce(&Running),
@@ -150,7 +150,7 @@ pub async fn start_with(
 }
 
 async fn begin(options: Options) -> Result<Running, StartError> {
-    // A second call in one process finds it installed: fine.
+    // A second call in the same process finds it already installed, which is fine.
     let _ = crate::base::tls::crypto_provider().install_default();
     let public = match &options.certificate {
         None => None,
@@ -159,10 +159,12 @@ async fn begin(options: Options) -> Result<Running, StartError> {
                 loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
                 Some(Live::new(loaded.certified))
             }
-            // Machines need a controller that has run before, whatever happens to the page's certificate.
+            // Machines depend on an existing controller, so start it even if the web UI's
+            // certificate is unusable.
             Err(error) if options.data_dir.join("keys").is_dir() => {
                 tracing::error!(
-                    "{error}; until then the page has a certificate of the cluster's CA"
+                    "{error}; until this is fixed, the web UI uses a certificate from the \
+                     cluster's CA"
                 );
                 Some(Live::new(no_certificate().map_err(|e| StartError::Setup(e.to_string()))?))
             }
@@ -196,7 +198,7 @@ async fn begin(options: Options) -> Result<Running, StartError> {
     }
 }
 
-/// Opens the log of a folder that this process has locked.
+/// Opens the log in a directory that this process has locked.
 pub async fn open(
     options: &Options,
     disk: Arc<dyn Disk>,
@@ -219,11 +221,12 @@ pub async fn open(
     Ok(opening.open(peers).await?)
 }
 
-/// Longest TCP segment of a machine's connection, bytes: IPv6 takes packets of 1280 everywhere (RFC
-/// 8200, section 5), of which 60 are headers.
+/// Maximum TCP segment size on agent connections, in bytes: the IPv6 minimum MTU of 1280 (RFC 8200,
+/// section 5), less 60 bytes of headers.
 const SEGMENT_MAX: u32 = 1_220;
 
-/// Opens a socket for `address`. `[::]` stands for both families, and for `0.0.0.0` on a kernel without IPv6.
+/// Opens a socket for `address`. `[::]` covers both families, and falls back to `0.0.0.0` on a
+/// kernel without IPv6.
 fn socket_for(
     address: SocketAddr,
     open_ipv6: impl FnOnce() -> std::io::Result<TcpSocket>,
@@ -242,7 +245,7 @@ fn socket_for(
     }
 }
 
-/// A port that is taken, and does not listen yet.
+/// A port that is bound but not listening yet.
 struct Port {
     flag: &'static str,
     address: SocketAddr,
@@ -262,12 +265,11 @@ impl Port {
         Ok(Self { flag, address, socket })
     }
 
-    /// For machines, on any network: a router whose next link takes only shorter packets drops
-    /// long ones, and its ICMP message that says so may be dropped as well. Both sides of a
-    /// connection obey the limit.
+    /// Clamps the MSS, so that machines behind an MTU black hole can connect. The limit applies in
+    /// both directions.
     fn with_short_segments(self) -> Self {
         if let Err(error) = SockRef::from(&self.socket).set_tcp_mss(SEGMENT_MAX) {
-            tracing::warn!("some machines may not connect: {error}");
+            tracing::warn!("cannot clamp the TCP MSS, so some machines may fail to connect: {error}");
         }
         self
     }
@@ -278,7 +280,7 @@ impl Port {
     }
 }
 
-/// Puts the controller together and serves.
+/// Assembles the controller and starts serving.
 async fn assemble(
     options: &Options,
     member: MemberRuntime,
@@ -319,7 +321,7 @@ async fn assemble(
         InUse::live("members", &own),
         InUse::ca(&app.security.ca),
     ]);
-    // There is none yet.
+    // This is the first and only call.
     let _ = app.security.certificates.set(in_use);
     let servers = serve_all(&app, options, [admin, agent, metrics], &server, &public, routers)?;
     let shown = Certificates { server, names, member: own, public };
@@ -403,7 +405,7 @@ async fn application(
     })
 }
 
-/// Opens the ports, and lets other members use this member's routers.
+/// Starts the listeners, and makes this member's routers available for forwarded requests.
 fn serve_all(
     app: &Arc<App>,
     options: &Options,
@@ -487,7 +489,7 @@ fn tls(
     Ok(Arc::new(config))
 }
 
-/// What a member tells of itself, through the log.
+/// What a member announces about itself through the log.
 struct Here {
     key_sha256: [u8; 32],
     note_key: [u8; 32],
@@ -524,7 +526,7 @@ impl Here {
     }
 }
 
-/// An address that is listened on, as one that can be connected to from here.
+/// Converts a listen address into one that can be connected to locally.
 fn reachable(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         // `[::]` accepts IPv4 too, and many containers have no `::1`.
@@ -534,7 +536,7 @@ fn reachable(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-/// What is given, or what it listens on.
+/// Returns the configured URLs, or one derived from the listen address.
 fn advertised(given: &[String], listen: SocketAddr) -> Vec<String> {
     if !given.is_empty() {
         return given.to_vec();
@@ -542,7 +544,7 @@ fn advertised(given: &[String], listen: SocketAddr) -> Vec<String> {
     vec![format!("https://{}", reachable(listen))]
 }
 
-/// Host names and addresses that the doors' certificate is for.
+/// Returns the host names and addresses for the listeners' certificate.
 fn names(urls: &[&[String]], listen: &[SocketAddr]) -> Vec<String> {
     let mut names = vec![
         "localhost".to_owned(),
@@ -558,7 +560,7 @@ fn names(urls: &[&[String]], listen: &[SocketAddr]) -> Vec<String> {
     names.extend(urls.iter().flat_map(|u| u.iter()).filter_map(|u| host_of(u)));
     names.sort();
     names.dedup();
-    // A host name that is no DNS name (RFC 1035) cannot be in a certificate.
+    // A host name that is not a valid DNS name (RFC 1035) cannot be in a certificate.
     let fits = |n: &String| {
         !n.is_empty() && n.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-".contains(&b))
     };
@@ -567,47 +569,47 @@ fn names(urls: &[&[String]], listen: &[SocketAddr]) -> Vec<String> {
 }
 
 impl Running {
-    /// Where the REST door listens.
+    /// Returns the address of the admin listener.
     pub fn rest_address(&self) -> SocketAddr {
         self.at.admin
     }
 
-    /// Where the node door listens.
+    /// Returns the address of the agent listener.
     pub fn node_address(&self) -> SocketAddr {
         self.at.agent
     }
 
-    /// Where the metrics door listens.
+    /// Returns the address of the metrics listener.
     pub fn metrics_address(&self) -> SocketAddr {
         self.at.metrics
     }
 
-    /// Where the members' door listens.
+    /// Returns the address of the peer listener.
     pub fn cluster_address(&self) -> SocketAddr {
         self.at.cluster
     }
 
-    /// The first superadmin's password, where this start made it: to be shown once.
+    /// Returns the first superadmin's password, if this start generated it. It is to be shown once.
     pub fn password(&self) -> Option<&str> {
         self.password.as_deref()
     }
 
-    /// The CA's certificate, PEM, as it was at the start.
+    /// Returns the CA certificate in PEM, as it was at startup.
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem
     }
 
-    /// What contexts and tokens pin: `sha256:HEX`.
+    /// Returns the CA pin that contexts and tokens use: `sha256:HEX`.
     pub fn ca_pin(&self) -> String {
         self.app.security.ca.now().fingerprint()
     }
 
-    /// The controller itself.
     pub fn app(&self) -> &Arc<App> {
         &self.app
     }
 
-    /// Waits until the member ends by itself: where it must not go on, or is none any more.
+    /// Waits until the member stops on its own, after a fatal error or its removal from the
+    /// cluster.
     pub async fn ended(&self) -> Ended {
         loop {
             if self.app.removed() {
@@ -620,8 +622,8 @@ impl Running {
         }
     }
 
-    /// Stops in order, within 10 s. Afterwards the data folder and the ports are free. A member whose
-    /// disk does not answer cannot stop in order; the service manager's timeout ends it.
+    /// Shuts down gracefully within 10 s, releasing the data directory and the ports. A member with
+    /// a stalled disk cannot do so; the service manager's timeout kills it.
     pub async fn stop(self) {
         for job in self.jobs {
             job.abort();
@@ -629,18 +631,19 @@ impl Running {
         }
         let log = &self.app.log;
         if log.status().role == Role::Leader && !alone(log, self.app.member.0) {
-            // First, while requests are still taken: they go on, forwarded to the next leader.
+            // Do this first, while requests are still accepted: they are then forwarded to the new
+            // leader.
             match tokio::time::timeout(HAND_OVER, log.transfer(None)).await {
-                Ok(Ok(leader)) => tracing::info!(leader, "leadership is handed over"),
-                Ok(Err(error)) => tracing::warn!(%error, "leadership could not be handed over"),
-                Err(_) => tracing::warn!("leadership could not be handed over in time"),
+                Ok(Ok(leader)) => tracing::info!(leader, "transferred leadership"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot transfer leadership"),
+                Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
         self.app.lifecycle.draining.send_replace(true);
         let mut servers = self.servers;
         let drained = join_all(servers.iter_mut());
         if tokio::time::timeout(DRAIN, drained).await.is_err() {
-            // Those that are done already may not be asked again.
+            // Finished tasks must not be polled again.
             servers.retain(|server| !server.is_finished());
             servers.iter().for_each(JoinHandle::abort);
             join_all(servers).await;

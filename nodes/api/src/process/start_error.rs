@@ -1,4 +1,4 @@
-//! Why a controller does not start, and what to do about it.
+//! Errors that prevent a controller from starting, and their remedies.
 
 use crate::base::problem::Problem;
 use crate::cluster::force::ForceError;
@@ -12,43 +12,41 @@ use cvlan_raft::OpenError;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// Why a controller does not start.
+/// Why a controller failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its log does not open.
+    /// Its log cannot be opened.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
-    /// It does not go on alone.
+    /// Forcing a new cluster failed.
     #[error(transparent)]
     Force(#[from] ForceError),
-    /// It is not taken anew from the other members.
+    /// Rebuilding it from the other members failed.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
-    /// An address that it cannot listen at.
+    /// A listen address cannot be bound.
     #[error("{flag} {address}: {source}")]
     Bind {
-        /// Which flag sets it.
+        /// The flag that sets the address.
         flag: &'static str,
-        /// The address.
         address: SocketAddr,
-        /// The system's error.
         source: std::io::Error,
     },
-    /// The certificate that browsers know.
+    /// The certificate for browsers is unusable.
     #[error("--tls-cert, --tls-key: {0}")]
     Certificate(#[from] CertificateError),
-    /// The disk of the data folder is full.
+    /// The data directory's disk is full.
     #[error("the disk is full: {folder}: {source}")]
     DiskFull {
-        /// The data folder.
+        /// The data directory.
         folder: String,
-        /// What failed for it.
+        /// The resulting error.
         source: Box<StartError>,
     },
     /// TLS or routes could not be set up.
     #[error("{0}")]
     Setup(String),
-    /// A command of the start was refused.
+    /// A startup command was rejected.
     #[error("{0}")]
     Refused(String),
 }
@@ -99,7 +97,7 @@ impl From<Problem> for StartError {
 }
 
 impl StartError {
-    /// The same error if a full disk cannot have caused it.
+    /// Attributes the error to a full disk, unless that cannot have caused it.
     pub fn on_full_disk(self, data: &Path) -> Self {
         match self {
             Self::Bind { .. } | Self::Certificate(_) => self,
@@ -109,7 +107,7 @@ impl StartError {
         }
     }
 
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Runtime(e) => e.hint(),
@@ -120,15 +118,15 @@ impl StartError {
                     "is another cvlan-api running? stop it, or choose another port"
                 }
                 std::io::ErrorKind::PermissionDenied => {
-                    "ports below 1024 need CAP_NET_BIND_SERVICE"
+                    "ports below 1024 require CAP_NET_BIND_SERVICE"
                 }
-                _ => "use an address of this machine",
+                _ => "use an address of this host",
             },
             Self::Certificate(_) => {
-                "PEM: the certificate with those of its chain, and the key that belongs to it; this user must be able to read both"
+                "supply the certificate with its chain and the matching key, both in PEM and readable by this user"
             }
-            Self::DiskFull { .. } => "make room there and start it again; nothing was lost",
-            Self::Setup(_) | Self::Refused(_) => "run with RUST_LOG=debug and look at the log",
+            Self::DiskFull { .. } => "free some disk space and start it again; no data was lost",
+            Self::Setup(_) | Self::Refused(_) => "run with RUST_LOG=debug and check the log output",
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The page's certificate from an ACME server (RFC 8555): what is asked for, by which account, and where it is kept.
+//! The web UI's certificate from an ACME server (RFC 8555): its settings, account and storage.
 //!
-//! Each voter derives the same account key from the cluster key. The answer to an HTTP-01 challenge is the challenge's
-//! token and the fingerprint of that key. So every voter can answer for every other voter.
+//! Each voter derives the same account key from the cluster key. An HTTP-01 response consists of
+//! the challenge's token and that key's thumbprint, so any voter can respond for any other.
 
 use crate::security::ca::{CaError, Host, Live, server_read};
 use crate::security::cluster_keys::purpose;
@@ -27,44 +27,44 @@ use std::time::Duration;
 
 /// The file in keys/ with the certificate and its key.
 const FILE: &str = "page";
-/// The longest token that is answered. RFC 8555 (section 8) wants 128 random bits, which are 22 characters.
+/// Maximum token length. RFC 8555 (section 8) requires at least 128 random bits, which are 22
+/// characters.
 const TOKEN_MAX: usize = 256;
 
-/// What an operator asks for.
+/// The operator's ACME settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcmeSettings {
     /// The DNS names of the certificate.
     pub names: Vec<String>,
-    /// Address of the ACME server's directory.
+    /// The ACME server's directory URL.
     pub directory: String,
-    /// Where the ACME server writes to: `mailto:…`.
+    /// The account's contact: `mailto:…`.
     pub contact: Option<String>,
-    /// PEM file of the certificate authorities that are trusted for the ACME server; `None`: those of the system.
+    /// PEM file with the CAs for verifying the ACME server; `None` uses the system's.
     pub ca: Option<PathBuf>,
-    /// Where challenges are answered.
+    /// The address on which challenges are served.
     pub listen: SocketAddr,
-    /// Between the first failure and the next attempt. Only tests use another value than [`FIRST_WAIT`].
+    /// Retry delay after the first failure. Only tests use a value other than [`FIRST_WAIT`].
     pub first_wait: Duration,
 }
 
-/// Between the first failure and the next attempt.
+/// Retry delay after the first failure.
 pub const FIRST_WAIT: Duration = Duration::from_secs(60);
 
-/// What keeps the certificate from being renewed.
+/// The failures that prevent renewal.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Challenges cannot be answered here.
+    /// The challenge listener cannot be bound.
     pub listener: Option<String>,
-    /// The last attempt failed.
+    /// The last order failed.
     pub order: Option<String>,
 }
 
-/// The certificate for browsers, as this controller shows it.
+/// The certificate that this controller presents to browsers.
 pub struct PageCertificate {
-    /// What is asked for.
     pub asked: AcmeSettings,
-    /// The certificate. Until the ACME server has issued it, the chain is empty, and browsers are shown the cluster's own
-    /// certificate.
+    /// The current certificate. Until the ACME server has issued it, the chain is empty, and
+    /// browsers get the cluster's own certificate.
     pub live: Arc<Live>,
     faults: Mutex<Faults>,
     order: Mutex<OrderState>,
@@ -85,7 +85,8 @@ pub struct OrderState {
     pub is_running: bool,
     /// The last order failed.
     pub has_failed: bool,
-    /// The end of the server's `Retry-After`, milliseconds since 1970. All voters share the account and its rate limits.
+    /// The end of the server's `Retry-After`, in Unix milliseconds. All voters share the account
+    /// and its rate limits.
     pub retry_at_ms: u64,
 }
 
@@ -120,20 +121,21 @@ fn certified(
     Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
-/// In the place of a certificate for browsers that is not there yet: they are shown the cluster's own.
+/// Returns a placeholder for a missing browser certificate. Browsers then get the cluster's own.
 pub fn no_certificate() -> Result<Arc<CertifiedKey>, CaError> {
     certified(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, Vec::new())
 }
 
 impl PageCertificate {
-    /// Reads the certificate from keys/. If that certificate has other names than `asked`, or is from another directory, the
-    /// controller gets a new one.
+    /// Loads the certificate from keys/. If its names or ACME directory differ from the settings,
+    /// the controller obtains a new one.
     pub fn open(asked: AcmeSettings, keys: &Keys) -> Result<Self, CaError> {
         let kept = keys.json_read::<PageFile>(FILE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the page gets another certificate");
+            tracing::warn!(%error, "cannot load the web UI's certificate; requesting a new one");
             None
         });
-        // A certificate of a trial directory is not kept when the operator names the real one.
+        // A certificate from a staging directory is discarded when the operator switches to
+        // production.
         let kept = kept.filter(|file| file.directory == asked.directory);
         let kept = kept.and_then(|file| {
             let key = KeyPair::from_pem(&file.key).ok()?;
@@ -151,7 +153,7 @@ impl PageCertificate {
         })
     }
 
-    /// Takes up an issued certificate, PEM with its chain, once it is on the disk. An error says what is wrong with it.
+    /// Validates an issued PEM certificate chain, saves it, and starts using it.
     pub fn take_up(&self, keys: &Keys, key: &KeyPair, certificate: &str) -> Result<(), String> {
         let next = checked(&self.asked.names, key, certificate)?;
         let file = PageFile {
@@ -164,14 +166,16 @@ impl PageCertificate {
         Ok(())
     }
 
-    /// The certificate's validity period, milliseconds since 1970; `None` before the first certificate.
+    /// Returns the certificate's validity period in Unix milliseconds; `None` before the first
+    /// certificate.
     pub fn validity_ms(&self) -> Option<Range<u64>> {
         let read = server_read(self.live.now().cert.first()?)?;
         Some(read.not_before_ms..read.not_after_ms)
     }
 
-    /// Milliseconds until the renewal; 0 = now. It is due at the time that the server suggests, or else when a third of
-    /// the lifetime is left. A suggestion leaves at least 30 %, because warnings begin at a quarter.
+    /// Returns the milliseconds until renewal; 0 means now. Renewal is due at the time that the
+    /// server suggests, or else when a third of the lifetime is left. A suggestion must leave at
+    /// least 30%, because warnings begin at a quarter.
     pub fn due_in_ms(&self, now_ms: u64, suggested_ms: Option<u64>) -> u64 {
         self.validity_ms().map_or(0, |Range { start, end }| {
             let life_ms = end.saturating_sub(start);
@@ -186,7 +190,8 @@ impl PageCertificate {
         *self.order.lock().unwrap_or_else(PoisonError::into_inner) = order;
     }
 
-    /// The response of `member` to another voter; `None` if that voter has other settings.
+    /// Returns the response of `member` to another voter; `None` if that voter has different
+    /// settings.
     pub fn share(
         &self,
         keys: &Keys,
@@ -219,31 +224,32 @@ impl PageCertificate {
             && KeyPair::from_pem(key).is_ok_and(|key| self.take_up(keys, &key, certificate).is_ok())
     }
 
-    /// Notes what has failed, or works again.
+    /// Records or clears a failure.
     pub fn note(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.faults.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// A sentence for each failure.
+    /// Returns a message for each failure.
     pub fn faults(&self) -> Vec<String> {
         let Faults { listener, order } =
             self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // The other controllers may answer the challenges, so the listener alone is no failure of the certificate.
+        // Other controllers may serve the challenges, so a listener failure alone does not fail the
+        // certificate.
         listener.into_iter().chain(order).collect()
     }
 }
 
-/// An issued certificate, PEM, if it is for this key and these names.
+/// Parses an issued PEM certificate, and checks that it matches this key and these names.
 fn checked(names: &[String], key: &KeyPair, pem: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let chain = chain.map_err(|e| format!("the issued certificate cannot be read: {e}"))?;
+    let chain = chain.map_err(|e| format!("cannot parse the issued certificate: {e}"))?;
     let read = chain.first().and_then(|leaf| server_read(leaf));
     let read = read.ok_or("the issued certificate has no names")?;
     if !hosts(&read.names).is_superset(&hosts(names)) {
-        return Err(format!("the issued certificate is for {} only", read.names.join(", ")));
+        return Err(format!("the issued certificate only covers {}", read.names.join(", ")));
     }
     let made = certified(key, chain).map_err(|e| e.to_string())?;
-    made.keys_match().map_err(|_| "the issued certificate is for another key")?;
+    made.keys_match().map_err(|_| "the issued certificate is for a different key")?;
     Ok(made)
 }
 
@@ -258,20 +264,20 @@ pub struct AcmeAccount {
 impl AcmeAccount {
     /// Derives the account from the cluster key.
     pub fn of(cluster: &ClusterKey) -> Option<Self> {
-        // Of 2^32 numbers about one is no private key.
+        // About one in 2^32 values is not a valid private key.
         let secret = (0u8..=u8::MAX).find_map(|attempt| {
             SecretKey::from_slice(&cluster.mac(purpose::ACME_ACCOUNT, &[&[attempt]])).ok()
         })?;
         let key = secret.to_pkcs8_der().ok()?.as_bytes().to_vec();
         let point = secret.public_key().to_encoded_point(false);
         let (x, y) = (URL_SAFE_NO_PAD.encode(point.x()?), URL_SAFE_NO_PAD.encode(point.y()?));
-        // Members in this order, without blanks (RFC 7638, section 3).
+        // Members in this order, without whitespace (RFC 7638, section 3).
         let jwk = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
         let thumbprint = URL_SAFE_NO_PAD.encode(Sha256::digest(jwk));
         Some(Self { key: PrivatePkcs8KeyDer::from(key), thumbprint })
     }
 
-    /// What proves the control of a name (RFC 8555, section 8.1); `None` if this is no token.
+    /// Returns the key authorization (RFC 8555, section 8.1); `None` if the token is invalid.
     pub fn answer(&self, token: &str) -> Option<String> {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
         let is_token = (1..=TOKEN_MAX).contains(&token.len()) && token.bytes().all(is_plain);
@@ -301,7 +307,7 @@ mod tests {
         let (one, same) = (AcmeAccount::of(&key(1)).unwrap(), AcmeAccount::of(&key(1)).unwrap());
         assert_eq!(one.answer("a-_9"), same.answer("a-_9"));
         assert_ne!(one.answer("a"), AcmeAccount::of(&key(2)).unwrap().answer("a"));
-        // instant-acme signs with it, and computes the same fingerprint.
+        // instant-acme signs with it, and computes the same thumbprint.
         instant_acme::Key::from_pkcs8_der(one.key.clone_key()).unwrap();
         for bad in ["", "a.b", "a/b", "<b>", "a\r\nb", &"a".repeat(TOKEN_MAX + 1)] {
             assert_eq!(one.answer(bad), None, "{bad:?}");

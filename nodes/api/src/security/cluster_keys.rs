@@ -1,14 +1,14 @@
-//! The cluster's keys: on members that vote, and nowhere else.
+//! The cluster keys, which are given only to voters.
 //!
 //! ```text
 //!  founder   makes them ─► keys/cluster, keys/ca.key          joins and follows: none
 //!  promotion a voter ─► Keys ─► checked against the log ─► both files, durable ─► here ─► only then Raft: it votes
 //! ```
-//! A member that has none asks a voter. Nothing takes the keys away again: a member that voted keeps
-//! them.
+//! A cluster member without them forwards to a voter. The keys are never removed: a former voter
+//! keeps them.
 //!
-//! The cluster key can be replaced (service/cluster_key.rs). Known limit: requests with an `Idempotency-Key` are hashed
-//! under it, so the same request again is refused if the replacement came in between.
+//! The cluster key can be rotated (service/cluster_key.rs). Known limit: requests with an
+//! `Idempotency-Key` are hashed under it, so a retry across a rotation is rejected.
 
 use crate::Log;
 use crate::base::problem::Problem;
@@ -24,15 +24,15 @@ use cvlan_proto::v1::ClusterKeys;
 use http::StatusCode;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// What sealed secrets are for; each opens for its own use alone.
+/// Purposes of sealed secrets. A secret can be opened only with the purpose that it was sealed for.
 pub mod purpose {
-    /// HMAC keys of people's sessions.
+    /// HMAC keys of user sessions.
     pub const JWT: &str = "cvlan-jwt-v1";
     /// The X25519 key that machines prove their WireGuard key against.
     pub const CHALLENGE: &str = "cvlan-challenge-v1";
     /// Seeds of tenants' token signing keys.
     pub const SIGNING_SEED: &str = "cvlan-signing-seed-v1";
-    /// What the two ends of a tunnel to a site share.
+    /// Pre-shared keys of site tunnels.
     pub const SITE_SECRET: &str = "cvlan-site-secret-v1";
     /// Hashes of requests that came with an `Idempotency-Key`.
     pub const IDEMPOTENCY: &str = "cvlan-idempotency-v1";
@@ -40,7 +40,7 @@ pub mod purpose {
     pub const ACME_ACCOUNT: &str = "cvlan-acme-account-v1";
 }
 
-/// What a voter keeps in keys/ besides its own identity.
+/// The secrets that a voter stores in keys/ besides its own identity.
 pub struct Secrets {
     /// Seals the secrets in the log.
     pub cluster: ClusterKey,
@@ -49,11 +49,12 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// As they lie in keys/; `None` where one of them does not.
+    /// Loads the secrets from keys/; `None` if either is missing.
     pub fn kept(keys: &Keys, ca: &Arc<Ca>) -> Result<Option<Self>, IdentityError> {
         let (Some(cluster), Some(key)) = (keys.cluster()?, keys.ca_key()?) else { return Ok(None) };
         let signer = match (Signer::open(&key, ca.clone()), ca.former()) {
-            // The process ended between two files: the key is that of the CA before, which is trusted, too.
+            // The process exited between writing the two files, so the key belongs to the former
+            // CA, which is still trusted.
             (Err(CaError::OtherKey), Some((root, _))) => {
                 Signer::open(&key, Arc::new(Ca::read(root)?))
             }
@@ -62,8 +63,8 @@ impl Secrets {
         Ok(Some(Self { cluster, signer: Arc::new(signer?) }))
     }
 
-    /// Those of this log. If the CA took the place of another one, the log has its key. That of the first CA is in
-    /// files of the voters alone.
+    /// Builds the secrets for this log. A rotated CA's key is in the log; the first CA's key exists
+    /// only in the voters' files.
     pub fn of(
         system: &SystemState,
         cluster: ClusterKey,
@@ -81,25 +82,25 @@ impl Secrets {
         Ok(Self { cluster, signer: Arc::new(Signer::open(&key, ca)?) })
     }
 
-    /// True if the cluster key is the one that the log names.
+    /// Returns true if the cluster key is the one that the log names.
     pub fn seals_for(&self, system: &SystemState) -> bool {
         self.cluster.id == system.challenge_key.key_id
     }
 
-    /// True where they open what this log has sealed.
+    /// Returns true if these keys can open the log's sealed secrets.
     pub fn open(&self, state: &State) -> bool {
         self.cluster.open(purpose::CHALLENGE, &state.system.challenge_key).is_ok()
     }
 
-    /// As they are handed to a member that is about to vote.
+    /// The form sent to a cluster member that is about to become a voter.
     pub fn to_proto(&self) -> ClusterKeys {
         let Self { cluster, signer } = self;
         ClusterKeys { id: cluster.id.clone(), key: cluster.key.to_vec(), ca_key: signer.key_pem() }
     }
 }
 
-/// Keeps the CA for the next start, which needs it before it has the log. Its certificate comes first: with it, the key of
-/// the CA before is good as well.
+/// Stores the CA for the next start, which needs it before the log is available. The certificate is
+/// written first, because it also validates the former CA's key.
 pub fn ca_keep(keys: &Keys, ca: &Ca, signer: Option<&Signer>) -> Result<(), KeysError> {
     let pem = ca.files_pem();
     if keys.ca_pem()?.as_deref() != Some(pem.as_str()) {
@@ -112,58 +113,57 @@ pub fn ca_keep(keys: &Keys, ca: &Ca, signer: Option<&Signer>) -> Result<(), Keys
     }
 }
 
-/// The cluster key that another voter has sent; `None` if it has another length.
+/// Parses the cluster key sent by another voter; `None` if its length is wrong.
 pub fn cluster_key_of(given: &ClusterKeys) -> Option<ClusterKey> {
     Some(ClusterKey::new(given.id.clone(), given.key.as_slice().try_into().ok()?))
 }
 
-/// The place for them in this process.
+/// Holds the cluster keys in this process.
 #[derive(Default)]
 pub struct ClusterKeyStore {
     here: RwLock<Option<Arc<Secrets>>>,
-    /// Keys are taken in one after the other.
+    /// Serialises key updates.
     receiving: Mutex<()>,
-    /// Was made here to take the place of the cluster key, and does not seal yet.
+    /// A key generated here to replace the cluster key. It does not seal anything yet.
     next: Mutex<Option<ClusterKey>>,
 }
 
-/// 503: this member does not have the cluster's keys.
+/// The 503 response for a cluster member without the cluster keys.
 pub fn keys_missing() -> Problem {
-    let detail = "this controller does not vote and has no cluster keys; send the request to a voting one (`cvlanctl cluster status` lists them)";
+    let detail = "this controller is not a voter and has no cluster keys; send the request to a voter (`cvlanctl cluster status` lists them)";
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "keys_elsewhere", detail, 1)
 }
 
 impl ClusterKeyStore {
-    /// With what is there at the start.
     pub fn new(secrets: Option<Secrets>) -> Arc<Self> {
         Arc::new(Self { here: RwLock::new(secrets.map(Arc::new)), ..Self::default() })
     }
 
-    /// The keys, where they are here.
+    /// Returns the keys, if this cluster member has them.
     pub fn get(&self) -> Option<Arc<Secrets>> {
         self.here.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The keys, for what is then asked of the member that leads: it takes that from a voter alone.
-    /// 503 `keys_elsewhere` where this one does not vote, or has none: one that was rebuilt has
-    /// them still.
+    /// Returns the keys for a request to the leader, which accepts it only from a voter. Fails with
+    /// 503 `keys_elsewhere` if this member has no keys or is not a voter. A rebuilt member still
+    /// has its keys.
     pub fn need_voting(&self, log: &Log) -> Result<Arc<Secrets>, Problem> {
         self.get().filter(|_| log.votes()).ok_or_else(keys_missing)
     }
 
-    /// The keys; 503 `keys_elsewhere` where they are not here.
+    /// Returns the keys, or 503 `keys_elsewhere` if this cluster member has none.
     pub fn need(&self) -> Result<Arc<Secrets>, Problem> {
         self.get().ok_or_else(keys_missing)
     }
 
-    /// The key that is to take the place of the cluster key. It stays the same until it does, or another key did: else
-    /// each attempt would leave a key behind, and push earlier ones out.
+    /// Returns the next cluster key. It stays the same until a rotation completes; otherwise each
+    /// attempt would leave a key behind and evict earlier ones.
     pub fn next(&self) -> ClusterKey {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         next.get_or_insert_with(|| ClusterKey::new(hex::encode(bytes::<4>()), bytes())).clone()
     }
 
-    /// Signs with another CA. The cluster key stays as it is.
+    /// Replaces the CA signer. The cluster key is unchanged.
     pub fn signer_set(&self, signer: Arc<Signer>) {
         let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(secrets) = self.get() {
@@ -171,7 +171,8 @@ impl ClusterKeyStore {
         }
     }
 
-    /// Keeps one more cluster key, durably. It may soon seal the log's secrets. Blocks on the disk.
+    /// Durably stores an additional cluster key, which may soon seal the log's secrets. Blocks on
+    /// disk I/O.
     pub fn other_keep(&self, keys: &Keys, other: ClusterKey) -> Result<(), Problem> {
         let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         let secrets = self.need()?;
@@ -181,7 +182,8 @@ impl ClusterKeyStore {
         Ok(())
     }
 
-    /// Seals with the cluster key that the log names, durably. Returns false if this key is not here. Blocks on the disk.
+    /// Durably switches to the cluster key that the log names. Returns false if that key is missing
+    /// here. Blocks on disk I/O.
     pub fn cluster_follow(&self, keys: &Keys, system: &SystemState) -> Result<bool, Problem> {
         let _turn = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(secrets) = self.get().filter(|secrets| !secrets.seals_for(system)) else {
@@ -192,7 +194,7 @@ impl ClusterKeyStore {
         };
         self.cluster_set(keys, &secrets, cluster)?;
         *self.next.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        tracing::info!("another cluster key seals the secrets of the log");
+        tracing::info!("switched to a new cluster key for the log's secrets");
         Ok(true)
     }
 
@@ -207,14 +209,13 @@ impl ClusterKeyStore {
         Ok(())
     }
 
-    /// Puts them in.
     pub fn set(&self, secrets: Secrets) {
         *self.here.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(secrets));
     }
 
-    /// Keeps keys that were handed over, durably, if they are those of this log; returns those that
-    /// are here then. Blocks on the disk. Keys are never taken away again, also not from a member
-    /// that was rebuilt and does not vote yet.
+    /// Durably stores received keys if they belong to this log, and returns the keys now in use.
+    /// Blocks on disk I/O. Keys are never removed, not even from a rebuilt cluster member that is
+    /// not a voter yet.
     pub fn receive(
         &self,
         keys: &Keys,
@@ -222,7 +223,7 @@ impl ClusterKeyStore {
         given: &ClusterKeys,
     ) -> Result<Arc<Secrets>, Problem> {
         let wrong = |what: &str| {
-            Problem::invalid("keys_invalid", format!("the keys are not this log's: {what}"))
+            Problem::invalid("keys_invalid", format!("the keys do not belong to this log: {what}"))
         };
         let cluster =
             cluster_key_of(given).ok_or_else(|| wrong("the cluster key is not 32 bytes"))?;
@@ -237,7 +238,7 @@ impl ClusterKeyStore {
             ca_keep(keys, signer.ca(), Some(signer)).map_err(Problem::internal)?;
             keys.cluster_write(cluster).map_err(Problem::internal)?;
             self.set(secrets);
-            tracing::info!("the cluster's keys are here: this member is about to vote");
+            tracing::info!("received the cluster keys; this controller is about to become a voter");
         }
         self.need()
     }

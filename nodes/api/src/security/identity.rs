@@ -1,7 +1,8 @@
-//! What this member proves itself with: keys/member.key, which stays, and keys/member.pem, signed
-//! by the embedded CA and again at two thirds of its life: by itself where it has the CA's key,
-//! else by a voter. One that it signs itself says that it votes, or may: others take Raft's
-//! entries, votes and snapshots from who shows such a one, and from nobody else.
+//! This cluster member's identity: the permanent keys/member.key, and keys/member.pem, signed by
+//! the embedded CA. The certificate is renewed after two thirds of its lifetime, by the member
+//! itself if it has the CA key, otherwise by a voter. A certificate that the member signed itself
+//! marks it as eligible to vote. Raft entries, votes and snapshots are accepted only from peers
+//! that present such a certificate.
 
 use crate::base::pem;
 use crate::security::ca::{Ca, CaError, MEMBER_MS, MemberPeer, Signer, member_read};
@@ -15,24 +16,22 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Why a member has no identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// keys/ cannot be read or written.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// The CA does not work.
     #[error(transparent)]
     Ca(#[from] CaError),
-    /// Its certificate has ended, and it cannot sign another one.
+    /// The certificate has expired and this cluster member cannot sign a new one.
     #[error(
-        "this member's certificate is missing or has ended, and only a member that votes can sign another one"
+        "this cluster member's certificate is missing or expired, and only a voter can sign a new one"
     )]
     Ended,
 }
 
 impl IdentityError {
-    /// Stable name.
+    /// Stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Keys(_) => "keys_unusable",
@@ -41,21 +40,21 @@ impl IdentityError {
         }
     }
 
-    /// What to do about it.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Ended => {
-                "it was away for too long: `cvlanctl cluster remove` and `add` it, and join with an empty --data-dir"
+                "the controller was offline for too long; `cvlanctl cluster remove` and `add` \
+                 it, then join with an empty --data-dir"
             }
             Self::Keys(_) | Self::Ca(_) => {
-                "put the file back from the backup of keys/, or check who may read it"
+                "restore the file from a backup of keys/, or check its permissions"
             }
         }
     }
 }
 
-/// The CA that a member trusts, as it lies in keys/; `None` before the first start of a version that
-/// knows members.
+/// Loads the trusted CA from keys/; `None` before the first start of a version that supports
+/// clustering.
 pub fn ca_kept(keys: &Keys) -> Result<Option<Arc<Ca>>, IdentityError> {
     let Some(pem) = keys.ca_pem()? else { return Ok(None) };
     Ok(Some(Arc::new(Ca::from_pem(&pem).map_err(|e| keys.damaged_ca(e))?)))
@@ -89,7 +88,7 @@ fn write_public(file: &Path, text: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// This member's own key: made, and durable, where there is none.
+/// Loads this cluster member's key, generating and durably storing it if missing.
 pub fn own_key(keys: &Keys) -> Result<KeyPair, IdentityError> {
     if let Some(pem) = keys.member_key()? {
         return KeyPair::from_pem(&pem).map_err(|e| keys.damaged_member(e).into());
@@ -99,30 +98,31 @@ pub fn own_key(keys: &Keys) -> Result<KeyPair, IdentityError> {
     Ok(key)
 }
 
-/// SHA-256 of its SubjectPublicKeyInfo: as the log knows it.
+/// SHA-256 of the key's SubjectPublicKeyInfo, as recorded in the log.
 pub fn key_sha256(key: &KeyPair) -> [u8; 32] {
     Sha256::digest(key.subject_public_key_info()).into()
 }
 
-/// Keeps a certificate of this member.
+/// Stores this cluster member's certificate.
 pub fn certificate_write(keys: &Keys, der: &[u8]) -> Result<(), IdentityError> {
     Ok(keys.member_pem_write(&pem::encode("CERTIFICATE", der))?)
 }
 
-/// What a certificate is to a member.
+/// The result of checking a certificate against this cluster member's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fit {
-    /// Its own, good now.
+    /// Matches and is currently valid.
     Good(MemberPeer),
-    /// Its own; it begins later, by this machine's clock.
+    /// Matches but is not yet valid by the local clock.
     Early,
-    /// Its own; it has ended.
+    /// Matches but has expired.
     Ended,
-    /// Not of this CA, this member, or this key.
+    /// Belongs to another CA, cluster member or key.
     Other,
 }
 
-/// Whether this CA signed it for this member and its key, and whether it is good now.
+/// Checks that this CA signed the certificate for this cluster member and key, and that it is
+/// currently valid.
 pub fn fits(ca: &Ca, der: &[u8], member: u64, key: &KeyPair, now_ms: u64) -> Fit {
     let own = member_read(der)
         .filter(|p| ca.signed(der) && p.member == member && p.key_sha256 == key_sha256(key));
@@ -134,7 +134,7 @@ pub fn fits(ca: &Ca, der: &[u8], member: u64, key: &KeyPair, now_ms: u64) -> Fit
     }
 }
 
-/// The member's own certificate as it lies in keys/, if it fits, and is good now.
+/// Loads the cluster member's certificate from keys/, if it matches and is currently valid.
 fn kept(
     keys: &Keys,
     ca: &Ca,
@@ -155,14 +155,14 @@ fn kept(
 
 struct Kept {
     der: CertificateDer<'static>,
-    /// False in the last third of its life, and if another CA signs by now.
+    /// False in the last third of its lifetime, or after a CA rotation.
     fresh: bool,
-    /// It says that it votes.
+    /// The certificate marks a voter.
     votes: bool,
 }
 
-/// True where it is time for another certificate; `signs`: this member has the CA's key, so that
-/// its own says that it votes.
+/// Returns true if the certificate needs renewal. `signs` means that this cluster member has the CA
+/// key, so it needs a voter's certificate.
 pub fn due(
     keys: &Keys,
     ca: &Ca,
@@ -174,9 +174,9 @@ pub fn due(
     Ok(!kept.is_some_and(|kept| kept.fresh && (kept.votes || !signs)))
 }
 
-/// The member's certificate with its key and chain. With the CA's key it is made anew where there
-/// is none that fits and says that it votes, or at two thirds of its life; without, what is there
-/// is taken until it ends.
+/// Returns the cluster member's certificate with its key and chain. With the CA key, issues a new
+/// one if no matching voter's certificate exists or two thirds of its lifetime have passed. Without
+/// the CA key, uses the stored one until it expires.
 pub fn certified(
     keys: &Keys,
     ca: &Ca,
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(follows(NOW).unwrap_err().code(), "certificate_ended");
         let first = leaf(&ours, 3, NOW);
         assert_eq!(leaf(&ours, 3, NOW + MEMBER_MS / 2), first);
-        // Without the CA's key it is shown as long as it is good.
+        // Without the CA key, the certificate is used as long as it is valid.
         assert!(!due(&keys, ours.ca(), true, 3, NOW + MEMBER_MS / 2).unwrap());
         assert!(due(&keys, ours.ca(), true, 3, NOW + MEMBER_MS * 2 / 3).unwrap());
         assert_eq!(follows(NOW + MEMBER_MS - 1).unwrap().cert[0], first);
@@ -241,14 +241,14 @@ mod tests {
         let key = own_key(&keys).unwrap();
         let fit = |member, now| fits(ours.ca(), &second, member, &key, now);
         assert_eq!(fit(3, now), Fit::Good(id));
-        // What a voter signed for it while it followed is none for one that votes.
+        // A certificate that a voter signed for it as a learner is not a voter's certificate.
         assert!(id.votes);
         certificate_write(&keys, &ours.member(3, &key, now).unwrap()).unwrap();
         assert!(!member_read(&follows(now).unwrap().cert[0]).unwrap().votes);
         let due = |signs| due(&keys, ours.ca(), signs, 3, now).unwrap();
         assert!(due(true) && !due(false));
         assert!(member_read(&leaf(&ours, 3, now)).unwrap().votes);
-        // One from a machine whose clock is ahead.
+        // A certificate from a host whose clock is ahead.
         assert_eq!(
             (fit(3, NOW), fit(3, now + MEMBER_MS), fit(4, now)),
             (Fit::Early, Fit::Ended, Fit::Other)

@@ -1,5 +1,5 @@
-//! DATA/keys: what never leaves this machine. The folder is 0700, its files 0600, each written
-//! whole and synced.
+//! Key material in DATA/keys, which never leaves this host. The directory is 0700 and its files
+//! 0600; each is written atomically and synced.
 //!
 //! ```text
 //! cluster    the key that seals secrets in the log          ca.key      the CA's: both on members that vote alone
@@ -34,33 +34,28 @@ const DOORS_KEY: &str = "doors.key";
 const DOORS_PEM: &str = "doors.pem";
 const MEMBERS: &str = "members";
 const NOTE_KEY: &str = "note.key";
-/// The member that bootstraps a log.
+/// ID of the cluster member that bootstraps a log.
 pub const FOUNDER: u64 = 1;
-/// What a log's first entry is made of.
+/// File with the inputs for the first entry of a new log.
 pub const BOOTSTRAP: &str = "bootstrap";
 
-/// A file of keys/ cannot be read or written.
+/// A file in keys/ cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    /// The disk.
     #[error("{file}: {source}")]
     Io {
-        /// Its path.
         file: String,
-        /// The system's error.
         source: io::Error,
     },
-    /// It is not what it should be.
+    /// The file's content is invalid.
     #[error("{file} is damaged: {detail}")]
     Damaged {
-        /// Its path.
         file: String,
-        /// What is wrong.
         detail: String,
     },
 }
 
-/// The folder.
+/// Handle to the keys directory.
 #[derive(Clone, Debug)]
 pub struct Keys {
     folder: PathBuf,
@@ -71,7 +66,8 @@ pub struct Keys {
 struct ClusterFile {
     id: String,
     key: String,
-    /// Of before and after a replacement. Without one the file is as earlier versions write it.
+    /// The previous and next keys during key rotation. Omitted if empty, so that the file keeps the
+    /// format of earlier versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<ClusterFile>,
 }
@@ -106,22 +102,21 @@ fn founder() -> u64 {
     FOUNDER
 }
 
-/// Which member of which log this is.
+/// Identifies this cluster member and its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The log.
+    /// Identifies the log.
     pub epoch: Epoch,
-    /// The member.
     pub member: u64,
-    /// True once something of that log was here: an empty log is then a lost one, which must not
-    /// vote again.
+    /// True once this member has stored part of the log. An empty log then means data loss, and the
+    /// member must not vote again.
     pub settled: bool,
-    /// The epoch that it left, alone, where it did (`--force-new-cluster`).
+    /// The epoch that this member abandoned with `--force-new-cluster`, if any.
     pub left: Option<Epoch>,
 }
 
 impl Keys {
-    /// Makes the folder where it is missing.
+    /// Creates the directory if it does not exist.
     pub fn open(data: &Path) -> Result<Self, KeysError> {
         let folder = data.join("keys");
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
@@ -129,7 +124,7 @@ impl Keys {
         Ok(Self { folder })
     }
 
-    /// A folder of keys that is elsewhere, as it is.
+    /// Uses an existing keys directory at another path, without modifying it.
     pub fn of(folder: &Path) -> Self {
         Self { folder: folder.to_owned() }
     }
@@ -158,18 +153,16 @@ impl Keys {
         }
     }
 
-    /// Whole or not at all: written beside, synced, renamed, folder synced.
+    /// Writes atomically: temporary file, fsync, rename, fsync of the directory.
     fn write(&self, name: &str, text: &str) -> Result<(), KeysError> {
         file_write(&self.folder, name, text.as_bytes(), 0o600).map_err(self.io(name))
     }
 
-    /// Reads a JSON file.
     pub fn json_read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, KeysError> {
         let Some(text) = self.read(name)? else { return Ok(None) };
         serde_json::from_str(&text).map(Some).map_err(|e| self.damaged(name, e))
     }
 
-    /// Writes a JSON file.
     pub fn json_write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), KeysError> {
         let text = serde_json::to_string_pretty(value).map_err(|e| self.damaged(name, e))?;
         self.write(name, &text)
@@ -185,7 +178,7 @@ impl Keys {
         self.json_write(RESTORED, &now_ms)
     }
 
-    /// Removes a file; one that is not there is removed.
+    /// Removes a file. A missing file is not an error.
     pub fn remove(&self, name: &str) -> Result<(), KeysError> {
         match fs::remove_file(self.path(name)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(self.io(name)(e)),
@@ -193,13 +186,11 @@ impl Keys {
         }
     }
 
-    /// The cluster key.
     pub fn cluster(&self) -> Result<Option<ClusterKey>, KeysError> {
         let Some(file) = self.json_read::<ClusterFile>(CLUSTER)? else { return Ok(None) };
         file.read().map(Some).map_err(|e| self.damaged(CLUSTER, e))
     }
 
-    /// Keeps the cluster key.
     pub fn cluster_write(&self, key: &ClusterKey) -> Result<(), KeysError> {
         self.json_write(CLUSTER, &ClusterFile::of(key))
     }
@@ -209,7 +200,6 @@ impl Keys {
         self.read(CA_KEY)
     }
 
-    /// Keeps the CA's key.
     pub fn ca_key_write(&self, pem: &str) -> Result<(), KeysError> {
         self.write(CA_KEY, pem)
     }
@@ -219,7 +209,6 @@ impl Keys {
         self.read(CA_PEM)
     }
 
-    /// Keeps the CA's certificate.
     pub fn ca_pem_write(&self, pem: &str) -> Result<(), KeysError> {
         self.write(CA_PEM, pem)
     }
@@ -229,7 +218,6 @@ impl Keys {
         self.read(MEMBER_KEY)
     }
 
-    /// Keeps this member's own key.
     pub fn member_key_write(&self, pem: &str) -> Result<(), KeysError> {
         self.write(MEMBER_KEY, pem)
     }
@@ -239,7 +227,6 @@ impl Keys {
         self.read(MEMBER_PEM)
     }
 
-    /// Keeps this member's own certificate.
     pub fn member_pem_write(&self, pem: &str) -> Result<(), KeysError> {
         self.write(MEMBER_PEM, pem)
     }
@@ -252,30 +239,30 @@ impl Keys {
         Ok(Some(seed))
     }
 
-    /// Keeps it.
     pub fn note_key_write(&self, seed: &[u8; 32]) -> Result<(), KeysError> {
         self.write(NOTE_KEY, &format!("{}\n", hex::encode(seed)))
     }
 
-    /// Key and certificate of the doors, PEM, where they are kept.
+    /// The listeners' key and certificate, PEM, if stored.
     pub fn doors(&self) -> Result<Option<(String, String)>, KeysError> {
         Ok(self.read(DOORS_KEY)?.zip(self.read(DOORS_PEM)?))
     }
 
-    /// Keeps key (PEM) and certificate (DER) of the doors.
+    /// Stores the listeners' key (PEM) and certificate (DER).
     pub fn doors_write(&self, key: &str, certificate: &[u8]) -> Result<(), KeysError> {
         self.write(DOORS_KEY, key)?;
         self.write(DOORS_PEM, &crate::base::pem::encode("CERTIFICATE", certificate))
     }
 
-    /// True where a join was begun and not finished: this folder must not begin a log of its own.
+    /// Returns true if a join was started but not finished. This directory must then not bootstrap
+    /// a new log.
     pub fn joining(&self) -> Result<bool, KeysError> {
         let begun = self.member_key()?.is_some();
         Ok(begun && self.identity()?.is_none() && self.read(BOOTSTRAP)?.is_none())
     }
 
-    /// Which member this is; `None` before the first entry of its own log was acknowledged, or
-    /// before it has joined.
+    /// This member's identity; `None` until it has joined, or until the first entry of its own log
+    /// is acknowledged.
     pub fn identity(&self) -> Result<Option<Identity>, KeysError> {
         let Some(file) = self.json_read::<IdentityFile>(IDENTITY)? else { return Ok(None) };
         let read = |text: &String| text.parse().map_err(|e| self.damaged(IDENTITY, e));
@@ -283,35 +270,34 @@ impl Keys {
         Ok(Some(Identity { epoch, member: file.member, settled: file.settled, left }))
     }
 
-    /// Says which member this is.
+    /// Stores this member's identity.
     pub fn identity_write(&self, identity: &Identity) -> Result<(), KeysError> {
         let Identity { epoch, member, settled, left } = *identity;
         let left = left.map(|epoch| epoch.to_string());
         self.json_write(IDENTITY, &IdentityFile { epoch: epoch.to_string(), member, settled, left })
     }
 
-    /// Where members were last, by id: what a member asks that has no log.
+    /// Last known addresses of the cluster members, by ID. A member without a log contacts these.
     pub fn members(&self) -> Result<BTreeMap<u64, String>, KeysError> {
         Ok(self.json_read(MEMBERS)?.unwrap_or_default())
     }
 
-    /// Keeps where members are.
     pub fn members_write(&self, members: &BTreeMap<u64, String>) -> Result<(), KeysError> {
         self.json_write(MEMBERS, members)
     }
 
-    /// The member's key is not what it should be.
+    /// Builds the error for an invalid member key.
     pub(crate) fn damaged_member(&self, detail: impl ToString) -> KeysError {
         self.damaged(MEMBER_KEY, detail)
     }
 
-    /// The CA's certificate is not what it should be.
+    /// Builds the error for an invalid CA certificate.
     pub(crate) fn damaged_ca(&self, detail: impl ToString) -> KeysError {
         self.damaged(CA_PEM, detail)
     }
 }
 
-/// Writes a file whole or not at all, durably.
+/// Writes a file atomically and durably.
 pub fn file_write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
     // Two writers of one file would share the temporary file, and one could rename it while the other has truncated it.
     static WRITER: Mutex<()> = Mutex::new(());
@@ -368,7 +354,7 @@ mod tests {
             (read.id, read.key, read.others[0].key, keys.identity().unwrap()),
             (key.id, key.key, [8; 32], Some(identity))
         );
-        // As versions with one member wrote it.
+        // The format written by single-member versions.
         keys.write(IDENTITY, &format!("{{\"epoch\":\"{}\"}}", Epoch([3; 16]))).unwrap();
         let old = keys.identity().unwrap().unwrap();
         assert_eq!((old.member, old.settled), (FOUNDER, false));

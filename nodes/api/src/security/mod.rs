@@ -1,4 +1,5 @@
-//! Who is who: people's sessions, certificates, and the keys of this member and of the cluster.
+//! Authentication and key management: user sessions, certificates, and the keys of this member and
+//! of the cluster.
 
 pub mod acme;
 pub mod auth;

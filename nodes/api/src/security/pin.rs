@@ -1,6 +1,6 @@
-//! Trust of one who has only a join token: the CA whose key has the token's SHA-256 is the one
-//! trust anchor, wherever in the server's chain it stands. A certificate with that key made by
-//! someone else helps nobody: the leaf must be signed by it, and be for a member's name.
+//! CA pinning for a client that has only a join token. The sole trust anchor is the certificate in
+//! the server's chain whose key has the token's SHA-256. Forging a certificate with that key gains
+//! nothing: the leaf must be signed by the key and name a cluster member.
 
 use crate::base::tls::verify_handshake_signatures;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -12,18 +12,19 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// What a machine speaks that is no member yet.
+/// ALPN protocol of a host that is not yet a cluster member.
 pub const JOIN: &[u8] = b"cvlan-join/1";
-/// Certificates of a chain that are looked at.
+/// Maximum number of chain certificates that are examined.
 const CHAIN_MAX: usize = 4;
 
-/// SHA-256 of a certificate's SubjectPublicKeyInfo; `None` where it is no certificate.
+/// SHA-256 of a certificate's SubjectPublicKeyInfo; `None` if the input is not a certificate.
 pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     Some(Sha256::digest(parsed.public_key().raw).into())
 }
 
-/// Shows no certificate, trusts the CA with this key alone, speaks `cvlan-join/1`.
+/// Presents no client certificate, trusts only the CA with the pinned key, and negotiates
+/// `cvlan-join/1`.
 pub fn joiner_config(pin: [u8; 32]) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(crate::base::tls::crypto_provider());
     let verifier = Arc::new(PinnedCa { pin, provider: provider.clone() });

@@ -1,13 +1,12 @@
-//! TLS session tickets (RFC 8446, section 4.6.1) that every voter can open, and that outlive a
-//! restart: when a controller comes back, thousands of machines resume instead of proving themselves
-//! anew.
+//! TLS session tickets (RFC 8446, section 4.6.1) that every voter can decrypt and that survive a
+//! restart. After a controller restarts, thousands of machines resume instead of doing a full
+//! handshake.
 //!
 //! ```text
 //!  session ─► sealed with the cluster key, for one port and one half-day ─► ticket ─► opened in this half-day or the next
 //! ```
-//! A member without the cluster's keys makes tickets of its own, which end with its process. A
-//! resumed session still carries the machine's certificate, and the certificate's standing is looked
-//! up at each request.
+//! A member without the cluster keys issues process-local tickets. A resumed session still carries
+//! the machine's certificate, whose validity is checked on each request.
 
 use crate::base::clock::now_ms;
 use crate::base::random::bytes;
@@ -19,20 +18,19 @@ use rustls::server::ProducesTickets;
 use std::fmt::{Debug, Formatter};
 use std::sync::Arc;
 
-/// Half a day.
 const PERIOD_S: u32 = 12 * 3600;
 const NONCE: usize = 24;
 
-/// Makes and opens the tickets of one port.
+/// Encrypts and decrypts the session tickets of one port.
 pub struct Tickets {
     cluster_keys: Arc<ClusterKeyStore>,
-    /// Tickets of this process alone.
+    /// Fallback for process-local tickets.
     own: Arc<dyn ProducesTickets>,
     port: &'static str,
 }
 
 impl Tickets {
-    /// Of the port with this name: a ticket of another port does not open here.
+    /// Tickets are bound to the named port and cannot be decrypted on another.
     pub fn new(
         cluster_keys: Arc<ClusterKeyStore>,
         port: &'static str,
@@ -40,7 +38,8 @@ impl Tickets {
         Ok(Arc::new(Self { cluster_keys, own: Ticketer::new()?, port }))
     }
 
-    /// A ticket has the certificate of its session, so it ends with the CA that signed that one.
+    /// A ticket contains its session's certificate, so it becomes invalid when the issuing CA is
+    /// retired.
     fn purpose(&self, period: u64) -> String {
         let secrets = self.cluster_keys.get();
         let mark = secrets.as_ref().map_or("", |secrets| secrets.signer.ca().retired_mark());

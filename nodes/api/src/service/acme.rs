@@ -5,7 +5,8 @@
 //!           └ no ─► another voter orders, or is next? ─► wait
 //!                     └ no ─► order ─► keys/page      a failure: again after 1 minute to 6 hours, or after Retry-After
 //! ```
-//! A voter that reaches no other voter orders by itself. `http::challenge` answers the challenges.
+//! A voter that cannot reach any other voter orders on its own. `http::challenge` responds to the
+//! challenges.
 
 use crate::base::clock::{now_ms, rfc3339};
 use crate::base::random::bytes;
@@ -20,18 +21,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The longest time between two attempts.
+/// Maximum delay between attempts.
 const WAIT_MAX: Duration = Duration::from_secs(6 * 3600);
-/// Each wait after a failure is so many times as long as the previous one. Let's Encrypt allows five failures an hour.
+/// Backoff multiplier after a failure. Let's Encrypt allows five failures an hour.
 const WAIT_GROWS: u32 = 4;
-/// The certificate's age is checked again after this time, because clocks are set and machines sleep.
+/// Interval for rechecking the certificate's age, because clocks get adjusted and hosts suspend.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// A controller that does not vote checks again after this time.
+/// Interval at which a non-voting controller checks whether it has become a voter.
 const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Between two requests to the other voters while a renewal is due: at first, and at last.
+/// Initial and maximum interval for polling the other voters while a renewal is due.
 const PEER_POLL_MIN: Duration = Duration::from_secs(1);
 const PEER_POLL_MAX: Duration = Duration::from_secs(300);
-/// How long a voter leaves a due renewal to a voter with a lower id, whose renewal may not be due yet.
+/// How long a voter defers a due renewal to a voter with a lower id, whose renewal may not be due
+/// yet.
 const DEFER_MAX: Duration = Duration::from_secs(600);
 /// The longest time between two requests for renewal information.
 const ARI_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -47,7 +49,7 @@ pub async fn keep(app: Arc<App>, page: Arc<PageCertificate>) {
         backoff: page.asked.first_wait,
     };
     loop {
-        // Learners have no keys. They show the cluster's own certificate.
+        // Learners have no keys. They serve the cluster's own certificate.
         let secrets = app.security.cluster_keys.need_voting(&app.log).ok();
         let wait = match secrets.and_then(|secrets| AcmeAccount::of(&secrets.cluster)) {
             Some(account) => renewal.step(&account).await,
@@ -62,9 +64,10 @@ struct Renewal<'a> {
     page: &'a PageCertificate,
     advice: Option<Advice>,
     due_since: Option<Instant>,
-    /// This voter places no order before it.
+    /// Earliest time at which this voter may place an order.
     next_order: Instant,
-    /// It also grows after a success, until a certificate is not due at once.
+    /// Also grows after a success, until a certificate is obtained that is not immediately due for
+    /// renewal.
     backoff: Duration,
 }
 
@@ -78,7 +81,7 @@ struct Advice {
 }
 
 impl Renewal<'_> {
-    /// Does what is due, and returns the time until the next step.
+    /// Performs any due work and returns the delay until the next step.
     async fn step(&mut self, account: &AcmeAccount) -> Duration {
         self.poll_advice(account).await;
         let suggested_ms = self.advice.as_ref().and_then(|advice| advice.renew_at_ms);
@@ -96,7 +99,7 @@ impl Renewal<'_> {
             let names = self.page.asked.names.join(", ");
             tracing::info!(
                 from_member = peer.member,
-                "browsers are shown a new certificate for {names}"
+                "serving a new web UI certificate for {names}"
             );
             return Duration::ZERO;
         }
@@ -152,7 +155,8 @@ impl Renewal<'_> {
             Instant::now() + interval.min(ARI_INTERVAL_MAX).max(self.page.asked.first_wait);
     }
 
-    /// The responses of voters with the same ACME settings. Voters of earlier versions refuse the request.
+    /// The responses of voters with the same ACME settings. Voters of earlier versions reject the
+    /// request.
     async fn ask_voters(&self) -> Vec<SharedCertificate> {
         let (directory, names) = (self.page.asked.directory.clone(), self.page.asked.names.clone());
         let request = Kind::WebCertificate(WebCertificateRequest { directory, names });
@@ -172,14 +176,15 @@ impl Renewal<'_> {
         match issued.and_then(|(key, pem)| page.take_up(&self.app.security.keys, &key, &pem)) {
             Ok(()) => {
                 self.clear_failure();
-                tracing::info!(directory, "browsers are shown a new certificate for {names}");
+                tracing::info!(directory, "serving a new web UI certificate for {names}");
             }
             Err(cause) => {
                 let retry_at_ms = client.retry_at_ms();
                 wait = wait.max(Duration::from_millis(retry_at_ms.saturating_sub(now_ms())));
                 let next = rfc3339(now_ms() + wait.as_millis() as u64);
                 let fault = format!(
-                    "no certificate for {names} from {directory}: {cause}; the next attempt is at {next}"
+                    "cannot obtain a certificate for {names} from {directory}: {cause}; the next \
+                     attempt is at {next}"
                 );
                 tracing::error!("{fault}");
                 page.note(|faults| faults.order = Some(fault));
@@ -196,7 +201,7 @@ impl Renewal<'_> {
     }
 }
 
-/// Returns true if voter `own`, whose renewal has been due for this time, has to wait because of `peer`.
+/// Returns true if voter `own`, whose renewal has been due for `due_for`, must defer to `peer`.
 fn goes_first(peer: &SharedCertificate, own: u64, due_for: Duration, now_ms: u64) -> bool {
     let is_next = peer.member < own && !peer.order.has_failed && due_for < DEFER_MAX;
     peer.order.is_running || now_ms < peer.order.retry_at_ms || is_next

@@ -21,15 +21,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
-/// The ACME server answers a request within this time.
+/// Timeout of a single request to the ACME server.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
-/// The ACME server checks the names, and issues the certificate, within this time each.
+/// Timeout of name validation, and separately of certificate issuance.
 const ORDER_TIME: Duration = Duration::from_secs(90);
-/// The longest answer that is read, bytes.
+/// Maximum response size in bytes.
 const ANSWER_MAX: usize = 1 << 20;
 /// The longest `Retry-After` that is honoured. No rate limit of Let's Encrypt lasts longer.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Between two requests for renewal information, unless the server names another time (RFC 9773, section 4.3.3).
+/// Interval between requests for renewal information, unless the server specifies another (RFC
+/// 9773, section 4.3.3).
 pub(super) const ARI_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// One order, or one request for renewal information.
@@ -105,7 +106,8 @@ impl<'a> AcmeClient<'a> {
         let names: Vec<_> = self.asked.names.iter().cloned().map(Identifier::Dns).collect();
         if let Some(replaces) = replaces {
             match account.new_order(&NewOrder::new(&names).replaces(replaces)).await {
-                // The server may lack ARI, or the certificate is replaced already, or is of an earlier account.
+                // The server may lack ARI, or the certificate may already be replaced or belong to
+                // an earlier account.
                 Err(error) if !is_rate_limit(&error) && self.retry_at_ms() <= now_ms() => {
                     tracing::debug!(%error, "ordering without `replaces`");
                 }
@@ -120,7 +122,7 @@ fn is_rate_limit(error: &Error) -> bool {
     matches!(error, Error::Api(problem) if problem.r#type.as_deref().is_some_and(|kind| kind.ends_with(":rateLimited")))
 }
 
-/// Lets the ACME server check all names.
+/// Has the ACME server validate all names.
 async fn names_prove(order: &mut Order) -> Result<(), Error> {
     let mut names = order.authorizations();
     while let Some(name) = names.next().await {
@@ -134,7 +136,7 @@ async fn names_prove(order: &mut Order) -> Result<(), Error> {
     if matches!(status, Ok(OrderStatus::Ready)) {
         return Ok(());
     }
-    // The order says that it failed, and its challenges say why.
+    // The order only reports failure; the cause is in its challenges.
     let mut names = order.authorizations();
     while let Some(name) = names.next().await {
         let mut name = name?;
@@ -143,7 +145,7 @@ async fn names_prove(order: &mut Order) -> Result<(), Error> {
             return Err(cause.into());
         }
     }
-    status.and(Err(Error::Str("the server does not say why it refused the names")))
+    status.and(Err(Error::Str("the server gave no reason for rejecting the names")))
 }
 
 /// The cause and the remedy of a failure, on one line.
@@ -155,7 +157,8 @@ fn explain(error: &Error, asked: &AcmeSettings) -> String {
             let kind = kind.rsplit(':').next().unwrap_or_default();
             let remedy = match kind {
                 "connection" | "dns" | "unauthorized" | "incorrectResponse" | "tls" => format!(
-                    "http://{}/ has to lead to --acme-listen of the controllers ({}), from where the ACME server is",
+                    "http://{}/ must be reachable from the ACME server and forward to the \
+                     controllers' --acme-listen ({})",
                     asked.names.first().map_or("", String::as_str),
                     asked.listen
                 ),
@@ -164,7 +167,7 @@ fn explain(error: &Error, asked: &AcmeSettings) -> String {
                 }
                 "invalidContact" | "unsupportedContact" => "check --acme-contact".to_owned(),
                 "externalAccountRequired" => {
-                    "this server needs an account that is made by hand, which CVLAN does not support: use another --acme-directory".to_owned()
+                    "this server requires external account binding, which CVLAN does not support; use another --acme-directory".to_owned()
                 }
                 "rateLimited" => "wait until the server allows another attempt".to_owned(),
                 _ => "see the log of the ACME server".to_owned(),
@@ -172,12 +175,12 @@ fn explain(error: &Error, asked: &AcmeSettings) -> String {
             (problem.detail.clone().unwrap_or_else(|| kind.to_owned()), remedy)
         }
         Error::Json(_) => {
-            ("its answer is none of an ACME server".to_owned(), "check --acme-directory".to_owned())
+            ("the response is not valid ACME".to_owned(), "check --acme-directory".to_owned())
         }
         Error::Other(source) => {
             let cause = with_causes(&**source);
             let remedy = match cause.contains("certificate") {
-                true => "name the PEM file of the server's certificate authority in --acme-ca"
+                true => "pass the PEM file of the server's certificate authority with --acme-ca"
                     .to_owned(),
                 false => format!(
                     "check --acme-directory, and whether this controller can connect to it{}",
@@ -238,7 +241,7 @@ impl HttpClient for Https {
             while let Some(piece) = answer.chunk().await.map_err(failed)? {
                 body.extend_from_slice(&piece);
                 if body.len() > ANSWER_MAX {
-                    return Err(Error::Str("an answer of at most 1 MiB"));
+                    return Err(Error::Str("a response of at most 1 MiB"));
                 }
             }
             let (mut parts, _) = http::Response::from(answer).into_parts();

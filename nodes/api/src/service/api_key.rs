@@ -1,4 +1,4 @@
-//! API keys: the only place where their text is made and shown.
+//! API keys. This is the only place where their secrets are generated and returned.
 //!
 //! ```text
 //!  a request with a key ─► ApiKeyUses ─► once a day and key: ApiKeysUsed, in the log ─► "last used", at every member
@@ -21,16 +21,16 @@ use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Life of a key where the request names none, seconds: 90 days.
+/// Default key lifetime in seconds: 90 days.
 const LIFE_S: u64 = 90 * 24 * 3600;
-/// A key can be seen for so long after its end, ms: 30 days.
+/// How long an expired key stays listed, in ms: 30 days.
 const KEPT_MS: u64 = 30 * 24 * 3_600_000;
-/// How often the log is told of uses, and looked through for keys that ended long ago.
+/// Interval for recording key use in the log and sweeping long-expired keys.
 const EVERY: Duration = Duration::from_secs(60);
-/// Keys that are deleted at a time.
+/// Maximum number of keys deleted per sweep.
 const SWEPT_MAX: usize = 1_000;
 
-/// A page of a tenant's keys; nil = those of the cluster.
+/// Lists a page of a tenant's keys; a nil tenant selects the cluster's keys.
 pub async fn list(
     app: &App,
     tenant: TenantId,
@@ -47,7 +47,7 @@ pub async fn list(
     Ok(page.map(|p| v1::ApiKeyList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-/// A key with its maker, and with uses that the log does not have yet.
+/// Converts a key to its API form, adding its creator and any use not yet recorded in the log.
 fn shown(app: &App, state: &State, key: &ApiKey) -> v1::ApiKey {
     let used_ms = key.used_ms.max(app.security.auth.api_key_uses.last_ms(key.id));
     let created_by = (!key.maker.is_nil()).then(|| v1::Maker {
@@ -64,7 +64,7 @@ fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<Ap
     Ok(state.api_keys.find(tenant, name).ok_or_else(api_key_unknown)?)
 }
 
-/// One, by id or name.
+/// Gets a key by ID or name.
 pub fn get(
     app: &App,
     head: &Head<State>,
@@ -75,7 +75,7 @@ pub fn get(
     Ok(Output::read(head, shown(app, &head.machine, key)).revision(key.revision.0))
 }
 
-/// A new one, and its text.
+/// Creates a key and returns it with its secret.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -105,7 +105,7 @@ pub async fn create(
     Ok(app.written(&answer, body).revision(key.revision.0))
 }
 
-/// Refused from now on, by every member.
+/// Revokes a key; every cluster member rejects it from now on.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -118,7 +118,7 @@ pub async fn delete(
     Ok(app.written(&answer, ()))
 }
 
-/// Tells the log which keys were used here; returns how many events that made.
+/// Records in the log which keys were used on this member. Returns the number of events written.
 pub async fn report_uses(app: &App) -> Result<usize, Problem> {
     let head = app.log.head();
     if head.feature_level < HEALTH_LEVEL {
@@ -132,7 +132,7 @@ pub async fn report_uses(app: &App) -> Result<usize, Problem> {
     Ok(events)
 }
 
-/// Deletes keys that ended long before `now_ms`; returns how many.
+/// Deletes keys that expired long before `now_ms`. Returns their number.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     let state = app.log.head().machine.clone();
     let is_over = |key: &ApiKey| key.expires_ms.saturating_add(KEPT_MS) < now_ms;
@@ -140,9 +140,9 @@ pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
         state.api_keys.values().filter(|key| is_over(key)).take(SWEPT_MAX).cloned().collect();
     for key in &over {
         let delete = ApiKeyCommand::Delete { tenant: key.tenant, id: key.id };
-        let meta = Meta { reason: "it ended more than 30 days ago".to_owned(), ..Meta::default() };
+        let meta = Meta { reason: "it expired more than 30 days ago".to_owned(), ..Meta::default() };
         match app.command(meta, Command::ApiKey(delete)).await {
-            // Somebody else was quicker.
+            // Already deleted concurrently.
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             done => drop(done?),
         }
@@ -150,18 +150,18 @@ pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     Ok(over.len())
 }
 
-/// Until it is dropped: tells the log of uses and, where this member leads, deletes old keys.
+/// Records key use and, on the leader, deletes old keys. Runs until dropped.
 pub async fn keep(app: Arc<App>) {
     loop {
         tokio::time::sleep(EVERY).await;
         let mut done = report_uses(&app).await;
         if app.log.leads() {
-            // By the earlier one of log and clock, as either may be ahead.
+            // Use the earlier of log time and the clock, as either may be ahead.
             let now_ms = app.log.head().time_ms.min(now_ms());
             done = done.and(sweep(&app, now_ms).await);
         }
         if let Err(problem) = done {
-            tracing::debug!(code = problem.code, detail = %problem.detail, "API keys are looked at later");
+            tracing::debug!(code = problem.code, detail = %problem.detail, "API key maintenance failed; will retry");
         }
     }
 }

@@ -1,11 +1,10 @@
-//! History that is not kept any longer is written to a folder first, as an export that proves
-//! itself.
+//! Archives history to a directory, as a self-verifying export, before it is pruned.
 //!
 //! ```text
 //! the log: events before `first` need not be kept ─► .NAME.part, synced, read back and checked ─► NAME ─► they may go here
 //! ```
-//! What lies in the folder says how far it got: a member that starts again goes on there. Until
-//! then it holds its history.
+//! The files in the directory record the progress, so a restarted member resumes from there. It
+//! retains its history until it is archived.
 
 use crate::base::blocking::blocking;
 use crate::service::App;
@@ -25,16 +24,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Events read at once.
+/// Number of events per read.
 const PAGE: usize = 1024;
-/// Bytes read at once.
+/// Number of bytes per read.
 const PIECE: usize = 1 << 20;
-/// What a file's name ends with.
+/// File extension of an archive.
 const ENDING: &str = "cvexport";
-/// What one that is not whole ends with.
+/// Suffix of an incomplete file.
 const PART: &str = ".part";
 
-/// Writes what is to go, for as long as the controller runs.
+/// Archives history that is due for pruning, for as long as the controller runs.
 pub async fn keep(app: Arc<App>, folder: PathBuf, every: Duration) {
     let mut said = String::new();
     loop {
@@ -46,7 +45,7 @@ pub async fn keep(app: Arc<App>, folder: PathBuf, every: Duration) {
                 if said != why {
                     tracing::error!(
                         why,
-                        "history that is to go was not written; it stays, and is tried again"
+                        "failed to archive history before pruning; keeping it and retrying"
                     );
                 }
                 said = why;
@@ -56,7 +55,7 @@ pub async fn keep(app: Arc<App>, folder: PathBuf, every: Duration) {
     }
 }
 
-/// Writes what is to go and is not there yet; then lets go of it.
+/// Archives the history that is due for pruning and not yet archived, then releases it.
 async fn once(app: &App, folder: &Path) -> Result<(), String> {
     let head = app.log.head();
     let first = Rules::history_from(&head.machine);
@@ -67,7 +66,7 @@ async fn once(app: &App, folder: &Path) -> Result<(), String> {
     })
     .await?;
     let mut from = Seq(done + 1);
-    // Nothing goes that is not there.
+    // Never prune events that are not archived.
     app.log.history_hold(from.min(first));
     if from >= first {
         return Ok(());
@@ -83,7 +82,7 @@ async fn once(app: &App, folder: &Path) -> Result<(), String> {
         tracing::error!(
             from = from.0,
             to = begins.0 - 1,
-            "these events are on no member any more: they were not written"
+            "these events no longer exist on any cluster member and were not archived"
         );
         from = begins;
     }
@@ -92,14 +91,14 @@ async fn once(app: &App, folder: &Path) -> Result<(), String> {
         tracing::info!(
             from = from.0,
             to = first.0 - 1,
-            "history that is to go was written, and read back"
+            "archived and verified history due for pruning"
         );
     }
     app.log.history_hold(first);
     Ok(())
 }
 
-/// This log's files begin with it.
+/// File name prefix of this log's archives.
 fn prefix(app: &App) -> String {
     format!(
         "history-{}-m{}-",
@@ -108,7 +107,7 @@ fn prefix(app: &App) -> String {
     )
 }
 
-/// The last event that is in the folder; what is not whole is removed.
+/// Returns the last archived event, and removes incomplete files.
 fn reached(folder: &Path, prefix: &str) -> io::Result<u64> {
     let mut last = 0;
     for entry in std::fs::read_dir(folder)? {
@@ -136,7 +135,7 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
         .await
         .map_err(|problem| problem.detail.into_owned())?;
     if !signed.valid {
-        return Err("too few voters could be asked to sign it".to_owned());
+        return Err("too few voters were reachable to sign it".to_owned());
     }
     let hidden = app.log.hide(Seq(from.0 - 1), Vec::new()).await.map_err(|e| e.to_string())?;
     let (epoch, note) = (app.log.head().epoch.to_string(), signed.note.to_string());
@@ -159,7 +158,7 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
             .history(next, PAGE.min((to.0 - next.0 + 1) as usize))
             .await
             .map_err(|e| e.to_string())?;
-        let Some((last, _)) = page.last() else { return Err(format!("event {next} is not here")) };
+        let Some((last, _)) = page.last() else { return Err(format!("event {next} not found")) };
         next = Seq(last.0 + 1);
         for (_, event) in page {
             let leaf = leaf_hash(&event).to_vec().into();
@@ -180,7 +179,7 @@ async fn write(app: &App, folder: &Path, from: Seq, to: Seq) -> Result<(), Strin
     .await
 }
 
-/// Synced piece by piece: all of it at once would hold up the log's own syncs.
+/// Syncs each chunk, because one large sync would stall the log's own syncs.
 async fn append(mut file: File, records: &mut Vec<ExportRecord>) -> Result<File, String> {
     let mut bytes = Vec::new();
     records.drain(..).for_each(|record| record_write(&record, &mut bytes));
@@ -192,7 +191,7 @@ async fn append(mut file: File, records: &mut Vec<ExportRecord>) -> Result<File,
     .await
 }
 
-/// Reads it back: that it is in order, and reaches from event `from` to event `to`.
+/// Reads the file back and verifies that it is valid and covers events `from` to `to`.
 fn checked(path: &Path, from: Seq, to: Seq) -> Result<(), String> {
     let (mut splitter, mut checker) =
         (Splitter::new(MAGIC, FORMAT), Checker::new(Vec::new(), Vec::new(), from));
@@ -209,11 +208,11 @@ fn checked(path: &Path, from: Seq, to: Seq) -> Result<(), String> {
         }
     }
     if !splitter.is_empty() {
-        return Err("it ends within a record".to_owned());
+        return Err("the file ends in the middle of a record".to_owned());
     }
     let report = checker.finish().map_err(|fault| fault.to_string())?;
     match (report.from, report.to, report.hidden) == (from, to, from.0 - 1) {
         true => Ok(()),
-        false => Err(format!("it shows events {} to {}", report.from, report.to)),
+        false => Err(format!("the file contains events {} to {}", report.from, report.to)),
     }
 }

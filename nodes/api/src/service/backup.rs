@@ -1,4 +1,4 @@
-//! Backups: the log as it is here, as a stream, or by itself into a folder.
+//! Backups of the local log, either streamed to a client or written to a directory on a schedule.
 //!
 //! ```text
 //!  signed tree head ─► header ─► state, if history begins with one ─► entries, page by page ─► end    (cvlan_core::log::backup)
@@ -31,47 +31,45 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
 
-/// Entries read at once.
+/// Number of entries per read.
 const PAGE: usize = 1024;
-/// Bytes of a state in one record.
+/// Maximum number of snapshot bytes per record.
 const STATE: usize = 256 << 10;
-/// What a backup's name ends with.
+/// File extension of a backup.
 const ENDING: &str = "cvbackup";
-/// What one that is not whole ends with.
+/// Suffix of an incomplete file.
 const PART: &str = ".part";
-/// After a backup that failed.
+/// Delay before retrying a failed backup.
 const AGAIN: Duration = Duration::from_secs(300);
 
-/// Backups that a member makes by itself.
+/// Settings for a member's scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// Where to.
     pub folder: PathBuf,
-    /// How often.
     pub every: Duration,
-    /// How many stay.
+    /// Number of backups to retain.
     pub keep: usize,
 }
 
-/// Entries of the log, as records of a backup.
+/// Streams log entries as backup records.
 pub struct Backup {
     app: Arc<App>,
-    /// What is to be sent first.
+    /// The header, which is sent first.
     begin: Option<Vec<u8>>,
-    /// What is left of the state that it begins with.
+    /// The unsent remainder of the base snapshot.
     state: Bytes,
     next: u64,
     to: u64,
     entries: u64,
-    /// What is to be sent stays.
+    /// Prevents pruning of the entries that are still to be sent.
     reading: Reading,
-    /// A majority of the voters signed it.
+    /// True if a majority of the voters signed it.
     pub signed: bool,
 }
 
 impl Backup {
-    /// Of the log up to `to`, an entry's last event; to go on with one that was cut off: from the
-    /// entry that begins with event `from`.
+    /// Starts a backup up to `to`, the last event of an entry. To resume an interrupted backup,
+    /// `from` is the first event of the next entry.
     pub async fn begin(app: Arc<App>, from: u64, to: Option<u64>) -> Result<Self, Problem> {
         let reading = app.log.history_reading(Seq(if from == 1 {
             app.log.status().history_from
@@ -97,11 +95,12 @@ impl Backup {
         if let Some(base) = &base {
             if upto.is_some_and(|upto| upto != head.seq.0) {
                 let detail = format!(
-                    "history begins with event {next}: a backup with the state before it goes up to now"
+                    "history starts at event {next}; a backup that includes the preceding \
+                     snapshot must extend to the latest event"
                 );
                 return Err(Problem::invalid("seq_within", detail));
             }
-            // One at least is to follow that says what the state is.
+            // At least one checkpoint must follow the snapshot to attest to the state.
             if head.machine.system.checkpoints.last().is_none_or(|last| last.seq <= base.seq.0) {
                 app.log.checkpoint().await?;
                 app.log.linearize().await?;
@@ -109,7 +108,8 @@ impl Backup {
             }
             to = head.seq.0;
         }
-        // Before the first byte, so that what is not here any more is an answer of its own.
+        // Checked before the first byte is sent, so that pruned history gets its own error
+        // response.
         app.log.entries_from(Seq(next), 1).await?;
         let signed = app.peers.tree_head_signer.collect(&app.peers.voters, Seq(to)).await?;
         let valid = signed.valid;
@@ -128,12 +128,12 @@ impl Backup {
         Ok(Self { app, begin: Some(begin), state, next, to, entries: 0, reading, signed: valid })
     }
 
-    /// Its last event.
+    /// The backup's last event.
     pub fn to(&self) -> u64 {
         self.to
     }
 
-    /// The next piece; `None` after the last.
+    /// Returns the next chunk, or `None` after the last.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, Problem> {
         if let Some(begin) = self.begin.take() {
             return Ok(Some(begin.into()));
@@ -148,7 +148,7 @@ impl Backup {
             return Ok(None);
         }
         if self.next == self.to + 1 {
-            // Whoever goes on with one that was cut off counts the entries itself.
+            // A client that resumes an interrupted backup counts the entries itself.
             record_write(&end(self.entries, self.to), &mut out);
             self.next += 1;
             return Ok(Some(out.into()));
@@ -163,7 +163,7 @@ impl Backup {
                 Item::Frame(entry) => entry,
             };
             if entry.first_seq.0 != self.next {
-                let detail = format!("no entry begins with event {}", self.next);
+                let detail = format!("no entry starts at event {}", self.next);
                 return Err(Problem::invalid("seq_within", detail));
             }
             let events = entry_decode(&entry.frame).map_err(Problem::internal)?.events.len() as u64;
@@ -179,11 +179,11 @@ impl Backup {
         if self.next > self.to + 1 {
             return Err(Problem::invalid(
                 "seq_within",
-                format!("event {} is within an entry", self.to),
+                format!("event {} is in the middle of an entry", self.to),
             ));
         }
         match out.is_empty() {
-            true => Err(Problem::internal(format!("event {} is not here", self.next))),
+            true => Err(Problem::internal(format!("event {} not found", self.next))),
             false => Ok(Some(out.into())),
         }
     }
@@ -206,7 +206,7 @@ fn members_entry(Members { voters, addresses }: Members) -> BackupEntry {
     BackupEntry { members, ..BackupEntry::default() }
 }
 
-/// Makes backups for as long as the controller runs.
+/// Runs scheduled backups for as long as the controller runs.
 pub async fn keep(app: Arc<App>, schedule: Schedule) {
     let (mut last, mut wait) = (None, first(&app, &schedule).await);
     loop {
@@ -227,25 +227,27 @@ pub async fn keep(app: Arc<App>, schedule: Schedule) {
                     time: Some(timestamp(now_ms())),
                     file: file_name(&path),
                 });
-                tracing::info!(path = %path.display(), "a backup was made, and read back");
+                tracing::info!(path = %path.display(), "backup written and verified");
                 app.copies.backup_current_ms.store(began_ms, Relaxed);
                 last = Some(head);
             }
             Err(why) => {
-                tracing::error!(folder = %schedule.folder.display(), why, "no backup was made");
+                tracing::error!(folder = %schedule.folder.display(), why, "backup failed");
                 wait = wait.min(AGAIN);
             }
         }
     }
 }
 
-/// What this member's backups of this epoch are called, after the time of their last event.
+/// The part of a file name, after the last event's timestamp, that identifies this member and
+/// epoch.
 fn ours(app: &App) -> String {
     let epoch = app.log.head().epoch.to_string();
     format!("-{}-m{}-", epoch.get(..8).unwrap_or_default(), app.member)
 }
 
-/// A member that starts again goes on with the one that it made last.
+/// Returns the delay until the first backup. A restarted member resumes the schedule from its
+/// latest backup.
 async fn first(app: &App, schedule: &Schedule) -> Duration {
     let (folder, ours) = (schedule.folder.clone(), ours(app));
     let newest = move || {
@@ -261,7 +263,7 @@ async fn first(app: &App, schedule: &Schedule) -> Duration {
     at.elapsed().map_or(Duration::ZERO, |age| schedule.every.saturating_sub(age))
 }
 
-/// The last event in a backup, by its name.
+/// Parses a backup's last event from its file name.
 fn last_event(name: &str) -> u64 {
     let name = name.strip_suffix(ENDING).and_then(|name| name.strip_suffix('.'));
     let last = name.and_then(|name| name.rsplit('-').next());
@@ -272,15 +274,15 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// One, checked; then those that are too many go.
+/// Writes and verifies one backup, then removes those beyond the retention count.
 async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), String> {
     let told = |problem: Problem| problem.detail.into_owned();
     let mut backup = Backup::begin(app.clone(), 1, None).await.map_err(told)?;
     if !backup.signed {
-        return Err("too few voters could be asked to sign it".to_owned());
+        return Err("too few voters were reachable to sign it".to_owned());
     }
     let (folder, keep, ours) = (schedule.folder.clone(), schedule.keep, ours(app));
-    // In order by name, unless the log's time was repaired.
+    // Names sort chronologically, unless the log's time was repaired.
     let name = format!("{:015}{ours}{:012}.{ENDING}", app.log.head().time_ms, backup.to);
     let (path, beside) = (folder.join(&name), folder.join(format!(".{name}{PART}")));
     let (part, due, mine) =
@@ -288,7 +290,7 @@ async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), Str
     let mut file = blocking(move || begun(&folder, &part, due, &mine)).await?;
     let written = async {
         while let Some(piece) = backup.piece().await.map_err(told)? {
-            // Synced piece by piece: all of it at once would hold up the log's own syncs.
+            // Sync each chunk, because one large sync would stall the log's own syncs.
             file = blocking(move || piece_write(file, &piece)).await?;
         }
         let (from, to, folder) = (beside.clone(), path.clone(), schedule.folder.clone());
@@ -298,7 +300,7 @@ async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), Str
             std::fs::rename(&from, &to)?;
             File::open(&folder)?.sync_all()?;
             if let Err(error) = thin(&folder, &ours, keep, &to) {
-                tracing::warn!(%error, "old backups were not removed");
+                tracing::warn!(%error, "failed to remove old backups");
             }
             Ok(())
         })
@@ -311,7 +313,8 @@ async fn once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u64), Str
     written.map(|()| (path, backup.to))
 }
 
-/// Makes the part, where there is room for all of it; one that a crash left is removed.
+/// Creates the partial file if there is enough free space for the whole backup. Removes partial
+/// files left by a crash.
 fn begun(folder: &Path, part: &Path, due: u64, ours: &str) -> io::Result<File> {
     std::fs::create_dir_all(folder)?;
     for entry in std::fs::read_dir(folder)? {
@@ -323,7 +326,7 @@ fn begun(folder: &Path, part: &Path, due: u64, ours: &str) -> io::Result<File> {
     let room = rustix::fs::statvfs(folder)?;
     let free = room.f_bavail.saturating_mul(room.f_frsize);
     if free < due {
-        let text = format!("{} has {free} bytes left, and the log has {due}", folder.display());
+        let text = format!("{} has {free} bytes free, but the log needs {due}", folder.display());
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     File::create(part)
@@ -335,7 +338,7 @@ fn piece_write(mut file: File, piece: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Those of this member and epoch, oldest first.
+/// Lists the backups of this member and epoch, oldest first.
 fn made(folder: &Path, ours: &str) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -348,12 +351,12 @@ fn made(folder: &Path, ours: &str) -> io::Result<Vec<PathBuf>> {
             all.push(folder.join(name));
         }
     }
-    // By their last event, which is the last thing in the name: the log's time may have been set back.
+    // Sort by the last event, which ends the name, because the log's time may have been set back.
     all.sort_by_key(|path: &PathBuf| last_event(&file_name(path)));
     Ok(all)
 }
 
-/// Removes the oldest, never the one that was just made.
+/// Removes the oldest backups, but never the one just written.
 fn thin(folder: &Path, ours: &str, keep: usize, newest: &Path) -> io::Result<()> {
     let all = made(folder, ours)?;
     let old = all.iter().take(all.len().saturating_sub(keep)).filter(|path| *path != newest);

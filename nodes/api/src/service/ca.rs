@@ -1,4 +1,4 @@
-//! Replaces the cluster's certificate authority, and retires the former authority.
+//! Rotates the cluster's certificate authority and retires the former one.
 //!
 //! ```text
 //!  replace ─► new key, sealed in the log ─► every member takes it up (http/peer/certificates.rs) and signs with it
@@ -25,12 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Machines, vrouters and controllers that an answer names.
+/// Maximum number of machines, vrouters and controllers listed in a response.
 const NAMED_MAX: usize = 100;
-/// Between two looks whether the former authority has signed its last certificate a year ago.
+/// Interval for checking whether a year has passed since the former CA signed its last certificate.
 const LOOK: Duration = Duration::from_secs(3600);
 
-/// The authorities that are trusted, and the machines, vrouters and controllers that need the former authority.
+/// Returns the trusted CAs, and the machines, vrouters and controllers that still depend on the
+/// former CA.
 pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
     let ca = &head.machine.system.ca;
     let (count, waiting) = head.machine.ca_waiting(head.time_ms, NAMED_MAX);
@@ -47,13 +48,13 @@ pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
     Output::read(head, body)
 }
 
-/// An authority as the log stores it.
+/// Builds the log's record of a CA.
 pub(super) fn record(certificate: &[u8]) -> Result<CaRecord, Problem> {
     let fingerprint = Ca::read(certificate).map_err(Problem::internal)?.fingerprint();
     Ok(CaRecord { certificate: certificate.to_vec(), fingerprint })
 }
 
-/// Makes a new authority, which signs from now on.
+/// Generates a new CA, which signs from now on.
 pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
     let secrets = app.security.cluster_keys.need()?;
@@ -70,7 +71,7 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
     Ok(app.written(&answer, ()))
 }
 
-/// Ends the trust in the former authority, and deletes the tokens that name it.
+/// Stops trusting the former CA and deletes the tokens that pin it.
 pub async fn retire(
     app: &App,
     caller: &Caller,
@@ -109,7 +110,7 @@ async fn revoke_tokens(app: &App, retirement: Meta, replaced_ms: u64) -> Result<
         actor: retirement.actor,
         request_id: retirement.request_id,
         source: retirement.source,
-        reason: "its token names the former certificate authority, which is retired".to_owned(),
+        reason: "its token pins the former certificate authority, which is retired".to_owned(),
         ..Meta::default()
     };
     let (state, mut removals) = (app.log.head().machine.clone(), Vec::new());
@@ -127,7 +128,7 @@ async fn revoke_tokens(app: &App, retirement: Meta, replaced_ms: u64) -> Result<
     }
     let mut result = token::delete_of_former_ca(app, replaced_ms, &meta).await;
     for (command, revision) in removals {
-        // The revision protects a program that joins meanwhile.
+        // The revision check protects a program that joins in the meantime.
         let meta = Meta { if_revision: Some(revision.0), ..meta.clone() };
         result = result.and(app.command(meta, command).await.map(drop));
     }
@@ -155,7 +156,7 @@ pub fn renewed(
     v1::RenewResponse { certificate: issued.certificate, ca_chain: issued.chain, ca }
 }
 
-/// Notes that the sender of a renewal trusts the new authority, if the renewal says so.
+/// Records that the sender trusts the new CA, if its renewal request says so.
 pub async fn learned(
     app: &App,
     secrets: &Secrets,
@@ -166,17 +167,17 @@ pub async fn learned(
     if *named == secrets.signer.ca().fingerprint() {
         return note(app, learner).await;
     }
-    // The sender may have heard of the new authority from a member that is ahead of this one.
+    // The sender may have learned of the new CA from a member that is ahead of this one.
     app.linearize().await?;
     if *named != app.log.head().machine.system.ca.fingerprint {
         return Ok(());
     }
-    let detail = "this controller is taking up the new certificate authority; try again";
+    let detail = "this controller is still loading the new certificate authority; try again";
     Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
 }
 
-/// The same for a machine or vrouter that joined with a token. The token named the authority, SHA-256 of its
-/// SubjectPublicKeyInfo.
+/// Like [`learned`], for a machine or vrouter that joined with a token. The token pins the CA by
+/// the SHA-256 of its SubjectPublicKeyInfo.
 pub async fn joined(
     app: &App,
     secrets: &Secrets,
@@ -189,7 +190,7 @@ pub async fn joined(
     }
 }
 
-/// Tells the log that the learner does not need the former authority.
+/// Records in the log that `learner` no longer needs the former CA.
 pub async fn note(app: &App, learner: CaLearner) -> Result<(), Problem> {
     if app.log.head().machine.system.ca.former.is_none() {
         return Ok(());
@@ -205,9 +206,9 @@ pub async fn keep(app: Arc<App>) {
         if app.log.leads() && head.machine.ca_has_ended(head.time_ms) {
             let command = Command::System(SystemCommand::CaRetire { force: false });
             match app.command(Meta::default(), command).await {
-                Ok(_) => tracing::info!("the former certificate authority is retired"),
+                Ok(_) => tracing::info!("retired the former certificate authority"),
                 Err(problem) => {
-                    tracing::warn!(code = problem.code, detail = %problem.detail, "the former certificate authority stays");
+                    tracing::warn!(code = problem.code, detail = %problem.detail, "failed to retire the former certificate authority");
                 }
             }
         }

@@ -1,12 +1,12 @@
-//! Nodes' certificates after the first: whose one is, and the next.
+//! Identifies the node behind a certificate, and renews node certificates.
 //!
 //! ```text
 //!  certificate: of a CA of this cluster? ─► its node may talk, and it is not revoked, nor over for long? ─► CSR: of the node's key? ─► the next
 //! ```
-//! The certificate is in the request, not in TLS: one that is over cannot be shown there, and a
-//! member without the cluster's keys hands the request on as it came. What proves the machine is
-//! the CSR, signed by the key that the log knows of its node. Whoever repeats a request gets a
-//! certificate for a key that it does not have.
+//! The certificate is in the request body rather than in TLS: an expired one would fail the
+//! handshake, and a member without the cluster keys forwards the request unchanged. The CSR
+//! authenticates the machine, because it is signed by the node's key as recorded in the log.
+//! Replaying a request only yields a certificate for a key that the sender does not have.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -20,24 +20,26 @@ use cvlan_proto::v1;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-/// For so long after its end a certificate can be renewed: the machine was off, or nobody led.
+/// How long after expiry a certificate can still be renewed, in case the machine was off or there
+/// was no leader.
 pub const GRACE_MS: u64 = 7 * 24 * 3_600_000;
 
 fn invalid(why: &str) -> Problem {
-    let again = "delete the node, remove the machine's state folder (/var/lib/cvlan), and register with a new token";
+    let again = "delete the node, remove the machine's state directory (/var/lib/cvlan), and register \
+         with a new token";
     Problem::unproven(
         "certificate_invalid",
-        format!("the certificate {why}; to come back: {again}"),
+        format!("the certificate {why}; to reconnect, {again}"),
     )
 }
 
-/// Where the node is whose certificate, DER, this is, if it may talk. That it is of this CA is
-/// known already; `grace_ms` is how long it may be over.
+/// Returns the node that holds this DER certificate, if it may connect. The caller has already
+/// verified the issuer. `grace_ms` is the tolerated time since expiry.
 pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Problem> {
-    let peer = peer_read(der).ok_or_else(|| invalid("is not a node's"))?;
+    let peer = peer_read(der).ok_or_else(|| invalid("is not a node certificate"))?;
     let now = now_ms();
     if now < peer.not_before_ms {
-        let why = "the certificate's time has not come: the clock of this controller, or of the one that made it, is wrong";
+        let why = "the certificate is not yet valid; check the clocks of this controller and of the one that issued it";
         return Err(Problem::unproven("certificate_invalid", why));
     }
     if now >= peer.not_after_ms.saturating_add(grace_ms) {
@@ -45,8 +47,8 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Pr
     }
     let here = match node_view(&app.log.head().machine, peer.node) {
         Ok(here) => here,
-        // A machine that is told so forgets its peers: not on the word of a member that may be
-        // behind.
+        // This error makes a machine drop its peers, so never return it based on possibly stale
+        // state.
         Err(_) => {
             app.linearize().await?;
             node_view(&app.log.head().machine, peer.node)?
@@ -59,7 +61,7 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<NodeView, Pr
     if (registered.is_none() || registered != key_sha256_of(der))
         && app.security.machine_cas.needs_registered_key(der)
     {
-        return Err(invalid("is of another key than the one that this machine registered with"));
+        return Err(invalid("does not match the key that this machine registered with"));
     }
     Ok(here)
 }
@@ -78,24 +80,25 @@ fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
         && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
-/// The next certificate of a machine that has one. Nothing is written, unless the machine has learned another CA: the
-/// log has the key, and says whose it is. Before anything sets `certs_valid_from_ms`, read the newest state here first.
-/// Otherwise a voter that is cut off signs a certificate that begins after the revocation.
+/// Renews a machine's certificate. Nothing is written unless the machine has learned a new CA,
+/// because the log already maps the key to its node. Before anything sets `certs_valid_from_ms`,
+/// add a linearizable read here. Otherwise a partitioned voter could sign a certificate that starts
+/// after the revocation.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.need()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes()).ok().filter(|der| {
         app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
     });
-    let der = der.ok_or_else(|| invalid("is not of this network"))?;
+    let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
     let node = holder(app, &der, GRACE_MS).await?.node;
     let csr = Csr::read(&body.csr)?;
     let enrolment = node.enrolment.as_ref().filter(|e| e.csr_key_hash == csr.key_sha256).ok_or_else(|| {
-        let detail = "the certificate request is of another key than the one that this machine registered with";
+        let detail = "the certificate request does not match the key that this machine registered with";
         Problem::unproven("csr_other_key", detail)
     })?;
     let (binding, from_ms) = (&enrolment.device_binding, node.certs_valid_from_ms);
     let issued = issue(app, &secrets, Holder::Node { id: node.id, binding, from_ms }, &csr).await?;
-    tracing::info!(node = %node.id, "a certificate was renewed");
+    tracing::info!(node = %node.id, "renewed a certificate");
     ca::learned(app, &secrets, CaLearner::Node(node.id), body).await?;
     Ok(ca::renewed(app, &secrets, body, issued))
 }

@@ -1,4 +1,5 @@
-//! Why one endpoint does not reach another: every link of the connection in order, with a remedy where it is broken.
+//! Diagnoses why one endpoint cannot reach another: lists every link of the connection in order,
+//! with a remedy for each broken one.
 //!
 //! ```text
 //!  subnet behind it ─► sender ─► rules ─► path ─► receiver ─► subnet or internet behind it ─► program
@@ -51,7 +52,8 @@ pub fn get(
     };
 
     let nodes = source.node.zip(destination.node).filter(|(one, other)| one.id != other.id);
-    // Rules are about enabled machines of one CVLAN, and about addresses that a route carries in this direction.
+    // Access rules apply only to enabled machines of the same CVLAN, and to addresses that are
+    // routed in this direction.
     let is_carried = |end: &v1::PolicyNode| end.external.is_none() || end.via.is_some();
     let ruled = nodes.filter(|(one, other)| {
         [one, other].iter().all(|node| node.status == Status::Active)
@@ -89,8 +91,8 @@ pub fn get(
     let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
     let (one, other, ports) = (from.name(), to.name(), ports(&explained.asked));
     let summary = match passes {
-        true => format!("nothing that the controller knows of keeps {one} from {other}{ports}"),
-        false => format!("{one} does not reach {other}{ports}"),
+        true => format!("the controller knows of nothing that blocks {one} from reaching {other}{ports}"),
+        false => format!("{one} cannot reach {other}{ports}"),
     };
     let v1::PolicyExplanation { from, to, asked, mut warnings, .. } = explained;
     warnings.extend(warning.flatten());
@@ -109,7 +111,7 @@ fn cvlan_of(
     of_machine.or_else(|| carried.find_map(|end| home.cvlan_names.get(end.cvlan.as_str()).copied()))
 }
 
-/// If the verdict differs between exit nodes: those through which all asked ports are open.
+/// If the verdict differs between exit nodes: those through which all requested ports are open.
 fn open_exits(
     view: &View,
     [from, to]: [&Named; 2],
@@ -133,13 +135,13 @@ fn ports(asked: &str) -> String {
     if asked == "all" { String::new() } else { format!(" on {asked}") }
 }
 
-/// The machine at one end.
+/// Checks the machine at one end.
 fn end(state: &State, home: &TenantState, node: &Node) -> Found {
     let name = &node.name;
     if node.status == Status::Disabled {
         return broken(
             format!("{name} is disabled"),
-            format!("let it in again: `cvlanctl node enable {name}`"),
+            format!("enable it: `cvlanctl node enable {name}`"),
         );
     }
     if node.enrolment.is_none() && node.reached != Reached::AsGateway {
@@ -148,9 +150,9 @@ fn end(state: &State, home: &TenantState, node: &Node) -> Found {
             (true, true) => ok(format!("{name} is connected to the gateway")),
             (true, false) => broken(
                 format!("{name} is not connected to the gateway"),
-                format!("switch on its tunnel in WireGuard's app on {name}"),
+                format!("activate the tunnel in the WireGuard app on {name}"),
             ),
-            (false, _) => unknown(format!("{name} has no agent that says how it is")),
+            (false, _) => unknown(format!("{name} has no agent to report its status")),
         };
     }
     match home.fault_of(node.id) {
@@ -164,11 +166,11 @@ fn config(Finding { blocks, text, remedy }: Finding) -> Found {
     if blocks { broken(text, remedy) } else { unknown(text).with_remedy(remedy) }
 }
 
-/// The way between the two machines.
+/// Checks the path between the two machines.
 fn way(app: &App, state: &State, home: &TenantState, from: &Node, to: &Node) -> Found {
     if from.cvlan != to.cvlan {
-        let remedy = "let one of them join the other's CVLAN";
-        return broken("they are in different CVLANs, which nothing connects", remedy);
+        let remedy = "enrol one of them in the other's CVLAN";
+        return broken("they are in different CVLANs, which are isolated from each other", remedy);
     }
     let ends = [from, to];
     if ends.iter().any(|node| node.reached == Reached::ThroughGateway) {
@@ -183,37 +185,37 @@ fn way(app: &App, state: &State, home: &TenantState, from: &Node, to: &Node) -> 
     let (name, other) = (&from.name, &to.name);
     match [silent(from, to), silent(to, from)] {
         [Some(true), _] => broken(
-            format!("{name} gets no answer from {other}, which is connected, too"),
-            format!("`cvlancli peers` on {name} says why"),
+            format!("{name} gets no response from {other}, although both are online"),
+            format!("run `cvlancli peers` on {name} to see why"),
         ),
         [_, Some(true)] => broken(
-            format!("{other} gets no answer from {name}, which is connected, too"),
-            format!("`cvlancli peers` on {other} says why"),
+            format!("{other} gets no response from {name}, although both are online"),
+            format!("run `cvlancli peers` on {other} to see why"),
         ),
-        [None, None] => unknown("neither tells this controller how it reaches the other"),
-        _ => ok("packets go straight, or through a relay"),
+        [None, None] => unknown("neither has reported its path to the other to this controller"),
+        _ => ok("the path is direct or relayed"),
     }
 }
 
-/// A phone, or another plain device, is at one end at least.
+/// Checks the path if at least one end is a device, such as a phone.
 fn through_gateway(state: &State, home: &TenantState, ends: [&Node; 2]) -> Found {
     let gateway = ends.first().and_then(|node| home.gateways.get(&node.cvlan));
     let Some(gateway) = gateway.map(|gateway| gateway.to_proto(state)) else {
-        let remedy = "make one with `cvlanctl gateway set`";
+        let remedy = "create one with `cvlanctl gateway set`";
         return broken("the CVLAN has no gateway for devices", remedy);
     };
     if let Some(fault) = gateway.fault {
-        return broken("the gateway does not work", fault.detail);
+        return broken("the gateway has a fault", fault.detail);
     }
     let cut_off = ends.iter().flat_map(|node| home.faults(node.id));
     match cut_off.into_iter().find(|fault| *fault.code == *GATEWAY_UNREACHED) {
-        Some(fault) => broken("the gateway gets no answer there", &*fault.detail),
+        Some(fault) => broken("the gateway gets no response from the machine", &*fault.detail),
         None => ok(format!("packets go through the gateway on {}", gateway.active)),
     }
 }
 
 fn program(name: &str) -> Found {
     unknown(format!(
-        "a program on {name} has to listen, and the firewall there to let the packets in"
+        "a program on {name} must be listening, and the host firewall must allow the traffic"
     ))
 }

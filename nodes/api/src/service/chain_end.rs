@@ -1,4 +1,5 @@
-//! One end of a chain: a machine, or external addresses with the route or exit node that carries them.
+//! One end of a chain: a machine, or external addresses with the route or exit node that forwards
+//! to them.
 
 use crate::service::chain_link::{Found, broken, ok, unknown};
 use crate::service::policy::View;
@@ -11,12 +12,13 @@ use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Maximum number of addresses by which one route is found to be the longest match.
+/// Maximum number of sample addresses used to test whether a route is the longest match.
 const SAMPLES_MAX: usize = 16;
 
 /// Where the packets of one end enter or leave the tunnel.
 pub(super) struct End<'s> {
-    /// The machine itself, or the router or exit node. `None` if nothing carries the addresses.
+    /// The machine itself, or the router or exit node. `None` if there is no route to the
+    /// addresses.
     pub node: Option<&'s Node>,
     /// One of the addresses behind a subnet router.
     pub address: Option<IpAddr>,
@@ -43,7 +45,7 @@ pub(super) struct Addresses<'q> {
 }
 
 impl Addresses<'_> {
-    /// The end at which connections begin.
+    /// The end that initiates connections.
     pub fn source<'s>(&self, view: &'s View, destination: Option<&Node>) -> End<'s> {
         self.behind_router(view, &self.topology(view), destination, true)
             .unwrap_or_else(|| self.unrouted(view))
@@ -145,7 +147,7 @@ impl Addresses<'_> {
         if sender.enrolment.is_none() && chosen != Some(exit.id) {
             let text = format!("{from} has no exit node that forwards to {name}");
             return Some(End::uncarried(match sender.reached {
-                Reached::AsGateway => broken(text, "let the site use its own internet connection"),
+                Reached::AsGateway => broken(text, "use the site's own internet connection"),
                 _ => {
                     broken(text, format!("choose one: `cvlanctl node update {from} --exit {via}`"))
                 }
@@ -154,14 +156,15 @@ impl Addresses<'_> {
         let network = match fault {
             Some(fault) => broken(
                 format!(
-                    "the exit node {via} does not reach {name}: {}",
+                    "the exit node {via} cannot reach {name}: {}",
                     fault.code.replace('_', " ")
                 ),
                 fault.detail,
             ),
             None if chosen.is_some() => ok(format!("{name} is behind the exit node {via}")),
             None => unknown(format!(
-                "{name} is behind the exit node {via}, if {from} uses it: `cvlancli exit {via}` there"
+                "{name} is behind the exit node {via}, if {from} uses it; to select it, run \
+                 `cvlancli exit {via}` there"
             )),
         };
         Some(End { node: Some(exit), address: None, network: Some(network) })
@@ -186,7 +189,7 @@ impl Addresses<'_> {
                 "add one: `cvlanctl route add 0.0.0.0/0 --via MACHINE`",
             ),
             None => broken(
-                format!("no route carries {name}"),
+                format!("there is no route to {name}"),
                 "add one: `cvlanctl route add PREFIX --via MACHINE`",
             ),
         })
@@ -203,13 +206,13 @@ fn route_link(
     let (via, shown) = (&router.name, route.to_proto(home));
     let prefix = &shown.prefix;
     if let Some(fault) = shown.fault {
-        let text = format!("{via} does not get into {prefix}: {}", fault.code.replace('_', " "));
+        let text = format!("{via} cannot reach {prefix}: {}", fault.code.replace('_', " "));
         return broken(text, fault.detail);
     }
     if router.status == Status::Disabled {
         return broken(
             format!("{name} is behind {via}, which is disabled"),
-            format!("let it in again: `cvlanctl node enable {via}`"),
+            format!("enable it: `cvlanctl node enable {via}`"),
         );
     }
     if let Some(site) = home.sites.values().find(|it| it.route == route.id && !it.is_connected) {
@@ -220,11 +223,11 @@ fn route_link(
     }
     if is_source && !shown.inbound {
         return broken(
-            format!("{name} is behind {via}, whose route to {prefix} admits only replies"),
+            format!("{name} is behind {via}, whose route to {prefix} allows only replies"),
             format!(
                 "allow inbound connections: `cvlanctl route update {prefix} --via {via} --inbound`"
             ),
         );
     }
-    ok(format!("{name} is behind {via}, by the route to {prefix}"))
+    ok(format!("{name} is behind {via}, through the route to {prefix}"))
 }

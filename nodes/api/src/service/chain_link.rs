@@ -6,7 +6,7 @@ const OK: &str = "ok";
 const BROKEN: &str = "broken";
 const UNKNOWN: &str = "unknown";
 
-/// A link without its kind.
+/// The status of a link, without its kind.
 pub(super) struct Found {
     state: &'static str,
     text: String,

@@ -1,4 +1,5 @@
-//! The link `rules` of a chain: the verdict, and whether any node on the path enforces it.
+//! The `rules` link of a connection diagnosis: the verdict, and whether any node on the path
+//! enforces it.
 
 use crate::service::chain_link::{Found, broken, ok, unknown};
 use crate::service::policy::View;
@@ -15,12 +16,12 @@ use cvlan_proto::v1;
 /// As an exception, these selectors limit a rule to machines.
 const ALL_EXTERNAL: &str = "subnet:0.0.0.0/0,subnet:::/0";
 
-/// A connection, and what the rules say about it.
+/// A connection and its evaluation against the access rules.
 pub(super) struct Connection<'c> {
     pub state: &'c State,
     pub view: &'c View,
     pub ends: [&'c Named; 2],
-    /// The machine, router or exit node at each end.
+    /// The machine, subnet router or exit node at each end.
     pub nodes: [&'c Node; 2],
     pub explained: &'c v1::PolicyExplanation,
     /// The rules allow the connection through the exit node in `nodes`.
@@ -28,7 +29,8 @@ pub(super) struct Connection<'c> {
 }
 
 impl Connection<'_> {
-    /// The link, and a warning if plain WireGuard devices are all that could enforce a closed verdict.
+    /// Returns the link, plus a warning if only plain WireGuard devices could enforce a deny
+    /// verdict.
     pub fn rules_link(&self) -> (Found, Option<String>) {
         let verdict = self.verdict();
         let path = self.path();
@@ -41,8 +43,9 @@ impl Connection<'_> {
         if !path.iter().any(ignores) {
             let [from, to] = self.nodes.map(|node| &node.name);
             let warning = format!(
-                "{from} and {to} are plain WireGuard devices without a gateway, so access rules are not \
-                 enforced between them; packets pass if their files name each other"
+                "{from} and {to} are plain WireGuard devices without a gateway, so access rules \
+                 are not enforced between them; packets pass if their WireGuard files list each \
+                 other as peers"
             );
             return (verdict, Some(warning));
         }
@@ -53,8 +56,8 @@ impl Connection<'_> {
         let is_on_path = |id| path.iter().any(|node| node.id == id);
         let causes = warnings(self.state, &self.view.home, &self.view.policy, is_on_path);
         let text = match self.rule_names() {
-            None => "no rule opens it, but packets pass".to_owned(),
-            Some(rules) => format!("closed, by {rules}, but packets pass"),
+            None => "no rule allows it, but packets pass".to_owned(),
+            Some(rules) => format!("blocked by {rules}, but packets pass"),
         };
         (unknown(text).with_remedy(causes.join("; ")), None)
     }
@@ -88,36 +91,36 @@ impl Connection<'_> {
     fn verdict(&self) -> Found {
         let v1::PolicyExplanation { verdict, asked, open, .. } = self.explained;
         let Some(named) = self.rule_names() else {
-            return broken("no rule opens it", format!("add a rule: `{}`", self.allow_command()));
+            return broken("no rule allows it", format!("add a rule: `{}`", self.allow_command()));
         };
         let is_range = |end: &&Named| matches!(end, Named::External { address: None, .. });
         let rest =
-            "open the rest with `cvlanctl policy allow`, or change the rule on the page Access";
+            "allow the rest with `cvlanctl policy allow`, or change the rule on the Access page";
         match verdict.as_str() {
-            "allow" => ok(format!("open, by {named}")),
+            "allow" => ok(format!("allowed by {named}")),
             "partly" if self.is_exit_open => {
                 let [_, exit] = self.nodes;
                 unknown(format!(
-                    "open through {}, but not through every exit node, by {named}",
+                    "allowed through {}, but not through every exit node, by {named}",
                     exit.name
                 ))
             }
-            // All ports are seldom meant.
+            // A query without a port rarely means all ports.
             "partly" if asked == "all" => {
-                ok(format!("only these ports are open: {open}, by {named}"))
+                ok(format!("only these ports are allowed: {open}, by {named}"))
             }
             "partly" if self.ends.iter().any(is_range) => {
-                broken(format!("open for only some of these addresses or ports, by {named}"), rest)
+                broken(format!("allowed for only some of these addresses or ports, by {named}"), rest)
             }
-            "partly" => broken(format!("closed in part, by {named}; open: {open}"), rest),
+            "partly" => broken(format!("partly blocked by {named}; allowed: {open}"), rest),
             _ => {
-                let remedy = "change the rule, or name an exception in it, with `cvlanctl policy apply` or on the page Access";
-                broken(format!("closed, by {named}"), remedy)
+                let remedy = "change the rule, or add an exception to it, with `cvlanctl policy apply` or on the Access page";
+                broken(format!("blocked by {named}"), remedy)
             }
         }
     }
 
-    /// The command for the narrowest rule that opens the connection.
+    /// Returns the command that adds the narrowest rule allowing the connection.
     fn allow_command(&self) -> String {
         let (names, View { home, policy, .. }) = (self.view.names(), self.view);
         let [from, to] = self.ends.map(|end| match end {
@@ -127,7 +130,7 @@ impl Connection<'_> {
         let asked = self.explained.asked.replace(", ", ",");
         let port = if asked == "all" { "PORT" } else { &asked };
         let mut command = format!("cvlanctl policy allow {from} {to} {port}");
-        // With include-subnets, the selector of a router would also open the addresses behind it.
+        // With include-subnets, a subnet router's selector would also allow its subnets.
         let flags = [("--except", true), ("--to-except", false)];
         for (end, (flag, is_source)) in self.ends.iter().zip(flags) {
             let Named::Machine(node) = end else { continue };

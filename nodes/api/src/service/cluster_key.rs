@@ -1,4 +1,4 @@
-//! Replaces the cluster key, which seals the secrets in the log.
+//! Rotates the cluster key, which seals the secrets in the log.
 //!
 //! ```text
 //!  a new key ─► keys/ of all voters ─► one event with all secrets, sealed under it ─► every voter seals with it
@@ -19,7 +19,7 @@ use cvlan_core::{Command, State};
 use cvlan_proto::v1::{ClusterKeyReplaced, JwtKey, Sealed, TenantSecret};
 use http::StatusCode;
 
-/// Makes a new cluster key, and seals all secrets of the log under it.
+/// Generates a new cluster key and reseals all of the log's secrets under it.
 pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
     app.linearize().await?;
@@ -35,28 +35,28 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
     let event = event.map_err(Problem::internal)?;
     let command = SystemCommand::KeyReplace(Box::new(KeyReplacement { event }));
     let answer = app.write(caller, Command::System(command)).await?;
-    // A member may have begun to vote meanwhile.
+    // Another cluster member may have become a voter meanwhile.
     if let Err(problem) = hand_round(app, &new).await {
         tracing::warn!(detail = %problem.detail, "the cluster key was replaced");
     }
     Ok(app.written(&answer, ()))
 }
 
-/// Gives the key to all other voters.
+/// Sends the key to all other voters.
 async fn hand_round(app: &App, new: &ClusterKey) -> Result<(), Problem> {
     app.peers.voters.next_key(new).await.map_err(|(id, why)| {
         let head = app.log.head();
         let name = head.machine.members.get(&MemberId(id)).map(|member| member.name.to_string());
         let detail = format!(
-            "controller {} votes, and has not taken the new cluster key: {why}; start it, or remove it from the cluster, \
-             and try again",
+            "controller {} is a voter and has not accepted the new cluster key: {why}; start it \
+             or remove it from the cluster, then try again",
             name.unwrap_or_else(|| id.to_string())
         );
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_needed", detail, 2)
     })
 }
 
-/// All secrets of this state, under the new key. People's sessions get another secret.
+/// Reseals all secrets in the state under the new key. User sessions get a new JWT key.
 fn sealed_anew(
     state: &State,
     former: &ClusterKey,

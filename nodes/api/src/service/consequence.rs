@@ -1,4 +1,5 @@
-//! The consequences of a deletion, for clients to show before they ask. Nothing is written.
+//! Lists the consequences of a deletion, for clients to show before asking for confirmation.
+//! Nothing is written.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -31,7 +32,7 @@ fn list(
     Output::read(head, found.finish())
 }
 
-/// Of deleting or disabling nodes.
+/// The consequences of deleting or disabling nodes.
 pub fn of_nodes(
     head: &Head<State>,
     home: &TenantState,
@@ -39,7 +40,7 @@ pub fn of_nodes(
 ) -> Listed {
     let count = body.nodes.len();
     if !(1..=NODES_CHANGED_MAX).contains(&count) {
-        let detail = format!("{count} nodes; a request takes 1 to {NODES_CHANGED_MAX}");
+        let detail = format!("{count} nodes given; a request accepts 1 to {NODES_CHANGED_MAX}");
         return Err(Problem::invalid("nodes_count", detail));
     }
     let ids = body.nodes.iter().map(|name| node::find(home, name).map(|node| node.id));
@@ -50,43 +51,39 @@ pub fn of_nodes(
     }))
 }
 
-/// Of deleting a CVLAN with all its nodes.
+/// The consequences of deleting a CVLAN with all its nodes.
 pub fn of_cvlan(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
     let cvlan = &cvlan::find(home, name)?.record;
     Ok(list(head, |found| found.delete_cvlan(home, cvlan)))
 }
 
-/// Of deleting the gateway of a CVLAN.
 pub fn of_gateway(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
     let cvlan = &cvlan::find(home, name)?.record;
     let gateway = home.gateways.get(&cvlan.id).ok_or_else(|| no_gateway(&cvlan.name))?;
     Ok(list(head, |found| found.delete_gateway(home, gateway)))
 }
 
-/// Of deleting a group.
 pub fn of_group(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
     let id = group::find(home, name)?.id;
     Ok(list(head, |found| found.delete_group(home, id)))
 }
 
-/// Of deleting a route.
 pub fn of_route(head: &Head<State>, home: &TenantState, name: &str) -> Listed {
     let route = route::find(home, name)?;
     Ok(list(head, |found| found.delete_route(home, route)))
 }
 
-/// Of deleting a tenant.
 pub fn of_tenant(head: &Head<State>, home: &TenantState) -> Output<v1::ConsequenceList> {
     list(head, |found| found.delete_tenant(home))
 }
 
-/// Of removing a vrouter.
 pub fn of_vrouter(head: &Head<State>, name: &str) -> Listed {
     let id = head.machine.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
     Ok(list(head, |found| found.delete_vrouter(id)))
 }
 
-/// Of deleting a user, who may be deleted already. A nil tenant stands for the cluster.
+/// The consequences of deleting a user, who may already be deleted. A nil tenant means a global
+/// user.
 pub async fn of_user(
     app: &App,
     caller: &Caller,
@@ -105,7 +102,8 @@ pub async fn of_user(
     lineage::list(app, caller, head, creator.ok_or_else(user::unknown)?, found).await
 }
 
-/// Of deleting an API key, which may be deleted already. A nil tenant stands for the cluster.
+/// The consequences of deleting an API key, which may already be deleted. A nil tenant means a
+/// global key.
 pub async fn of_api_key(
     app: &App,
     caller: &Caller,

@@ -1,4 +1,4 @@
-//! CVLANs.
+//! Lists, creates, renames and deletes CVLANs.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -12,7 +12,7 @@ use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 
-/// A page of the tenant's.
+/// Lists one page of the tenant's CVLANs.
 pub async fn list(
     app: &App,
     home: &TenantState,
@@ -27,7 +27,7 @@ pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a CvlanSta
     Ok(home.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
-/// One, by id or exact name.
+/// Gets a CVLAN by id or exact name.
 pub fn get(
     head: &Head<State>,
     home: &TenantState,
@@ -37,7 +37,6 @@ pub fn get(
     Ok(Output::read(head, cvlan.to_proto()).revision(cvlan.record.revision.0))
 }
 
-/// A new one.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -57,7 +56,7 @@ pub async fn create(
     read_after_write(app, caller, tenant, id, command).await
 }
 
-/// Another name.
+/// Renames a CVLAN.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -70,7 +69,7 @@ pub async fn update(
         .await
 }
 
-/// Gone; refused while nodes are in it.
+/// Deletes a CVLAN. Rejected while it contains nodes.
 pub async fn delete(
     app: &App,
     caller: &Caller,

@@ -30,7 +30,8 @@ pub fn render(
     Ok(Output::read(head, source.render(options)))
 }
 
-/// Records that a device gets a file with today's content, and replaces its key if the request has one.
+/// Records that a device is issued a file with the current content, and replaces its key if the
+/// request has one.
 pub async fn issue(
     app: &App,
     caller: &Caller,

@@ -1,5 +1,5 @@
-//! Whether the data folder has room. The log and the SQL views grow there, each in its own way:
-//! when one of them finds no room, lists, probes, metrics and the log of this process all say so.
+//! Detects a full data directory. The log and the SQL views both grow there. When either runs out
+//! of space, lists, probes, metrics and the process log all report it.
 
 use crate::base::blocking::blocking;
 use crate::base::disk::{DISK_FULL, Room, is_full};
@@ -13,39 +13,39 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);
-/// A quota shows only when something is written: so many bytes.
+/// Size of the probe write, in bytes. An exceeded quota is detectable only by writing.
 const PROBE: usize = 64 << 10;
-/// Where to; it is removed at once.
+/// The probe file, which is removed immediately.
 const PROBE_FILE: &str = ".room";
 
 impl App {
-    /// True where the log or the views have no room to grow.
+    /// Returns true if the log or the views have no space to grow.
     pub fn disk_full(&self) -> bool {
         self.lifecycle.disk_full.load(Relaxed) || self.log.status().disk_full
     }
 
-    /// The cause that the caller can mend: a failure of this member on a full disk is the disk's.
+    /// Reports a server error on a full disk as `disk_full`, a cause that the caller can fix.
     pub fn with_disk_full(&self, problem: Problem) -> Problem {
         if !problem.status.is_server_error() || !self.disk_full() {
             return problem;
         }
         let detail = format!(
-            "{DISK_FULL}: this controller's lists stay behind until its data folder has room"
+            "{DISK_FULL}: this controller's lists are stale until its data directory has free \
+             space"
         );
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "disk_full", detail, 5)
     }
 }
 
-/// Until it is dropped: looks whether the data folder has room.
+/// Polls the data directory's free space until the future is dropped.
 pub async fn watch(app: Arc<App>) {
     loop {
         let behind = app.views.checkpoint() != app.log.head().checkpoint();
         let folder = app.site.data.clone();
         let found = blocking(move || {
             let room = Room::of(&folder);
-            // If the file system cannot be asked, a write there tells the cause.
+            // If free space cannot be queried, a probe write reveals the cause.
             let has_room = room.is_none_or(Room::is_enough);
             Ok((room, !has_room || (behind && !takes_more(&folder))))
         });
@@ -61,13 +61,13 @@ fn note(app: &App, room: Option<Room>, full: bool) {
     if app.lifecycle.disk_full.swap(full, Relaxed) != full {
         let folder = app.site.data.display();
         match full {
-            true => tracing::error!(%folder, "{DISK_FULL}: make room in the data folder"),
-            false => tracing::info!(%folder, "the disk has room again"),
+            true => tracing::error!(%folder, "{DISK_FULL}: free up space in the data directory"),
+            false => tracing::info!(%folder, "the disk has free space again"),
         }
     }
 }
 
-/// Writes a little, where something else could not be written.
+/// Probes with a small write after another write has failed. Returns false if the disk is full.
 fn takes_more(folder: &Path) -> bool {
     let path = folder.join(PROBE_FILE);
     let written = std::fs::write(&path, vec![0; PROBE]);

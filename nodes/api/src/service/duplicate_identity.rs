@@ -1,4 +1,4 @@
-//! Keeps the clone of a machine out: of two agents with one identity, the one that is connected stays.
+//! Rejects cloned machines: of two agents with the same identity, the one already connected stays.
 //!
 //! ```text
 //!  newcomer ─► has the node a stream, here or at another member? ─ no ──► admitted
@@ -9,7 +9,8 @@
 //! are two processes. The proof needs no address, host name or boot id, so it also finds the clone of a running VM.
 //! After a restart, a change of network or a failover the holder cannot reply, and the newcomer is admitted.
 //!
-//! A refused agent drops its map, which takes its tunnel down, and retries every few seconds.
+//! A rejected agent drops its network map, which takes its tunnel down, and retries every few
+//! seconds.
 
 use crate::service::App;
 use cvlan_core::fault::DUPLICATE_IDENTITY;
@@ -22,13 +23,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Limit for the log write of a probe, and again for the holder's acknowledgement.
+/// Timeout for a probe's log write, and separately for the holder's acknowledgement.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit for a probe at another member, including the connection.
+/// Timeout for a probe on another cluster member, including connection setup.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Added to the newcomer's age for the time that a probe takes to reach another member.
 const TRANSIT_MARGIN: Duration = Duration::from_secs(3);
-/// A refused clone waits this long for a missing holder, which may be restarting or changing controllers.
+/// A rejected clone waits this long for a missing holder, which may be restarting or changing
+/// controllers.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 
 /// An agent that asks to sync as a node.
@@ -39,9 +41,9 @@ pub struct Newcomer {
     pub vrouter: Option<VRouterId>,
     /// The address that it connects from.
     pub source: IpAddr,
-    /// The agent was alive at some moment within this time.
+    /// The agent was alive at some point within this period.
     pub age: Duration,
-    /// False if it has no checkpoint, as after a refusal.
+    /// False if it has no checkpoint, as after a rejection.
     pub has_map: bool,
 }
 
@@ -56,7 +58,7 @@ pub enum Admission {
     Refuse,
 }
 
-/// The result of a probe. Members exchange it as one byte.
+/// The result of a probe. Cluster members exchange it as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// The probe could not run.
@@ -65,7 +67,7 @@ pub enum Holder {
     Absent = 1,
     /// It replies, but may have connected after the newcomer. Both can then be one agent.
     Recent = 2,
-    /// It replies, and is another process than the newcomer.
+    /// It replies, and is a different process from the newcomer.
     Distinct = 3,
 }
 
@@ -77,7 +79,8 @@ pub fn is_contested(app: &App, node: NodeId) -> bool {
         || has_fault(&head.machine, node)
 }
 
-/// Decides whether the newcomer may sync. Without proof it is admitted, unless it was refused before.
+/// Decides whether the newcomer may sync. Without proof it is admitted, unless it was rejected
+/// before.
 pub async fn decide(app: &App, newcomer: &Newcomer) -> Admission {
     let was_refused = !newcomer.has_map && has_fault(&app.log.head().machine, newcomer.node);
     let mut holder = probe(app, newcomer, Duration::ZERO).await;
@@ -98,7 +101,7 @@ fn has_fault(state: &State, node: NodeId) -> bool {
     faults.unwrap_or_default().iter().any(|fault| *fault.code == *DUPLICATE_IDENTITY)
 }
 
-/// The member at which the log has the node online, unless that is this member.
+/// Returns the cluster member on which the log shows the node online, unless it is this one.
 pub fn other_member(app: &App, state: &State, node: NodeId) -> Option<MemberId> {
     let presence = state.presence(node).filter(|presence| presence.online)?;
     (presence.member != app.member).then_some(presence.member)
@@ -163,15 +166,16 @@ pub async fn probe_here(app: &App, request: &IdentityProbe) -> Holder {
 
 fn fault(request: &IdentityProbe) -> v1::Fault {
     let (source, remedy) = (&request.source, remedy(!request.vrouter_id.is_empty()));
-    let detail = format!("a clone at {source} uses the same identity and is kept out; {remedy}");
+    let detail = format!("a clone at {source} uses the same identity and is rejected; {remedy}");
     cvlan_core::fault::duplicate_identity(&detail)
 }
 
-/// The explanation that a refused agent logs and shows in its status.
+/// The explanation that a rejected agent logs and shows in its status.
 pub fn refusal_detail(is_vrouter: bool) -> String {
     let remedy = remedy(is_vrouter);
     format!(
-        "duplicate identity: another host is connected as this node, so this clone stays out; {remedy}"
+        "duplicate identity: another host is connected as this node, so this clone is rejected; \
+         {remedy}"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Events as people may see them: only what they may audit, and never a secret.
+//! Serves events to users: only those that the caller may audit, with secrets redacted.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -19,52 +19,52 @@ use cvlan_raft::HistoryError;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-/// Events looked at for one page: one who may see few of them does not make the controller read the
-/// whole log.
+/// Maximum number of events scanned per page, so that a caller who may see few cannot force a scan
+/// of the whole log.
 pub const SCAN_MAX: usize = 10_000;
-/// Asks for everything, presence included.
+/// Selects all events, including presence.
 pub const ALL: &str = "all";
 const PRESENCE: &str = "presence";
-/// Events read at once.
+/// Number of events per read.
 const BATCH: usize = 512;
-/// A page takes no further event beyond this many bytes of them.
+/// A page ends once its events exceed this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// What of the log is asked for.
+/// Selects events from the log.
 #[derive(Clone, Debug)]
 pub struct EventQuery {
     /// First event.
     pub from: Seq,
     /// Last event.
     pub to: Seq,
-    /// Events on the page.
+    /// Maximum number of events on the page.
     pub limit: usize,
-    /// Only events about this noun; empty = all but presence, which would drown them; [`ALL`] =
-    /// all.
+    /// Only events about this noun. Empty selects all but presence, which would drown out the rest;
+    /// [`ALL`] selects all.
     pub noun: String,
-    /// Only events about this thing.
+    /// Only events about this resource.
     pub id: Option<Uuid>,
 }
 
-/// A page, oldest first.
+/// A page of events, oldest first.
 #[derive(Debug, Default)]
 pub struct EventPage {
     /// Redacted.
     pub items: Vec<Event>,
-    /// Where to go on; 0 = at the end.
+    /// Sequence number of the next page; 0 = no more.
     pub next: u64,
-    /// The first event that a filtered page knows of; 1 = all.
+    /// The oldest event that a filtered query covers; 1 = the whole log.
     pub complete_from: u64,
 }
 
 impl EventQuery {
-    /// From a request's parameters.
+    /// Parses a request's query parameters.
     pub fn read(params: &Params) -> Result<Self, Problem> {
         let noun = params.get("noun").unwrap_or_default().to_owned();
         if !noun.is_empty() && noun != ALL && !NOUNS.contains(&noun.as_str()) {
             return Err(Problem::invalid(
                 "query_invalid",
-                format!("noun is one of {}, {ALL}", NOUNS.join(", ")),
+                format!("noun must be one of {}, {ALL}", NOUNS.join(", ")),
             ));
         }
         let id = params.get("id").map(|id| {
@@ -72,7 +72,7 @@ impl EventQuery {
             let wrong = |_| {
                 Problem::invalid(
                     "query_invalid",
-                    format!("id = {id:?} is no UUID and no member's number"),
+                    format!("id = {id:?} is neither a UUID nor a cluster member id"),
                 )
             };
             Uuid::parse_str(id).or_else(|_| number()).map_err(wrong)
@@ -86,7 +86,8 @@ impl EventQuery {
         })
     }
 
-    /// By the audit view; it has no presence, which is looked for in the log itself.
+    /// Returns true if the audit view serves this query. Presence is not in the view and is scanned
+    /// from the log.
     fn filtered(&self) -> bool {
         self.id.is_some() || !["", PRESENCE, ALL].contains(&self.noun.as_str())
     }
@@ -101,18 +102,19 @@ impl EventQuery {
     }
 }
 
-/// May a caller of this home (nil = global) audit this event? It has the permission there; one of a
-/// tenant sees that tenant alone.
+/// Returns true if a caller of this tenant (nil = global) may see the event. The audit permission
+/// was already checked.
 pub fn visible(home: TenantId, event: &Event) -> bool {
     home.is_nil() || tenant_of(event) == home
 }
 
-/// May this session's caller audit still?
+/// Returns true if the session may still read the audit log.
 pub fn audits(app: &App, session: &Session) -> bool {
     may(app, session, Permission::AuditRead)
 }
 
-/// May this session's caller do that still, in its own home? Another role ends a session.
+/// Returns true if the session still has the permission in its own tenant. A role change ends a
+/// session.
 pub fn may(app: &App, session: &Session, permission: Permission) -> bool {
     let (head, home) = (app.log.head(), session.home());
     let present_ms = present_ms(head.time_ms, now_ms());
@@ -120,8 +122,8 @@ pub fn may(app: &App, session: &Session, permission: Permission) -> bool {
         && allowed(session.principal.role(), home, permission, home)
 }
 
-/// A page of what the caller may audit. Those of one home wait for each other: the log's disk is
-/// read for each.
+/// Returns a page of the events that the caller may audit. Requests of one tenant are serialised,
+/// because each reads the log from disk.
 pub async fn page(
     app: &App,
     caller: &Caller,
@@ -143,7 +145,7 @@ pub async fn page(
     Ok(Output { at, ..Output::read(&head, page) })
 }
 
-/// Reads the log from `query.from` on.
+/// Scans the log from `query.from`.
 pub async fn scanned(
     app: &App,
     home: TenantId,
@@ -176,8 +178,8 @@ pub async fn scanned(
     Ok(page)
 }
 
-/// Asks the audit view which events they are, and reads those. Also says how far the view knows the
-/// log.
+/// Finds matching events in the audit view and reads them from the log. Also returns the view's
+/// checkpoint.
 async fn filtered(
     app: &App,
     caller: &Caller,
@@ -197,7 +199,7 @@ async fn filtered(
     let found = app.views.read(home, move |v| v.audit(&asked)).await?;
     let mut page =
         EventPage { complete_from: found.complete_from.max(kept).0, ..EventPage::default() };
-    // To read one from the disk takes as long as to read what follows it.
+    // Reading a batch from disk costs about the same as reading one event.
     let (mut read, mut bytes_left) = (Vec::new(), PAGE_BYTES);
     for seq in found.seqs {
         if seq > query.to {
@@ -215,7 +217,7 @@ async fn filtered(
         }
         let Some((_, bytes)) = read.iter().find(|(at, _)| *at == seq) else { continue };
         let event = Rules::decode(bytes).map_err(Problem::internal)?;
-        // The view chose it; the door's own rule has the last word.
+        // The view selected the event, but this access check is authoritative.
         if visible(home, &event) {
             page.items.push(event);
             bytes_left = bytes_left.saturating_sub(bytes.len());

@@ -1,4 +1,4 @@
-//! Gateways: as people set them, and as vrouters play them.
+//! Gateways: configured by administrators and hosted by vrouters.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -27,10 +27,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 use x25519_dalek::PublicKey;
 
-/// Each member looks at its machines again within this.
+/// Every cluster member rechecks its machines within this interval.
 const CHECK: Duration = Duration::from_secs(1);
 
-/// Gateways on a page, whose items are all sorted by the name of their CVLAN.
+/// Returns one page of gateways, sorted by CVLAN name.
 fn page<'a>(
     head: &Head<State>,
     params: &Params,
@@ -51,7 +51,7 @@ fn page<'a>(
     Ok(Output { total: Some(total), ..Output::read(head, v1::GatewayList { items }) })
 }
 
-/// Those of a tenant.
+/// Lists a tenant's gateways.
 pub fn list(
     head: &Head<State>,
     home: &TenantState,
@@ -60,7 +60,7 @@ pub fn list(
     page(head, params, home.gateways.values())
 }
 
-/// Those that a vrouter plays, of every tenant.
+/// Lists the gateways that a vrouter hosts, across all tenants.
 pub fn of_vrouter(
     head: &Head<State>,
     name: &str,
@@ -74,7 +74,7 @@ fn cvlan_find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Arc<CvlanStat
     Ok(home.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
-/// That of one CVLAN, with the devices that go through it.
+/// Gets a CVLAN's gateway, with the devices that connect through it.
 pub fn get(
     head: &Head<State>,
     home: &TenantState,
@@ -86,7 +86,7 @@ pub fn get(
     Ok(Output::read(head, body).revision(gateway.revision.0))
 }
 
-/// A vrouter is to play it.
+/// Assigns a CVLAN's gateway to a vrouter.
 pub async fn set(
     app: &App,
     caller: &Caller,
@@ -100,7 +100,8 @@ pub async fn set(
     let is_new = !home.gateways.contains_key(&cvlan);
     let answer = app.write(caller, Command::Gateway(command)).await?;
     if is_new && app.streams.may_have_old(&app.log.head().machine, app.member) {
-        // Only now the members say which agents are too old for gateways, and the answer names these.
+        // Cluster members only now report which agents are too old for gateways, and the response
+        // lists them.
         sleep(CHECK).await;
     }
     let head = app.log.head();
@@ -110,7 +111,7 @@ pub async fn set(
     Ok(app.written(&answer, body).revision(gateway.revision.0))
 }
 
-/// The CVLAN has none from now on.
+/// Removes a CVLAN's gateway.
 pub async fn unset(
     app: &App,
     caller: &Caller,
@@ -120,19 +121,19 @@ pub async fn unset(
     app.level_needed(GATEWAYS_LEVEL)?;
     let (tenant, cvlan) = (home.record.id, cvlan_find(home, cvlan)?.record.id);
     let command = GatewayCommand::Unset { tenant, cvlan };
-    // Its sites and routes go with it.
+    // Its sites and routes are deleted with it.
     let answer = super::policy_test::write(app, caller, tenant, Command::Gateway(command)).await?;
     Ok(app.written(&answer, ()))
 }
 
-/// A list that a vrouter has been told, as its revision names it: `CHECKPOINT-HASH`.
+/// The revision of a gateway list that was sent to a vrouter: `CHECKPOINT-HASH`.
 pub struct Told {
     at: Checkpoint,
     hash: String,
 }
 
 impl Told {
-    /// Reads a revision; `None` where the vrouter has no list yet.
+    /// Parses a revision; `None` if the vrouter has no list yet.
     pub fn read(revision: &str) -> Result<Option<Self>, Problem> {
         if revision.is_empty() {
             return Ok(None);
@@ -141,24 +142,25 @@ impl Told {
             .split_once('-')
             .and_then(|(at, hash)| Some(Self { at: at.parse().ok()?, hash: hash.to_owned() }));
         let invalid = || {
-            let detail = format!("after = {revision:?} is no revision of a list of gateways");
+            let detail = format!("after = {revision:?} is not a valid gateway list revision");
             Problem::invalid("query_invalid", detail)
         };
         told.ok_or_else(invalid).map(Some)
     }
 
-    /// True if the vrouter has this list.
+    /// Returns true if the vrouter already has this list.
     pub fn names(&self, list: &v1::VRouterGateways) -> bool {
         list.revision == format!("{}-{}", self.at, self.hash)
     }
 
-    /// True where this member has less than the list was made of.
+    /// Returns true if this cluster member's log is behind the one that the list was built from.
     pub fn is_ahead(&self, head: &Head<State>) -> bool {
         self.at.epoch == head.epoch && self.at.seq > head.seq
     }
 }
 
-/// All gateways that a vrouter plays. The revision is the old one where nothing changed.
+/// Builds the list of all gateways that a vrouter hosts. The revision stays the same if nothing
+/// changed.
 pub fn told(
     app: &App,
     head: &Head<State>,
@@ -180,7 +182,7 @@ pub fn told(
     Ok(v1::VRouterGateways { revision: format!("{at}-{hash}"), ..list })
 }
 
-/// Makes the gateway of a CVLAN a node, with the key that its vrouter has made.
+/// Registers a CVLAN's gateway as a node, with the key that its vrouter generated.
 pub async fn key(
     app: &App,
     id: VRouterId,
@@ -194,12 +196,14 @@ pub async fn key(
     let shared =
         challenge(&app.log.head().machine, &secrets)?.diffie_hellman(&PublicKey::from(wg_key));
     let proof = BASE64.decode(&body.proof).unwrap_or_default();
-    // A key of low order gives the same secret to everybody (RFC 7748 §6.1): it proves nothing.
+    // A low-order key yields the same shared secret for everyone (RFC 7748 §6.1), so it proves
+    // nothing.
     if !shared.was_contributory() || !key_proof_check(&proof, shared.as_bytes(), id, cvlan, &wg_key)
     {
         return Err(Problem::unproven(
             "proof_invalid",
-            "the proof that this vrouter holds the gateway's key is missing or wrong; ask discover for the challenge key again",
+            "the proof that this vrouter holds the gateway's key is missing or invalid; fetch \
+             the challenge key from discover again",
         ));
     }
     let node = NodeId(uuid_sorted(now_ms()));
@@ -208,7 +212,7 @@ pub async fn key(
     keyed_here(app, id, cvlan)
 }
 
-/// Keeps the gateway's private key, which one vrouter has sealed for the other.
+/// Stores the gateway's private key, which one vrouter has sealed for the other.
 pub async fn sealed_key(
     app: &App,
     id: VRouterId,
@@ -223,7 +227,7 @@ pub async fn sealed_key(
     keyed_here(app, id, cvlan)
 }
 
-/// Keeps which plain devices the gateway hears.
+/// Records which plain devices the gateway has recently seen.
 pub async fn devices(
     app: &App,
     id: VRouterId,
@@ -233,7 +237,7 @@ pub async fn devices(
 ) -> Result<v1::GatewayKeyResponse, Problem> {
     app.level_needed(HEALTH_LEVEL)?;
     if said.devices.len() > DEVICES_MAX {
-        let detail = format!("{} devices, of at most {DEVICES_MAX} a request", said.devices.len());
+        let detail = format!("{} devices given; a request accepts at most {DEVICES_MAX}", said.devices.len());
         return Err(Problem::invalid("too_many_devices", detail));
     }
     let cvlan = CvlanId::of(cvlan);
@@ -243,7 +247,7 @@ pub async fn devices(
     keyed_here(app, id, cvlan)
 }
 
-/// The gateway of a CVLAN, for a vrouter that plays it.
+/// Finds a CVLAN's gateway among those that the vrouter hosts.
 pub(super) fn played_here(
     state: &State,
     id: VRouterId,
@@ -252,7 +256,7 @@ pub(super) fn played_here(
     let found = played(state, id).map(|(_, gateway)| gateway).find(|found| found.cvlan == cvlan);
     found.ok_or_else(|| {
         let detail =
-            "this vrouter plays no gateway of that CVLAN; GET /vrouter/gateways lists its gateways";
+            "this vrouter hosts no gateway of that CVLAN; GET /vrouter/gateways lists its gateways";
         Problem::not_found("gateway_not_found", detail)
     })
 }

@@ -1,4 +1,4 @@
-//! Groups.
+//! Lists, creates, updates and deletes groups of nodes and users.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -14,7 +14,8 @@ use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 
-/// A page of the tenant's groups. The view has no sizes: members leave without an event.
+/// Lists one page of the tenant's groups. The view has no group sizes, because group members can
+/// leave without an event.
 pub async fn list(
     app: &App,
     home: &TenantState,
@@ -36,7 +37,7 @@ pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Group, P
     Ok(home.group_find(name).ok_or_else(group_unknown)?)
 }
 
-/// One, by id or exact name.
+/// Gets a group by id or exact name.
 pub fn get(
     head: &Head<State>,
     home: &TenantState,
@@ -59,7 +60,7 @@ pub fn of_node(
     Ok(Output::read(head, v1::GroupList { items, next_cursor: String::new() }))
 }
 
-/// Its nodes and users, by name; without users for a caller who may not list them.
+/// Lists a group's nodes and users by name. Omits users if the caller may not list them.
 pub fn members(
     caller: &Caller,
     head: &Head<State>,
@@ -73,7 +74,7 @@ pub fn members(
     Ok(Output::read(head, v1::GroupMemberList { items }))
 }
 
-/// A new one, with its first members.
+/// Creates a group with its initial members.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -88,7 +89,7 @@ pub async fn create(
     read_after_write(app, caller, tenant, id, GroupCommand::Create { tenant, id, request }).await
 }
 
-/// Another name or description, and members that come and go.
+/// Changes a group's name or description, and adds or removes members.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -129,7 +130,7 @@ fn resolve_users(
     resolve(texts, |text| Ok::<_, Problem>(user::find(&head.machine, tenant, text)?.id))
 }
 
-/// Gone; its members stay.
+/// Deletes a group, but not its members.
 pub async fn delete(
     app: &App,
     caller: &Caller,

@@ -4,7 +4,8 @@
 //! ```text
 //!  API key ─► user ─► API key ─► token ─► machine
 //! ```
-//! The audit view has the chain, including its deleted links. The state says what still works.
+//! The audit view has the chain, including its deleted links. The state shows which grants are
+//! still valid.
 
 use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output, maker};
@@ -22,14 +23,14 @@ use uuid::Uuid;
 const GRANTS_MAX: usize = 250_000;
 
 struct Lineage {
-    /// Each with true if another user is in its chain of creators.
+    /// The flag is true if another user is in the grant's chain of creators.
     grants: Vec<(Grant, bool)>,
     /// The first creator, and every user and API key below it.
     creators: BTreeSet<Uuid>,
     incomplete: bool,
 }
 
-/// Returns `key` if the audit record has events about it, in its own tenant.
+/// Returns `key` if the audit log has events about it, in its own tenant.
 pub(super) async fn recorded(app: &App, key: Key) -> Result<Option<Key>, Problem> {
     if key.uuid().is_nil() {
         return Ok(None);
@@ -45,7 +46,7 @@ pub(super) async fn recorded(app: &App, key: Key) -> Result<Option<Key>, Problem
     Ok((!page.seqs.is_empty()).then_some(key))
 }
 
-/// Adds to `found` all that `creator` granted and that still works.
+/// Adds to `found` all access that `creator` granted and that is still valid.
 pub(super) async fn list(
     app: &App,
     caller: &Caller,
@@ -93,7 +94,8 @@ pub(super) async fn list(
     }
     let (incomplete, is_caller) = (lineage.incomplete, creator.uuid() == own_id);
     let mut body = v1::ConsequenceList { incomplete, is_caller, ..found.finish() };
-    // A caller revokes before its own deletion, and that deletion is refused for the last superadmin.
+    // A caller revokes before its own deletion, and that deletion is rejected for the last
+    // superadmin.
     if is_caller && is_last_superadmin(&head.machine, own_id) {
         for item in &mut body.items {
             item.remedy.clear();
@@ -131,7 +133,7 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
                 if !creators.insert(grant.making.id) {
                     continue;
                 }
-                // An account that stays keeps all that it created.
+                // An account that is spared keeps everything that it created.
                 if !is_spared(state, first, caller, grant.making.id) {
                     queue.push_back((grant.making.id, through_user || grant.noun == "user"));
                 }
@@ -143,7 +145,7 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
     Ok(Lineage { incomplete: begins_later || grants.len() >= GRANTS_MAX, grants, creators })
 }
 
-/// The state names the maker of an API key even if the log has dropped the event.
+/// The state records an API key's creator even after the event was trimmed from the log.
 fn api_keys_by_maker(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
     let mut found: BTreeMap<Uuid, Vec<Grant>> = BTreeMap::new();
     for key in state.api_keys.values() {

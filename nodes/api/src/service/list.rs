@@ -1,4 +1,5 @@
-//! What every list takes and gives: `limit`, `cursor`, `sort`, `q` and the noun's own filters.
+//! Parameters and paging common to all lists: `limit`, `cursor`, `sort`, `q` and each resource's
+//! own filters.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -11,21 +12,20 @@ use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, Page, Query, Views};
 use cvlan_proto::v1::Event;
 use cvlan_raft::HistoryError;
 
-/// A request's query parameters, in their order.
+/// A request's query parameters, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Params(pub Vec<(String, String)>);
 
 impl Params {
-    /// The value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str())
     }
 
-    /// A number; absent = `default`.
+    /// Parses a numeric parameter; returns `default` if it is absent.
     pub fn number(&self, name: &str, default: u64) -> Result<u64, Problem> {
         let Some(text) = self.get(name) else { return Ok(default) };
         text.parse().map_err(|_| {
-            Problem::invalid("query_invalid", format!("{name} = {text:?} is no number"))
+            Problem::invalid("query_invalid", format!("{name} = {text:?} is not a valid number"))
         })
     }
 
@@ -41,27 +41,27 @@ impl Params {
         }
     }
 
-    /// At most [`LIMIT_MAX`].
+    /// The page size, at most [`LIMIT_MAX`].
     pub fn limit(&self) -> Result<usize, Problem> {
         let limit = self.number("limit", LIMIT_DEFAULT as u64)? as usize;
         if (1..=LIMIT_MAX).contains(&limit) {
             return Ok(limit);
         }
-        Err(Problem::invalid("query_invalid", format!("limit is from 1 to {LIMIT_MAX}")))
+        Err(Problem::invalid("query_invalid", format!("limit must be between 1 and {LIMIT_MAX}")))
     }
 }
 
-/// A list, as its reader asks for it.
+/// A request for a list.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Parameters, known ones only.
+    /// Recognised parameters only.
     pub params: Params,
-    /// The reader's own tenant; nil: none.
+    /// The caller's tenant; nil = global.
     pub home: TenantId,
 }
 
 impl Wanted {
-    /// As the view takes it; `cvlan` is looked up in the tenant.
+    /// Converts the request to a view query, resolving `cvlan` in the tenant.
     pub fn query(&self, home: Option<&TenantState>) -> Result<Query, Problem> {
         let text = |name: &str| self.params.get(name).unwrap_or_default().to_owned();
         let cvlan = match (self.params.get("cvlan"), home) {
@@ -83,8 +83,8 @@ impl Wanted {
 }
 
 impl App {
-    /// Reads the views once they have all that this controller has acknowledged. `home` is the
-    /// reader's tenant.
+    /// Reads the views once they include everything that this controller has acknowledged. Takes
+    /// the caller's tenant.
     pub async fn read_view<T: Send + 'static>(
         &self,
         home: TenantId,
@@ -106,8 +106,8 @@ impl App {
         page.first().map(|(_, bytes)| Rules::decode(bytes)).transpose().map_err(Problem::internal)
     }
 
-    /// One page of a view, once it has all that is applied here: what this controller has acknowledged,
-    /// and what the reader's own checkpoint names.
+    /// Reads one page of a view once it has caught up with the local state. That covers this
+    /// controller's acknowledged writes and the caller's checkpoint.
     pub async fn page<T: Send + 'static>(
         &self,
         wanted: &Wanted,

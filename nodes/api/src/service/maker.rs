@@ -1,7 +1,7 @@
-//! Who made the things that let others in: tokens, and the join tokens of vrouters and controllers.
+//! Finds the creators of registration tokens and of the join tokens of vrouters and controllers.
 //!
-//! The state does not name their makers. The audit view knows the event that made a thing, and its
-//! actor.
+//! The state does not record creators. The audit view has the event that created a resource, and
+//! its actor.
 
 use crate::base::problem::Problem;
 use crate::cluster::views::WAIT;
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// As things name the actor that makes them; `None` where that is no user and no API key.
+/// Converts an actor to a creator; `None` unless it is a user or an API key.
 pub fn by(actor: &Actor) -> Option<v1::Maker> {
     match actor {
         Actor::User(..) | Actor::ApiKey(..) => {
@@ -29,8 +29,8 @@ pub fn by(actor: &Actor) -> Option<v1::Maker> {
     }
 }
 
-/// The makers of these things, by the things' ids, as far as the record goes back. `home`: the
-/// reader's tenant.
+/// Returns the creators of these resources by resource id, as far back as the audit log goes. Takes
+/// the caller's tenant.
 pub async fn of(
     app: &App,
     home: TenantId,
@@ -47,14 +47,14 @@ pub async fn of(
     Ok(found)
 }
 
-/// The maker of one resource, or `None` if the view fails. Clients read a resource before they
+/// The creator of one resource, or `None` if the view fails. Clients read a resource before they
 /// revoke it, so that read must not depend on the view.
 pub async fn of_one(app: &App, home: TenantId, id: Option<Uuid>) -> Option<v1::Maker> {
     let id = id?;
     match of(app, home, std::iter::once(id)).await {
         Ok(mut makers) => makers.remove(&id),
         Err(problem) => {
-            tracing::warn!("the creator of {id} is not shown: {}", problem.detail);
+            tracing::warn!("cannot show the creator of {id}: {}", problem.detail);
             None
         }
     }
@@ -74,7 +74,7 @@ async fn makings(app: &App, home: TenantId, ids: Vec<Uuid>) -> Result<Vec<Making
             return Ok(found);
         }
         if Instant::now() > deadline {
-            let detail = "this controller is rebuilding its audit view; try again, or ask another controller";
+            let detail = "this controller is rebuilding its audit view; try again, or use another controller";
             return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1));
         }
         sleep(POLL_INTERVAL).await;
@@ -104,7 +104,7 @@ impl<'a> Makers<'a> {
     }
 }
 
-/// A user or an API key that is there.
+/// Looks up a creator that still exists in the state.
 fn there(state: &State, making: &Making) -> Option<v1::Maker> {
     let (user, key) = (UserId(making.actor), ApiKeyId(making.actor));
     let user = state.users.get(&user).map(|user| Actor::User(user.id, user.name.to_string()));
@@ -112,7 +112,8 @@ fn there(state: &State, making: &Making) -> Option<v1::Maker> {
     by(&user.or_else(key)?)
 }
 
-/// One that was deleted, as the event has it; without a name where the log has dropped the event.
+/// Looks up a deleted creator in the event. The name is empty if the event was trimmed from the
+/// log.
 async fn gone(app: &App, making: &Making) -> Result<v1::Maker, Problem> {
     let event = app.kept_event(making.seq).await?;
     let v1::Actor { kind, name, .. } = event.and_then(|event| event.actor).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Members: the controllers of the cluster. Who may be one is the log's; who follows, votes and
-//! leads is Raft's.
+//! Cluster members. The log decides which controllers may be members; Raft decides which are
+//! learners, voters and the leader.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -20,19 +20,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Life of a join token where the request names none, seconds.
+/// Default lifetime of a join token, in seconds.
 const LIFE_S: u64 = 3600;
-/// A change of Raft's members or its leader is given up after this.
+/// Timeout for a Raft membership or leader change.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
 
-/// All of them, by id, as this member sees them.
+/// Returns all cluster members in id order, as this controller sees them.
 pub fn all(app: &App, head: &Head<State>) -> Vec<v1::Member> {
     let status = app.log.status();
     head.machine.members.values().map(|m| seen(app, head, &status, m)).collect()
 }
 
-/// The same as a list: `q` is part of a name or address, or the start of an id. They are few: there is one
-/// page.
+/// Lists the cluster members on a single page. `q` matches part of a name or address, or an id
+/// prefix.
 pub async fn list(
     app: &App,
     head: &Head<State>,
@@ -50,7 +50,7 @@ pub async fn list(
     // Operators need this list most when the views are down, so their error is only a warning here.
     let makers = maker::of(app, TenantId::default(), ids).await.unwrap_or_else(|problem| {
         warnings
-            .push(format!("the creators of unused join tokens are not shown: {}", problem.detail));
+            .push(format!("cannot show the creators of unused join tokens: {}", problem.detail));
         Default::default()
     });
     for member in &mut items {
@@ -60,7 +60,7 @@ pub async fn list(
     Ok(Output { total: Some(total), ..Output::read(head, list) })
 }
 
-/// One, by id or name.
+/// Gets a cluster member by id or name.
 pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
     let member = head.machine.member_find(name).ok_or_else(member_unknown)?;
     let waiting = (!member.is_in()).then(|| member.id.uuid());
@@ -69,7 +69,7 @@ pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1:
     Ok(Output::read(head, body).revision(member.revision.0))
 }
 
-/// A member with what Raft knows of it here.
+/// Describes a cluster member, including its Raft status as seen from this controller.
 pub fn seen(app: &App, head: &Head<State>, status: &Status, member: &Member) -> v1::Member {
     let id = member.id.0;
     let leads = status.leader == Some(id) && liveness::not_led(status, &head.members).is_none();
@@ -110,7 +110,7 @@ fn one(app: &App, id: MemberId) -> Result<v1::Member, Problem> {
     Ok(seen(app, &head, &app.log.status(), member))
 }
 
-/// Lets a machine become a member; its token is shown here alone.
+/// Admits a new controller. Its join token is returned only here.
 pub async fn add(
     app: &App,
     caller: &Caller,
@@ -138,7 +138,7 @@ pub async fn add(
     Ok(app.written(&answer, body).revision(revision))
 }
 
-/// Where members are, as they say themselves.
+/// The addresses that the cluster members advertise.
 fn addresses(head: &Head<State>) -> Vec<String> {
     head.machine
         .members
@@ -148,10 +148,11 @@ fn addresses(head: &Head<State>) -> Vec<String> {
         .collect()
 }
 
-/// No member any more: first in Raft, which refuses what would lose the quorum, then in the log.
+/// Removes a cluster member, first from Raft, which rejects a change that would lose the quorum,
+/// then from the log.
 pub async fn remove(app: &App, caller: &Caller, name: &str) -> Result<Output<()>, Problem> {
     let id = found(app, caller, name).await?.id;
-    // What the log refuses anyway changes nothing in Raft.
+    // Do not change Raft for a command that the log would reject.
     app.dry_run(&app.log.head(), caller, Command::Member(MemberCommand::Remove { id }))?;
     if app.log.head().members.addresses.contains_key(&id.0) {
         changed(app.log.member_remove(id.0)).await?;
@@ -160,8 +161,8 @@ pub async fn remove(app: &App, caller: &Caller, name: &str) -> Result<Output<()>
     Ok(app.written(&answer, ()))
 }
 
-/// A learner votes from now on, where it has caught up; the keeper does the same by itself where
-/// the number of voters stays odd.
+/// Promotes a learner that has caught up. The membership reconciler does this automatically if the
+/// number of voters stays odd.
 pub async fn promote(
     app: &App,
     caller: &Caller,
@@ -184,7 +185,7 @@ pub async fn promote(
     Ok(Output::read(&app.log.head(), one(app, id)?))
 }
 
-/// Another member leads: the one that is named, or the one that has most of the log.
+/// Transfers leadership to the named cluster member, or to the most up-to-date one.
 pub async fn transfer(
     app: &App,
     caller: &Caller,
@@ -198,13 +199,13 @@ pub async fn transfer(
     let head = app.log.head();
     let member = head.machine.members.get(&leader).ok_or_else(member_unknown)?;
     let mut member = seen(app, &head, &app.log.status(), member);
-    // This member hears of it a moment later.
+    // This controller learns of the new leader a moment later.
     member.role = Role::Leader.name().to_owned();
     Ok(Output::read(&head, member))
 }
 
-/// The member that is meant, in the newest state, and the caller's right to change it: Raft asks no
-/// `decide`.
+/// Finds the cluster member in the newest state and authorises the caller, because Raft changes
+/// bypass `decide`.
 async fn found(app: &App, caller: &Caller, name: &str) -> Result<Arc<Member>, Problem> {
     still_may(app, caller).await?;
     Ok(app.log.head().machine.member_find(name).cloned().ok_or_else(member_unknown)?)
@@ -227,6 +228,7 @@ async fn changed<T>(
 }
 
 fn unsure() -> Problem {
-    let detail = "the cluster did not change in 10 s; look at `cvlanctl cluster status` before you try again";
+    let detail = "the cluster change did not complete within 10 s; check `cvlanctl cluster status` before \
+         you try again";
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1)
 }

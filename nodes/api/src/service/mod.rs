@@ -1,11 +1,11 @@
-//! What the controller does, one file a noun, without a word of HTTP: `fn(&App, caller, input) ->
-//! Result<Output, Problem>`.
+//! The controller's operations, one file per resource and independent of HTTP: `fn(&App, caller,
+//! input) -> Result<Output, Problem>`.
 //!
 //! ```text
 //!  write ─► command, complete with ids and secrets ─► log (decides) ─► answer from the state after it, never from a view
 //!  read by id ─► the state                            list ─► the SQL view, once it is where the reader wants it
 //! ```
-//! The door has checked the route's permission; `decide` checks again, against the head.
+//! The listener has checked the route's permission; `decide` checks it again against the head.
 
 pub mod acme;
 mod acme_client;
@@ -86,114 +86,111 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The controller of one member.
+/// The state of a running controller.
 pub struct App {
-    /// The log.
     pub log: Log,
-    /// This member.
+    /// This cluster member's id.
     pub member: MemberId,
     /// The SQL views.
     pub views: Arc<ViewFeed>,
-    /// Machines that are connected.
+    /// The sync streams of connected machines.
     pub streams: Arc<Streams>,
-    /// The last applied event: followers of the log wait here.
+    /// The last applied event. Tasks that follow the log wait on it.
     pub applied: watch::Sender<u64>,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// Names the requests that come without a name.
+    /// Generates ids for requests that have none.
     pub request_ids: RequestIds,
-    /// Registrations that were refused.
+    /// Rejected registrations.
     pub refusals: Refusals,
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
-    /// Proves people and machines.
+    /// Authenticates users and machines.
     pub security: Security,
-    /// The other members.
     pub peers: Peers,
-    /// What each kind of request may take at once.
+    /// Concurrency limits for each kind of request.
     pub quotas: Quotas,
-    /// Where this process is between its start and its end.
+    /// This process's phase between startup and shutdown.
     pub lifecycle: Lifecycle,
-    /// Copies of the record that leave this member.
+    /// Copies of the log that are exported from this controller.
     pub copies: Copies,
-    /// Where this member is.
+    /// This controller's local paths and addresses.
     pub site: Site,
 }
 
-/// Who asks for something, and what comes along with the question.
+/// The authenticated caller and its request's metadata.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Proven.
     pub session: Session,
-    /// The door's name for the request.
+    /// The request id assigned by the listener.
     pub request_id: String,
-    /// Why, in the caller's words.
+    /// The reason given by the caller.
     pub reason: String,
-    /// Where from.
+    /// The client's address.
     pub source: IpAddr,
     /// `If-Match`.
     pub if_revision: Option<u64>,
-    /// `Idempotency-Key`, and what it is given for.
+    /// `Idempotency-Key`, and the request that it applies to.
     pub idempotency: Option<Idempotency>,
 }
 
 impl Caller {
-    /// As commands name them.
+    /// The actor recorded in commands.
     pub fn actor(&self) -> Actor {
         self.session.principal.actor()
     }
 }
 
-/// What was done or found, and how fresh it is.
+/// The result of an operation, and the log position that it reflects.
 #[derive(Clone, Debug)]
 pub struct Output<T> {
-    /// The answer.
     pub body: T,
-    /// Up to where it has seen everything.
+    /// The result reflects all events up to this checkpoint.
     pub at: Checkpoint,
-    /// Event time there, milliseconds since 1970.
+    /// Event time at that checkpoint, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The thing's last change: its ETag.
+    /// The resource's last change, used as its ETag.
     pub revision: Option<u64>,
-    /// Things on all pages of a list.
+    /// Number of items on all pages of a list.
     pub total: Option<u64>,
 }
 
 impl<T> Output<T> {
-    /// Read from a head.
+    /// Wraps a value read from a head.
     pub fn read(head: &Head<State>, body: T) -> Self {
         Self { body, at: head.checkpoint(), time_ms: head.time_ms, revision: None, total: None }
     }
 
-    /// The same about something made of it.
+    /// Maps the body and keeps the metadata.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Output<U> {
         let Self { body, at, time_ms, revision, total } = self;
         Output { body: f(body), at, time_ms, revision, total }
     }
 
-    /// With the thing's ETag.
+    /// Sets the resource's ETag.
     pub fn revision(self, revision: u64) -> Self {
         Self { revision: Some(revision), ..self }
     }
 }
 
 impl App {
-    /// True where this member votes and has the cluster's keys: it carries out every request itself.
+    /// Returns true if this cluster member is a voter and has the cluster keys, so it handles every
+    /// request itself.
     pub fn is_keyed_voter(&self) -> bool {
         self.security.cluster_keys.need_voting(&self.log).is_ok()
     }
 
-    /// Refuses what the members do not all know yet, before it comes to one that cannot read it.
+    /// Rejects a feature until all cluster members support it, so that none receives a command that
+    /// it cannot read.
     pub fn level_needed(&self, level: u32) -> Result<(), Problem> {
         Ok(level_needed(self.log.head().feature_level, level)?)
     }
 
-    /// Carries out a person's command.
+    /// Executes a caller's command.
     pub async fn write(&self, caller: &Caller, command: Command) -> Result<Answer<Rules>, Problem> {
         self.command(Self::meta(caller)?, command).await
     }
 
-    /// The state that a person's command would lead to from this one: nothing is written.
+    /// Returns the state that a caller's command would produce, without writing.
     pub fn dry_run(
         &self,
         head: &Head<State>,
@@ -238,14 +235,14 @@ impl App {
         })
     }
 
-    /// Carries out a command, through whoever leads; the command gets its random id here. Afterwards
-    /// this member's own state has it.
+    /// Assigns the command a random id and executes it through the leader. On return, the local
+    /// state includes it.
     pub async fn command(&self, meta: Meta, command: Command) -> Result<Answer<Rules>, Problem> {
         let command = CommandEnvelope { meta: Meta { id: CommandId(uuid()), ..meta }, command };
         let result = self.log.write(command).await;
         self.metrics.write(&result);
         if let Err(WriteError::Rejected(Rejection { kind: Kind::Repeated(seq), .. })) = &result {
-            // The door gives that answer again, from this member's own state.
+            // The listener replays the earlier response from the local state.
             self.applied_here(Checkpoint { epoch: self.log.head().epoch, seq: *seq }).await?;
         }
         let answer = result?;
@@ -253,7 +250,7 @@ impl App {
         Ok(answer)
     }
 
-    /// The answer to a write, with the thing as it is after it.
+    /// Builds the response to a write, with the resource in its new state.
     pub fn written<T>(&self, answer: &Answer<Rules>, body: T) -> Output<T> {
         let time_ms = answer.events.last().map_or_else(|| self.log.head().time_ms, Rules::time_ms);
         Output { body, at: answer.checkpoint, time_ms, revision: None, total: None }

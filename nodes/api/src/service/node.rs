@@ -1,4 +1,4 @@
-//! Nodes, as administrators see them; machines come by `register`.
+//! Node operations for administrators. Machines enrol through `register`.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -19,7 +19,7 @@ use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 
-/// A page of the tenant's.
+/// Lists a page of the tenant's nodes.
 pub async fn list(
     app: &App,
     home: &TenantState,
@@ -43,7 +43,7 @@ pub async fn list(
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-/// What is beside the node, as the newest state here has it: its presence, and the name of its exit.
+/// Adds the node's presence, faults and exit node name from this member's latest state.
 fn beside(app: &App, state: &State, node: &mut v1::Node) {
     let id = NodeId::of(&node.id);
     let last = state.presence(id);
@@ -84,7 +84,8 @@ pub(super) fn complete(
     set_state(shown, is_depended_on);
 }
 
-/// With its presence, and the state of a device's file.
+/// Converts a node to its API form, with its presence and, for a device, the state of its
+/// configuration file.
 pub fn proto(app: &App, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
     let head = app.log.head();
@@ -98,21 +99,23 @@ pub fn proto(app: &App, node: &Node) -> v1::Node {
     proto
 }
 
-/// By id, by a name that only one CVLAN of the tenant has, or as DNS has it: `db.office.internal`.
+/// Finds a node by ID, by a name that is unique among the tenant's CVLANs, or by DNS name such as
+/// `db.office.internal`.
 pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Node, Problem> {
     if name.contains('.') {
         return Ok(home.node_in_dns(name).ok_or_else(node_unknown)?);
     }
     let found = home.node_find(name).map_err(|_| {
         let detail = format!(
-            "several CVLANs of this tenant have a node {name:?}; name it with its CVLAN, as {name}.office, or by its id"
+            "several CVLANs of this tenant have a node {name:?}; qualify it with its CVLAN, as \
+             in {name}.office, or use its id"
         );
         Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
     })?;
     Ok(found.ok_or_else(node_unknown)?)
 }
 
-/// One, by id or a name that only one CVLAN of the tenant has.
+/// Gets a node by ID or by a name that is unique among the tenant's CVLANs.
 pub fn get(
     app: &App,
     head: &Head<State>,
@@ -123,12 +126,12 @@ pub fn get(
     Ok(Output::read(head, proto(app, node)).revision(node.revision.0))
 }
 
-/// A WireGuard key as people write it: base64 of 32 bytes.
+/// Parses a WireGuard key: 32 bytes in base64.
 pub fn wg_key(text: &str) -> Result<WgKey, Problem> {
     Ok(wg_key_parse(text)?)
 }
 
-/// A plain WireGuard device.
+/// Creates a plain WireGuard device.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -144,7 +147,8 @@ fn new_node(request: v1::NodeCreateRequest) -> NewNode {
     NewNode { id: NodeId(uuid_sorted(now_ms())), request }
 }
 
-/// Plain WireGuard devices, all or none. A dry run adds none, and is refused where they would be.
+/// Creates plain WireGuard devices atomically. A dry run adds none, but is rejected if the real
+/// request would be.
 pub async fn bulk(
     app: &App,
     caller: &Caller,
@@ -160,7 +164,7 @@ pub async fn bulk(
     Ok(app.written(&answer, made(&answer.events)))
 }
 
-/// Makes every check of [`bulk`]. With `in_batches` the items stand for consecutive requests.
+/// Runs every check of [`bulk`]. With `in_batches`, the items represent consecutive requests.
 async fn bulk_dry_run(
     app: &App,
     caller: &Caller,
@@ -170,7 +174,7 @@ async fn bulk_dry_run(
 ) -> Result<Output<v1::NodeBulkResponse>, Problem> {
     let count = items.len();
     if in_batches && count > DRY_RUN_DEVICES_MAX {
-        let detail = format!("{count} devices; a dry run takes at most {DRY_RUN_DEVICES_MAX}");
+        let detail = format!("{count} devices; a dry run accepts at most {DRY_RUN_DEVICES_MAX}");
         return Err(Problem::invalid("devices_count", detail));
     }
     let batches: Vec<Vec<NewNode>> = match in_batches && count > DEVICES_MAX {
@@ -195,14 +199,14 @@ async fn bulk_dry_run(
 fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
     let device = problem.location.as_deref().filter(|location| location.kind == "device");
     let numbered = device.map(|device| (device.position as usize, &*device.message));
-    // The refusal of a batch with one device has no position.
+    // The error for a batch of one device has no position.
     let only = (offset > 0 && offset + 1 == count).then_some((1, &*problem.detail));
     let Some((number, cause)) = numbered.or(only) else { return problem };
     let (detail, location) = locate_device(offset + number, count, cause);
     Problem { detail: detail.into(), location, ..problem }
 }
 
-/// The nodes that these events made, as they were then.
+/// Returns the nodes that these events created, as of their creation.
 pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
     let config_state = || ConfigState::Unknown.code().to_owned();
     let items = events.iter().filter_map(created_by);
@@ -214,7 +218,7 @@ pub fn made(events: &[v1::Event]) -> v1::NodeBulkResponse {
     v1::NodeBulkResponse { items: items.collect() }
 }
 
-/// All that the request names, or nothing.
+/// Applies all requested changes atomically.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -227,7 +231,7 @@ pub async fn update(
     after(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
 }
 
-/// The same change of many nodes, all or none.
+/// Applies the same change to many nodes atomically.
 pub async fn bulk_change(
     app: &App,
     caller: &Caller,
@@ -253,7 +257,7 @@ pub(super) fn find_ids(tenant: &TenantState, names: &[String]) -> Result<Vec<Nod
     names.iter().map(id).collect()
 }
 
-/// Other tags.
+/// Replaces a node's tags.
 pub async fn tags(
     app: &App,
     caller: &Caller,
@@ -266,7 +270,7 @@ pub async fn tags(
     after(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
 }
 
-/// Where a plain device is reached.
+/// Sets the endpoints of a plain device.
 pub async fn endpoints(
     app: &App,
     caller: &Caller,
@@ -274,14 +278,15 @@ pub async fn endpoints(
     name: &str,
     body: v1::NodeEndpointsRequest,
 ) -> Result<Output<v1::Node>, Problem> {
-    // The event is an old one; that a person may send it another member is new.
+    // The event predates this feature level, but forwarding a user's command to another member does
+    // not.
     app.level_needed(EDITS_LEVEL)?;
     let (tenant, id) = (home.record.id, find(home, name)?.id);
     after(app, caller, tenant, id, NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints })
         .await
 }
 
-/// Gone: its stream ends, its peers forget it, its address rests.
+/// Deletes a node: its stream closes, its peers drop it, and its address is not reused immediately.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -290,7 +295,8 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     let (tenant, id) = (home.record.id, find(home, name)?.id);
     let command = Command::Node(NodeCommand::Delete { tenant, id });
-    // A router's routes go with it, and a wider route may then take their packets.
+    // A router's routes are deleted with it, and a less specific route may then match their
+    // traffic.
     let answer = match home.routes.values().any(|route| route.via == id) {
         true => policy_test::write(app, caller, tenant, command).await?,
         false => app.write(caller, command).await?,

@@ -1,4 +1,5 @@
-//! All nodes of a tenant as columns, made from the state: a tenth of the bytes of the same list of nodes.
+//! Lists all nodes of a tenant in columnar form, built from the state. It is a tenth of the size of
+//! the equivalent node list.
 
 use crate::service::App;
 use cvlan_core::State;
@@ -11,7 +12,7 @@ use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use std::collections::HashMap;
 
-/// Nodes in an answer. A program that reads it holds no more.
+/// Maximum number of nodes in a response, which bounds the client's memory use.
 pub const COLUMNS_MAX: usize = 100_000;
 
 /// The oldest nodes of this tenant, up to [`COLUMNS_MAX`].
@@ -167,7 +168,7 @@ const fn yes(is_so: bool) -> char {
     if is_so { '1' } else { '0' }
 }
 
-/// The last value of a column that has differences: those of neighbours are small, and often equal.
+/// Delta-encodes a column. Differences between adjacent values are small and often equal.
 #[derive(Default)]
 struct Last(u64);
 
@@ -179,7 +180,7 @@ impl Last {
     }
 }
 
-/// A column whose texts are sent once each.
+/// A dictionary-encoded string column: each distinct string is sent once.
 #[derive(Default)]
 struct Shared {
     column: v1::SharedTexts,
@@ -189,7 +190,7 @@ struct Shared {
 impl Shared {
     fn add(&mut self, text: &str) {
         let Self { column: v1::SharedTexts { texts, places }, known } = self;
-        // Most nodes have the text of the one before.
+        // Most nodes have the same value as the previous one.
         let last = places.last().copied();
         let is_last = last.and_then(|at| texts.get(at as usize)).is_some_and(|last| last == text);
         let place = match last.filter(|_| is_last).or_else(|| known.get(text).copied()) {

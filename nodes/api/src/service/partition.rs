@@ -1,7 +1,6 @@
-//! A member to which nothing new comes: nobody leads, too few vote, or its disk is full. Its
-//! machines go on with the maps that they have, so after a while they are sent to another member:
-//! where the others cannot be reached from a machine either, it comes back, and is let be for some
-//! minutes.
+//! Redirects machines away from a member whose log has stalled: there is no leader, no quorum, or
+//! its disk is full. Its machines would otherwise keep stale network maps. A machine that cannot
+//! reach any other member comes back and is left alone for a few minutes.
 
 use crate::service::App;
 use cvlan_raft::liveness::why;
@@ -9,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often it is looked at.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Machines that came since are sent away, too, and those that came back.
+/// Interval between redirects, which also cover machines that have connected or returned since.
 const AGAIN: Duration = Duration::from_secs(5 * 60);
 
-/// Until it is dropped: once nothing new has come for `after`, streams that are open end with a
-/// redirect. A machine between two polls is not redirected.
+/// Ends open streams with a redirect once the log has been stalled for `after`. Runs until dropped.
+/// A machine between two polls is not redirected.
 pub async fn watch(app: Arc<App>, after: Duration) {
     let mut since: Option<Instant> = None;
     let mut told: Option<Instant> = None;
@@ -29,7 +27,7 @@ pub async fn watch(app: Arc<App>, after: Duration) {
         let due = told.is_none_or(|told| told.elapsed() >= AGAIN);
         if since.get_or_insert_with(Instant::now).elapsed() >= after && due {
             told = Some(Instant::now());
-            tracing::warn!(why, "nothing new comes here: machines are sent to other members");
+            tracing::warn!(why, "this member's log is stalled; redirecting machines to other cluster members");
             app.lifecycle.cut_offs.send_modify(|times| *times += 1);
         }
     }

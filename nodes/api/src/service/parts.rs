@@ -1,4 +1,4 @@
-//! What the controller of one member is made of, sorted by purpose.
+//! The components of a controller, grouped by purpose.
 
 use crate::base::disk::Room;
 use crate::base::quota::{FairQueue, Polls, Slots};
@@ -21,89 +21,87 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 use tokio::sync::{Semaphore, watch};
 
-/// Proves people and machines.
+/// Authenticates users and machines.
 pub struct Security {
-    /// People's passwords and sessions.
+    /// Users' passwords and sessions.
     pub auth: Auth,
-    /// The certificate authority.
     pub ca: Arc<LiveCa>,
     /// The CAs of machines and gateways.
     pub machine_cas: Arc<MachineCas>,
-    /// The outside CA that signs for machines and gateways, if the operator names one.
+    /// The external CA that signs for machines and gateways, if configured.
     pub step_ca: Option<StepCa>,
     /// DATA/keys.
     pub keys: Keys,
-    /// The cluster's keys, where they are here: on members that vote.
+    /// The cluster keys; present only on voters.
     pub cluster_keys: Arc<ClusterKeyStore>,
-    /// The certificates that this member shows; set before its ports open.
+    /// The certificates that this member presents; set before its listeners open.
     pub certificates: OnceLock<Vec<InUse>>,
-    /// The page's certificate, if it is from an ACME server.
+    /// The web UI's certificate, if it is from an ACME server.
     pub page: Option<Arc<PageCertificate>>,
 }
 
-/// The other members.
+/// Communication with the other cluster members.
 pub struct Peers {
-    /// The way to them.
     pub transport: TlsTransport,
-    /// Answers what takes keys that this member does not have.
+    /// Forwards requests to a voter if they need keys that this member lacks.
     pub voters: Arc<Voters>,
     /// Signs tree heads of the log, with the other voters.
     pub tree_head_signer: Arc<TreeHeadSigner>,
-    /// Members that do not vote though they could, and why.
+    /// Learners that are eligible to vote but not yet promoted, with the reason.
     pub waiting: Arc<Waiting>,
 }
 
-/// What each kind of request may take at once.
+/// Concurrency and rate limits for each kind of request.
 pub struct Quotas {
-    /// Rate limits of requests that need no proof.
+    /// Rate limits for unauthenticated requests.
     pub rate: Limits,
-    /// Followers of live events.
+    /// Subscribers to live events.
     pub followers: Slots,
     /// Readers of pages of events.
     pub audits: FairQueue,
-    /// Readers of the whole list of nodes.
+    /// Readers of the full node list.
     pub node_columns: FairQueue,
-    /// The whole lists that are made at once, of all homes.
+    /// Full node lists being built concurrently, across all tenants.
     pub node_columns_made: Arc<Semaphore>,
-    /// Long answers that wait for their readers.
+    /// Large responses waiting to be read by their clients.
     pub answers: Slots,
-    /// Exports.
     pub exports: Slots,
-    /// Backups that are fetched: no export takes their place.
+    /// Backup downloads. Separate, so that exports cannot starve them.
     pub backups: Slots,
-    /// Machines that poll.
+    /// Polling machines.
     pub polls: Polls,
-    /// Reads that wait for the newest state.
+    /// Pending linearizable reads.
     pub waiters: Semaphore,
     /// Verifications of the log.
     pub verifying: Semaphore,
 }
 
-/// Where this process is between its start and its end.
+/// Lifecycle state of this process.
 pub struct Lifecycle {
-    /// When it started.
     pub started: Instant,
-    /// True once its first words are written: before, nobody knows the first password.
+    /// True once the startup banner is printed. Until then the initial password is not known to
+    /// anyone.
     pub announced: AtomicBool,
-    /// True once it stops: streams end.
+    /// True once shutdown has begun; streams then close.
     pub draining: watch::Sender<bool>,
-    /// How often machines were sent away because nothing new comes here.
+    /// Number of times that machines were redirected because the log had stalled.
     pub cut_offs: watch::Sender<u64>,
-    /// The data folder has no room, as last seen.
+    /// True if the data directory's disk was full at the last check.
     pub disk_full: AtomicBool,
-    /// The file system of the data folder, as last seen.
+    /// Space on the data directory's file system at the last check.
     pub disk_room: Mutex<Option<Room>>,
 }
 
-/// Copies of the record that leave this member.
+/// Copies of the log that leave this member: event sinks, backups and history exports.
 pub struct Copies {
-    /// Where events are streamed to.
+    /// Destinations of event streams.
     pub sinks: Vec<Arc<Sink>>,
-    /// The newest backup that this member made.
+    /// This member's latest backup.
     pub backups: LastBackup,
     /// Seconds between two backups for `--backup-dir`; `None` without that setting.
     pub backup_interval_s: Option<u64>,
-    /// When the newest backup in `--backup-dir` last contained the whole log; the start, before the first backup.
+    /// When the newest backup in `--backup-dir` last contained the whole log; the start time,
+    /// before the first backup.
     pub backup_current_ms: AtomicU64,
     /// The last attempt to make a backup for `--backup-dir` failed.
     pub backup_fails: AtomicBool,
@@ -111,20 +109,20 @@ pub struct Copies {
     pub history_export_fails: AtomicBool,
 }
 
-/// Where this member is.
+/// This member's paths and URLs.
 pub struct Site {
-    /// DATA, with the log.
+    /// The data directory, which holds the log.
     pub data: PathBuf,
     /// A second, world-readable copy of DATA/ca.pem.
     pub ca_export: Option<PathBuf>,
-    /// Folder of what new machines fetch.
+    /// Directory of the files that new machines download.
     pub install: PathBuf,
-    /// Where machines reach it.
+    /// URLs of the agent listener.
     pub node_urls: Vec<String>,
-    /// Where people reach it.
+    /// URLs of the admin listener.
     pub api_urls: Vec<String>,
-    /// Its settings without secrets, YAML.
+    /// This member's settings as YAML, without secrets.
     pub settings: String,
-    /// What machines that follow this member do without, as in `Relays`.
+    /// Offloads that are disabled on machines connected to this member, as in `Relays`.
     pub offloads_off: Vec<String>,
 }

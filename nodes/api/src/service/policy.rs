@@ -26,12 +26,12 @@ use tokio::task::spawn_blocking;
 
 pub use super::policy_query::{explain, preview, report, who};
 
-/// How often the leader looks for rules whose time is over.
+/// Interval at which the leader checks for expired rules.
 const ENDS_EVERY: Duration = Duration::from_secs(1);
-/// For so long a change may wait for its confirmation.
+/// Maximum time that a change may await confirmation.
 const TRIAL_MAX_S: u64 = 24 * 60 * 60;
 
-/// A tenant at one moment, and what its reader may see.
+/// A snapshot of a tenant, and what the caller may see of it.
 pub(super) struct View {
     head: Arc<Head<State>>,
     pub(super) home: Arc<TenantState>,
@@ -71,7 +71,7 @@ impl View {
         Replacement { tenant, request, before: &self.policy, after, now_ms }
     }
 
-    /// Answers with what takes a while to find out.
+    /// Computes an expensive response on a blocking thread.
     pub(super) async fn answer<T: Send + 'static>(
         self,
         find: impl FnOnce(&Self) -> Result<T, Rejection> + Send + 'static,
@@ -105,7 +105,7 @@ fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
     permit(state, actor, Permission::PeopleRead, tenant).is_ok()
 }
 
-/// A policy as the response to a change has it, with the names that things have in `state`. It runs the tests.
+/// Builds the policy response to a change, resolving names from `state`. Runs the policy tests.
 pub fn shown(state: &State, home: &TenantState, policy: &Policy, actor: &Actor) -> v1::Policy {
     let shows_users = shows_users(state, home.record.id, actor);
     changed_policy(&Names { state, home, policy, shows_users }, now_ms())
@@ -123,7 +123,7 @@ pub(super) async fn shown_off_thread(
     body.await.map_err(Problem::internal)
 }
 
-/// The rules of a tenant.
+/// Returns a tenant's access rules.
 pub async fn get(
     app: &App,
     caller: &Caller,
@@ -140,12 +140,12 @@ pub async fn get(
     Ok(found.await?.revision(revision))
 }
 
-/// What a person asks for.
+/// A requested policy change.
 #[derive(Clone, Debug)]
 pub enum PolicyRequest {
-    /// The whole policy.
+    /// Replaces the whole policy.
     Whole(v1::PolicySetRequest),
-    /// Some of its rules.
+    /// Updates some of its rules.
     Part(v1::PolicyUpdateRequest),
 }
 
@@ -157,7 +157,7 @@ impl PolicyRequest {
         }
     }
 
-    /// When the change is taken back, milliseconds since 1970; `None` if it is to stay.
+    /// The rollback deadline, milliseconds since 1970; `None` if the change needs no confirmation.
     fn confirm_by_ms(&self, now_ms: u64) -> Result<Option<u64>, Rejection> {
         let (Self::Whole(v1::PolicySetRequest { confirm_within_seconds: seconds, .. })
         | Self::Part(v1::PolicyUpdateRequest { confirm_within_seconds: seconds, .. })) = self;
@@ -168,13 +168,13 @@ impl PolicyRequest {
 /// The deadline for confirming a change, milliseconds since 1970; `None` for 0 seconds.
 pub(super) fn confirm_by_ms(seconds: u64, now_ms: u64) -> Result<Option<u64>, Rejection> {
     if seconds > TRIAL_MAX_S {
-        let detail = format!("confirmWithinSeconds is {seconds}; at most {TRIAL_MAX_S}, a day");
+        let detail = format!("confirmWithinSeconds is {seconds}; the maximum is {TRIAL_MAX_S} (one day)");
         return Err(Rejection::invalid("policy_invalid", detail));
     }
     Ok((seconds > 0).then(|| now_ms + seconds * 1000))
 }
 
-/// The last change of the rules stays, or the earlier rules come back.
+/// Confirms the last policy change, or rolls it back.
 pub async fn confirm(
     app: &App,
     caller: &Caller,
@@ -186,7 +186,7 @@ pub async fn confirm(
     written(app, caller, tenant, command).await
 }
 
-/// Other rules, services or tests. All tests have to hold after it.
+/// Changes rules, services or tests. All tests must pass afterwards.
 pub async fn change(
     app: &App,
     caller: &Caller,
@@ -229,7 +229,7 @@ async fn changed(
         }
         Ok((change.unwrap_or_default(), warnings))
     });
-    // What changes nothing is answered like any other change, and makes no event.
+    // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
     let mut output =
         written(app, caller, tenant, PolicyCommand::Change { tenant, tested, change }).await?;
@@ -237,7 +237,7 @@ async fn changed(
     Ok(output)
 }
 
-/// Writes a command, and answers with the rules after it.
+/// Writes a command and responds with the resulting policy.
 async fn written(
     app: &App,
     caller: &Caller,
@@ -250,8 +250,8 @@ async fn written(
     Ok(app.written(&answer, body).revision(revision))
 }
 
-/// Until it is dropped: where this member leads, it ends rules whose time is over, and takes back changes that nobody has
-/// confirmed in time.
+/// On the leader, removes expired rules and rolls back changes that were not confirmed in time.
+/// Runs until dropped.
 pub async fn keep(app: Arc<App>) {
     loop {
         tokio::time::sleep(ENDS_EVERY).await;
@@ -259,11 +259,11 @@ pub async fn keep(app: Arc<App>) {
             continue;
         }
         for tenant in with_ended_rules(&app.log.head()) {
-            let meta = Meta { reason: "the time was over".to_owned(), ..Meta::default() };
+            let meta = Meta { reason: "it expired".to_owned(), ..Meta::default() };
             let expire = Command::Policy(PolicyCommand::Expire { tenant });
             if let Err(problem) = app.command(meta, expire).await {
                 let (code, detail) = (problem.code, problem.detail);
-                tracing::info!(%tenant, code, %detail, "a rule did not end yet");
+                tracing::info!(%tenant, code, %detail, "failed to expire a rule; will retry");
             }
         }
     }

@@ -21,11 +21,12 @@ use tokio::task::spawn_blocking;
 
 /// Maximum number of failing tests that a policy's warnings describe.
 const FAILING_SHOWN_MAX: usize = 10;
-/// Maximum number of unmatched selectors that a response names.
+/// Maximum number of unmatched selectors that a response lists.
 const UNMATCHED_SHOWN_MAX: usize = 1_000;
 /// Maximum number of tenants that the cluster's warnings name.
 const TENANTS_SHOWN_MAX: usize = 10;
-/// How long the metrics and the cluster's status wait for current findings. Then they use the last ones.
+/// How long the metrics and the cluster's status wait for current findings. After that they use the
+/// cached ones.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// The failing tests of a policy, and its allow rules that name routers.
@@ -67,7 +68,7 @@ pub(super) fn report_warnings(names: &Names<'_>, report: &Report) -> Vec<String>
     warnings
 }
 
-/// A policy as the response to a change has it: with its findings and its unmatched selectors.
+/// Builds the policy response to a change, including its findings and unmatched selectors.
 pub(super) fn changed_policy(names: &Names<'_>, now_ms: u64) -> v1::Policy {
     let (mut body, report) = (names.policy_proto(), check(names.home, names.policy, now_ms));
     let routers_named = routers_named(names.home, names.policy, now_ms);
@@ -125,7 +126,8 @@ impl<S: Clone> Entry<S> {
     }
 }
 
-/// Returns true if two states share all that findings depend on. Presence and failovers are not among it.
+/// Returns true if two states agree on everything that findings depend on, which excludes presence
+/// and failovers.
 fn has_same_inputs(one: &TenantState, other: &TenantState) -> bool {
     one.policy.as_ref().map(Arc::as_ptr) == other.policy.as_ref().map(Arc::as_ptr)
         && one.nodes.ptr_eq(&other.nodes)
@@ -188,7 +190,7 @@ pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
     }
 }
 
-/// A sentence for each tenant with failing tests, for those who may read the cluster's status.
+/// One warning for each tenant with failing tests, for callers that may read the cluster's status.
 pub async fn cluster_warnings(
     cache: &Arc<FindingsCache>,
     log: &Log,

@@ -47,11 +47,11 @@ pub(super) fn optional_list(texts: Vec<String>) -> Option<StringList> {
     (!texts.is_empty()).then(|| texts.into())
 }
 
-/// An end of a connection, as a request names it.
+/// One end of a connection, as specified in a request.
 pub(super) enum Named {
     Machine(Arc<Node>),
     External {
-        /// As the request has it.
+        /// The text from the request.
         text: String,
         selector: Selector,
         /// Set if the text is a single address.
@@ -90,7 +90,8 @@ impl Named {
                 }
                 Term::Subnet(name) if !view.policy.subnets.contains_key(&**name) => {
                     let detail = format!(
-                        "there is no subnet {name:?} in this tenant; `cvlanctl policy show` lists them"
+                        "subnet {name:?} not found in this tenant; `cvlanctl policy show` lists \
+                         the subnets"
                     );
                     return Err(Problem::new(StatusCode::NOT_FOUND, "subnet_not_found", detail));
                 }
@@ -134,7 +135,8 @@ impl Named {
         }
     }
 
-    /// Warnings about addresses that nothing carries. An error for a single address without any route.
+    /// Returns warnings about unrouted addresses, or an error for a single address without any
+    /// route.
     fn coverage_warnings(
         &self,
         home: &TenantState,
@@ -145,11 +147,11 @@ impl Named {
         let carrier = if is_source { "inbound route" } else { "route or exit node" };
         if !coverage.via.is_empty() {
             let gaps = coverage.gaps.iter().take(RANGES_SHOWN_MAX);
-            let warning = |gap| format!("no {carrier} carries {gap}, so the result leaves it out");
+            let warning = |gap| format!("no {carrier} covers {gap}, so it is excluded from the result");
             return Ok(gaps.map(warning).collect());
         }
         let uncarried =
-            format!("no {carrier} carries {text}; `cvlanctl route list` shows the routes");
+            format!("no {carrier} covers {text}; `cvlanctl route list` shows the routes");
         let Some(address) = address else { return Ok(vec![uncarried]) };
         let mut cvlans = home.cvlans.keys().filter(|id| cvlan.is_none_or(|cvlan| cvlan == **id));
         let route = cvlans.find_map(|cvlan| home.route_over(*cvlan, *address));
@@ -194,10 +196,10 @@ fn node_proto(home: &TenantState, node: &Node) -> v1::PolicyNode {
 }
 
 fn disabled_warning(node: &Node) -> String {
-    format!("{} is disabled, and has no connections", node.name)
+    format!("{} is disabled and has no connections", node.name)
 }
 
-/// The ports that a query is about: all, if it names none.
+/// The ports that a query requests; all ports by default.
 pub(super) fn asked_ports(policy: &Policy, params: &Params) -> Result<Ports, Problem> {
     let Some(text) = params.get("port").filter(|text| !text.is_empty()) else {
         return Ok(Ports::all());
@@ -223,7 +225,7 @@ fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<St
     })
 }
 
-/// Whether one endpoint may reach another, and why.
+/// Explains whether one endpoint may reach another.
 pub fn explain(
     caller: &Caller,
     head: &Arc<Head<State>>,
@@ -247,7 +249,7 @@ fn explain_machines(
     params: &Params,
 ) -> Result<v1::PolicyExplanation, Problem> {
     if from.id == to.id {
-        let detail = format!("{} reaches itself without the tunnel; name two nodes", to.name);
+        let detail = format!("{} reaches itself without the tunnel; specify two different nodes", to.name);
         return Err(Problem::invalid("node_same", detail));
     }
     let (home, asked) = (&view.home, asked_ports(&view.policy, params)?);
@@ -299,7 +301,8 @@ fn explain_addresses(
         let (from, to) = (from.name(), to.name());
         let detail = match machines.is_empty() {
             true => {
-                format!("no tunnel lies between {from} and {to}: they share a router, or no CVLAN")
+                format!("there is no tunnel between {from} and {to}: they are behind the same \
+                     router, or share no CVLAN")
             }
             false => format!("{from} reaches {to} without the tunnel"),
         };
@@ -309,7 +312,7 @@ fn explain_addresses(
         && view.policy.routers == Routers::IncludeSubnets
         && let [router] = node_names(home, destination.via.iter()).as_slice()
     {
-        warnings.push(format!("{address} is behind {router}, and rules for that machine count"));
+        warnings.push(format!("{address} is behind {router}, so the rules for that machine apply"));
     }
     if machines.is_empty() {
         warnings.push(NO_TRANSIT.to_owned());
@@ -338,7 +341,8 @@ fn explain_addresses(
     })
 }
 
-/// Returns true if an asked port is open for only some addresses, or through only some exit nodes.
+/// Returns true if a requested port is open for only some addresses, or through only some exit
+/// nodes.
 fn is_uneven(open: &Open, asked: &Ports) -> bool {
     open.some.without(&open.all).overlaps(asked)
 }
@@ -363,12 +367,12 @@ fn end_text(names: &Names<'_>, has: &Selector, end: &End) -> String {
     }
 }
 
-/// Where a page begins: after a machine, by its name and id.
+/// Parses the page cursor: the name and ID of the previous page's last machine.
 fn cursor_read(params: &Params) -> Result<Option<(String, NodeId)>, Problem> {
     let Some(text) = params.get("cursor").filter(|text| !text.is_empty()) else { return Ok(None) };
     let parts = text.split_once('.');
     let place = parts.and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
-    let detail = "this cursor is none of this list; begin without one";
+    let detail = "the cursor is not valid for this list; start again without a cursor";
     place.map(Some).ok_or_else(|| Problem::invalid("cursor_invalid", detail))
 }
 
@@ -389,7 +393,7 @@ fn external_proto(home: &TenantState, external: &External) -> v1::PolicyNode {
     }
 }
 
-/// A page of the endpoints that reach the one that `to` names, or that the one that `from` names reaches.
+/// Lists a page of the endpoints that can reach `to`, or that `from` can reach.
 pub async fn who(
     caller: &Caller,
     head: &Arc<Head<State>>,
@@ -398,7 +402,8 @@ pub async fn who(
 ) -> Result<Output<v1::PolicyReachList>, Problem> {
     let (direction, name) = match (params.get("from"), params.get("to")) {
         (Some(_), Some(_)) => {
-            let detail = "name one machine: from, whom it reaches, or to, who reaches it";
+            let detail = "specify either from (to list what it can reach) or to (to list what can reach \
+                 it), not both";
             return Err(Problem::invalid("query_invalid", detail));
         }
         (Some(name), None) => (Direction::From, Some(name)),
@@ -446,7 +451,8 @@ fn reach_page(
     let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
     if found.external.len() > EXTERNAL_MAX {
         let count = found.external.len();
-        warnings.push(format!("{EXTERNAL_MAX} of {count} address ranges are listed; name a port"));
+        warnings.push(format!("{EXTERNAL_MAX} of {count} address ranges are listed; specify a port to narrow the \
+             result"));
     }
     let external = found.external.iter().take(EXTERNAL_MAX);
     let external: Vec<_> =
@@ -472,7 +478,7 @@ fn test_results(names: &Names<'_>, now_ms: u64) -> (Vec<v1::PolicyTestResult>, V
     (tests.collect(), idle.chain(report_warnings(names, &report)).collect())
 }
 
-/// Whether the tests hold at this moment.
+/// Runs the policy tests against the current state.
 pub async fn report(
     caller: &Caller,
     head: &Arc<Head<State>>,
@@ -487,7 +493,7 @@ pub async fn report(
     checked.await
 }
 
-/// Who would gain and who would lose by another policy. Nothing is changed.
+/// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
     caller: &Caller,
     head: &Arc<Head<State>>,

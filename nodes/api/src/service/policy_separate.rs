@@ -1,4 +1,5 @@
-//! `POST tenants/{t}/policy/separate-routers`: the switch to `routers: separate` that keeps everybody's access.
+//! `POST tenants/{t}/policy/separate-routers`: switches to `routers: separate` while preserving
+//! existing access.
 
 use crate::base::problem::Problem;
 use crate::service::policy::{View, confirm_by_ms, shown_off_thread};
@@ -17,10 +18,11 @@ use cvlan_proto::v1;
 
 /// Maximum number of rules that the warnings name as inexact.
 const INEXACT_SHOWN_MAX: usize = 100;
-/// Maximum number of losses that a refusal describes.
+/// Maximum number of losses that a rejection describes.
 const LOSSES_SHOWN_MAX: usize = 5;
 
-/// Switches the mode, or with `dry_run` only computes the result. A dry run is refused where a forced switch would be.
+/// Switches the mode, or with `dry_run` only computes the result. A dry run is rejected if a forced
+/// switch would be.
 pub async fn separate(
     app: &App,
     caller: &Caller,
@@ -62,7 +64,7 @@ async fn attempt(
     Ok(app.written(&answer, body).revision(revision))
 }
 
-/// Refuses a switch that closes something.
+/// Rejects a switch that would remove access.
 fn check_lossless(losses: &[v1::PolicyDifference]) -> Result<(), Rejection> {
     if losses.is_empty() {
         return Ok(());
@@ -80,7 +82,8 @@ fn check_lossless(losses: &[v1::PolicyDifference]) -> Result<(), Rejection> {
     let mut shown: Vec<String> = losses.iter().take(LOSSES_SHOWN_MAX).map(describe).collect();
     shown.extend((losses.len() > LOSSES_SHOWN_MAX).then(|| "and more".to_owned()));
     let detail = format!(
-        "the switch would close: {}. Nothing was changed; let the rules name all routers or exit nodes, or force the switch",
+        "the switch would block: {}. Nothing was changed; make the rules match all routers or \
+         exit nodes, or force the switch",
         shown.join("; ")
     );
     Err(Rejection::conflict("policy_loses_access", detail))
@@ -109,7 +112,8 @@ fn plan(
             0 => "the exit nodes".to_owned(),
             _ => format!("the routers of {prefix}"),
         };
-        format!("rule {rule} matches only some of {nodes}; separate cannot express that, and takes the stricter result")
+        format!("rule {rule} matches only some of {nodes}; separate cannot express that, so the \
+             stricter result applies")
     });
     let preview = Some(preview_proto(view, &after, &found, warnings.collect()));
     let changed_rules = changed_rules.iter().map(|name| name.to_string()).collect();

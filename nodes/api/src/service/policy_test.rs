@@ -1,5 +1,5 @@
-//! Edits of groups, tags and routes, which may open or close connections. They must add no failure to the tenant's
-//! policy tests.
+//! Checks edits of groups, tags and routes, which may open or close connections, against the
+//! tenant's policy tests. An edit must not add a failure.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -14,10 +14,12 @@ use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{Answer, Head};
 use tokio::task::spawn_blocking;
 
-/// How often the tests run for one request, while other people edit rules, groups and tags.
+/// Maximum number of test runs for one request while rules, groups and tags are edited
+/// concurrently.
 pub const RUNS_MAX: usize = 20;
 
-/// Writes a person's edit of a group, of tags or of routes, unless it adds a test failure or exceeds the analysis budget.
+/// Writes a user's edit of a group, tags or routes, unless it adds a test failure or exceeds the
+/// analysis budget.
 pub async fn write(
     app: &App,
     caller: &Caller,
@@ -48,7 +50,8 @@ fn has_tests(state: &State, tenant: TenantId) -> bool {
     })
 }
 
-/// For a dry run: refuses an edit that leads to `after` if [`write()`] would refuse it for a test.
+/// For a dry run: rejects an edit that results in `after` if [`write()`] would reject it because of
+/// a test.
 pub async fn check_dry_run(
     before: std::sync::Arc<Head<State>>,
     after: State,
@@ -71,7 +74,7 @@ async fn tested(
     let head = app.newest_head().await?;
     let tested = head.seq;
     let Ok(after) = app.dry_run(&head, caller, command.clone()) else {
-        // The log says what is wrong with it.
+        // Let the log report the error.
         return app.write(caller, command.clone()).await;
     };
     spawn_blocking(move || check(&head, &after, tenant)).await.map_err(Problem::internal)??;
@@ -88,12 +91,14 @@ fn check(before: &Head<State>, after: &State, tenant: TenantId) -> Result<(), Re
     let changed = Moment { home: after, policy: &policies.1 };
     check_budget(moment, changed, now_ms)?;
     check_change(moment, changed, now_ms)?;
-    // A rollback is never refused, so the policy that it restores has to pass its own tests at all times.
+    // A rollback is never rejected, so the policy that it restores has to pass its own tests at all
+    // times.
     let Some(policy) = policies.0.trial.as_ref().map(|trial| &trial.before) else { return Ok(()) };
     let [before, after] = [before, after].map(|home| Moment { home, policy });
     check_change(before, after, now_ms).map_err(|refusal| {
         let detail = format!(
-            "a change of the access rules awaits confirmation, so confirm it first; after its rollback, {refusal}"
+            "a change to the access rules is awaiting confirmation, so confirm it first; if it \
+             were rolled back, {refusal}"
         );
         // The test belongs to the earlier policy, not to the request.
         Rejection { detail, location: None, ..refusal }

@@ -1,5 +1,5 @@
-//! Presence goes into the log: what this member's streams say, also of what keeps packets from passing,
-//! and the end of what members that are gone have said.
+//! Records presence and faults from this member's streams in the log, and expires the sessions of
+//! members that have gone silent.
 //!
 //! ```text
 //!  stream opens, ends ────────┐
@@ -8,8 +8,8 @@
 //!                                     └──────────── failed, or its outcome unknown ◄────────────┘
 //!  who leads: sessions of a member that is silent for 60 s, or none any more ─► Expire
 //! ```
-//! Nothing waits for it: streams open and sync without a leader too. What is not in the log yet is
-//! no queue, but a set of nodes; whatever happened to one meanwhile is one transition, or none.
+//! Nothing blocks on it: streams open and sync even without a leader. Pending work is a set of
+//! nodes, not a queue, so each node's changes coalesce into at most one transition.
 
 use crate::base::problem::Problem;
 use crate::service::App;
@@ -27,22 +27,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A member from which nothing comes for so long has lost its machines.
+/// A member's machines count as offline after it has been silent for this long.
 pub const EXPIRY: Duration = Duration::from_secs(60);
-/// Changes are gathered for so long; in a storm as long as those before them took.
+/// Minimum time for batching changes. Under load, the delay is as long as the previous batch took.
 const GATHER: Duration = Duration::from_millis(250);
-/// And so long at most; also the longest rest after a failure.
+/// Maximum batching delay, and maximum backoff after a failure.
 const GATHER_MAX: Duration = Duration::from_secs(10);
-/// Nodes that are looked at in one go.
+/// Maximum number of nodes per round.
 const ROUND: usize = 8 * TRANSITIONS_MAX;
-/// Commands on their way at once: they share entries of the log, and its syncs.
+/// Maximum number of commands in flight. They share log entries and syncs.
 const REPORTS: usize = 64;
-/// Every stream and every session of this member is looked at so often.
+/// Interval for reconciling all streams and sessions of this member.
 const SWEEP: Duration = Duration::from_secs(30);
-/// Between two looks at the other members.
+/// Interval for checking the other members.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Until it is dropped: brings the log to what this member's streams are.
+/// Reconciles the log with this member's streams. Runs until dropped.
 pub async fn report(app: Arc<App>) {
     let (mut swept, mut rest): (Option<Instant>, Duration) = (None, GATHER);
     loop {
@@ -54,7 +54,7 @@ pub async fn report(app: Arc<App>) {
             );
             swept = Some(Instant::now());
         }
-        // Its end is the next sweep.
+        // A timeout triggers the next sweep.
         let _ = timeout(SWEEP, app.streams.unsettled.notified()).await;
         sleep(rest).await;
         let nodes = app.streams.unsettled_take(ROUND);
@@ -70,7 +70,7 @@ pub async fn report(app: Arc<App>) {
     }
 }
 
-/// Tells what is due of these nodes; returns those of which it may not have been told.
+/// Reports pending changes of these nodes. Returns the nodes whose report may have failed.
 async fn settle(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
     let head = app.log.head();
     let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
@@ -103,7 +103,7 @@ async fn settle(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
     left
 }
 
-/// What the log is to be told of a node's faults now. A node that changes them all the time waits.
+/// Returns the fault changes to record for a node now. A node whose faults flap is delayed.
 fn faults_changed(
     app: &App,
     head: &Head<State>,
@@ -127,7 +127,7 @@ fn faults_changed(
     None
 }
 
-/// One command; returns the nodes in it if it may have failed.
+/// Reports faults in one command. Returns its nodes if it may have failed.
 async fn tell_faults(app: &App, tenant: TenantId, nodes: Vec<v1::NodeFaults>) -> Vec<NodeId> {
     let told: Vec<NodeId> = nodes.iter().map(|node| NodeId::of(&node.node_id)).collect();
     let nodes = v1::PresenceFaultsChanged { nodes };
@@ -138,13 +138,13 @@ async fn tell_faults(app: &App, tenant: TenantId, nodes: Vec<v1::NodeFaults>) ->
             Vec::new()
         }
         Err(problem) => {
-            tracing::debug!(code = problem.code, detail = %problem.detail, "faults are told later");
+            tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report faults; will retry");
             told
         }
     }
 }
 
-/// One command; returns the nodes in it where it may have failed.
+/// Reports transitions in one command. Returns its nodes if it may have failed.
 async fn tell(app: &App, tenant: TenantId, some: Vec<Transition>) -> Vec<NodeId> {
     let report = PresenceCommand::Report { tenant, member: app.member, transitions: some.clone() };
     match app.command(Meta::default(), Command::Presence(report)).await {
@@ -153,20 +153,21 @@ async fn tell(app: &App, tenant: TenantId, some: Vec<Transition>) -> Vec<NodeId>
             Vec::new()
         }
         Err(problem) => {
-            tracing::debug!(code = problem.code, detail = %problem.detail, "presence is told later");
+            tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report presence; will retry");
             some.iter().map(|t| t.node).collect()
         }
     }
 }
 
-/// A command whose outcome was not known may have been carried out.
+/// Marks a session as reported if the log has it: a command with an unknown outcome may have been
+/// applied.
 fn told(app: &App, state: &State, node: NodeId) {
     if let Some(has) = state.presence(node).filter(|p| p.online && p.member == app.member) {
         app.streams.told(node, has.session);
     }
 }
 
-/// Until it is dropped: while this member leads, ends the sessions of members that are gone.
+/// On the leader, expires the sessions of silent or removed members. Runs until dropped.
 pub async fn expire(app: Arc<App>, expiry: Duration) {
     let mut leads: Option<Instant> = None;
     loop {
@@ -183,22 +184,22 @@ pub async fn expire(app: Arc<App>, expiry: Duration) {
             if silent < expiry && app.log.head().machine.members.contains_key(&member) {
                 continue;
             }
-            tracing::info!(%member, ?silent, "its machines count as offline");
+            tracing::info!(%member, ?silent, "marking the member's machines offline");
             if let Err(problem) = ended(&app, member).await {
-                tracing::warn!(%member, code = problem.code, "its machines still count as online");
+                tracing::warn!(%member, code = problem.code, "failed to mark the member's machines offline");
             }
         }
     }
 }
 
-/// How long nothing came from it, as far as this member can know since it leads.
+/// Time since the member was last seen, capped at the time since this member became the leader.
 fn silence(status: &Status, member: MemberId, leads: Duration) -> Duration {
     let heard_ms = status.peers.iter().find(|p| p.id == member.0).and_then(|p| p.heard_ms);
     heard_ms.map_or(leads, |ms| leads.min(Duration::from_millis(ms)))
 }
 
 async fn ended(app: &App, member: MemberId) -> Result<(), Problem> {
-    // Each command ends as many as it may; one that ends none is the last.
+    // Each command expires a bounded batch; stop when one expires nothing.
     loop {
         let answer = app
             .command(Meta::default(), Command::Presence(PresenceCommand::Expire { member }))

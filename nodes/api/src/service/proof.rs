@@ -1,7 +1,7 @@
-//! Proofs about the log, against a tree head that the voters sign; and the tree's own tiles, to
-//! make any proof from: `checkpoint` and `tile/<L>/<N>` below `/api/v1/log`, as C2SP tlog-tiles has
-//! them (<https://c2sp.org/tlog-tiles>). The leaves themselves are not served that way: whoever
-//! asks sees what they may see, in exports.
+//! Serves Merkle proofs about the log against a tree head signed by the voters. Also serves
+//! `checkpoint` and `tile/<L>/<N>` under `/api/v1/log`, as in C2SP tlog-tiles
+//! (<https://c2sp.org/tlog-tiles>), so that clients can build any proof. Leaves are available only
+//! through exports, which filter by the caller's permissions.
 
 use crate::base::problem::Problem;
 use crate::service::list::Params;
@@ -12,16 +12,17 @@ use cvlan_core::log::merkle::Hash;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 
-/// An event that is not there to be proven.
+/// The error for a sequence number that is out of range.
 pub fn beyond(name: &str, asked: u64, head: Seq) -> Problem {
     Problem::invalid(
         "seq_beyond",
-        format!("{name} = {asked}: it is from 1 to {head}, the last event here"),
+        format!("{name} = {asked} is out of range; it must be between 1 and {head}, this member's \
+             last event"),
     )
 }
 
-/// That an event is in the tree of `size` events, that this continues an older one, and who says
-/// so.
+/// Returns an inclusion proof and a consistency proof for the tree of `size` events, with the
+/// signed tree head.
 pub async fn proof(
     app: &App,
     caller: &Caller,
@@ -71,7 +72,8 @@ pub async fn tile(
 ) -> Result<Output<Vec<u8>>, Problem> {
     let unknown = || {
         let detail = format!(
-            "the tree has no tile {level}/{tile}: 256 hashes each, as in 0/x001/234, 0/007.p/30, 1/000"
+            "tile {level}/{tile} not found; a tile has 256 hashes and a path such as 0/x001/234, \
+             0/007.p/30 or 1/000"
         );
         Problem::not_found("tile_not_found", detail)
     };
@@ -79,7 +81,7 @@ pub async fn tile(
     let _turn = app.peers.tree_head_signer.turn(caller.session.home())?;
     let hashes = match app.log.tile(level, index, width).await? {
         Some(hashes) => hashes,
-        // The head that it is for may have come from another member, which is ahead.
+        // The client's tree head may have come from a member that is ahead of this one.
         None => {
             app.linearize().await?;
             app.log.tile(level, index, width).await?.ok_or_else(unknown)?
@@ -88,14 +90,14 @@ pub async fn tile(
     Ok(Output::read(head, hashes.concat()))
 }
 
-/// A number as it is written, without zeros before it.
+/// Parses a level, rejecting leading zeros.
 fn level_read(text: &str) -> Option<u32> {
     let plain =
         text == "0" || text.bytes().next().is_some_and(|first| (b'1'..=b'9').contains(&first));
     text.parse().ok().filter(|level| plain && *level < 8)
 }
 
-/// `x001/x234/567`, and `.p/W` for one that is not full: its number and how many hashes it has.
+/// Parses `x001/x234/567`, with `.p/W` for a partial tile, into the tile's index and width.
 fn tile_read(text: &str) -> Option<(u64, u32)> {
     let (number, width) = match text.split_once(".p/") {
         Some((number, width)) => (number, width_read(width)?),
@@ -106,7 +108,7 @@ fn tile_read(text: &str) -> Option<(u64, u32)> {
     while let Some(part) = parts.next() {
         let digits = if parts.peek().is_some() { part.strip_prefix('x')? } else { part };
         let good = digits.len() == 3 && digits.bytes().all(|digit| digit.is_ascii_digit());
-        // Numbers have one form alone.
+        // Only the canonical form of a number is accepted.
         if !good || (first && parts.peek().is_some() && digits == "000") {
             return None;
         }

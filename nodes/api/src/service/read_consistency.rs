@@ -1,4 +1,4 @@
-//! How fresh this member's state must be before it answers.
+//! Read consistency: how current this member's state must be before it responds.
 //!
 //! ```text
 //!  before a write     ─► the leader's state, confirmed by a majority       else 503 no_leader: nothing was done
@@ -19,15 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A snapshot that is installed tells nobody: look so often too.
+/// Installing a snapshot sends no notification, so also poll at this interval.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What a reader wants to see at least.
+/// The minimum consistency that a read requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Freshness {
-    /// Its own checkpoint.
+    /// The client's own checkpoint.
     pub at_least: Option<Checkpoint>,
-    /// Whatever was acknowledged before the question.
+    /// The read must include everything acknowledged before the request.
     pub linearizable: bool,
 }
 
@@ -36,7 +36,7 @@ fn later(code: &'static str, detail: String) -> Problem {
 }
 
 impl App {
-    /// True where this member is none any more.
+    /// Returns true if this member has been removed from the cluster.
     pub fn removed(&self) -> bool {
         self.peers.transport.removed() || self.log.status().removed
     }
@@ -46,7 +46,7 @@ impl App {
         head.epoch == wanted.epoch && head.seq >= wanted.seq
     }
 
-    /// Waits until this member has applied what a write's answer tells of.
+    /// Waits until this member has applied the checkpoint from a write's response.
     pub async fn applied_here(&self, wanted: Checkpoint) -> Result<(), Problem> {
         if self.is_applied(wanted) {
             return Ok(());
@@ -65,15 +65,16 @@ impl App {
             later(
                 "view_behind",
                 format!(
-                    "it is done, as event {seq}, but this member is not there yet: read it later"
+                    "the write succeeded as event {seq}, but this member has not applied it yet; \
+                     read it later"
                 ),
             )
         })
     }
 
-    /// The newest state there is: for what is looked up before a write. A member that leads may have
-    /// been deposed without knowing, so it has a majority confirm that it leads; requests that wait at
-    /// once share the round. The only voter needs no one's word.
+    /// Returns the latest state, for lookups before a write. A leader may have been deposed without
+    /// knowing, so it confirms its leadership with a quorum; concurrent requests share the round. A
+    /// sole voter skips this.
     pub async fn newest_head(&self) -> Result<Arc<Head<State>>, Problem> {
         let head = self.log.head();
         let mut voters = head.members.voters.iter().flatten();
@@ -83,14 +84,15 @@ impl App {
         Ok(self.log.head())
     }
 
-    /// A head that is as fresh as it is wanted. Lists wait until their view has it.
+    /// Returns a head that meets the requested consistency. Lists also wait until their view has
+    /// caught up.
     pub async fn head_at_least(&self, wanted: Freshness) -> Result<Arc<Head<State>>, Problem> {
         let head = self.log.head();
         if let Some(at_least) = wanted.at_least
             && at_least.epoch != head.epoch
         {
             let detail = format!(
-                "the log here is of epoch {}; forget what you know of another one",
+                "this log has epoch {}; discard any checkpoint or cached state from another epoch",
                 head.epoch
             );
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "epoch_other", detail));
@@ -109,16 +111,17 @@ impl App {
         Ok(head)
     }
 
-    /// Waits until this member's state has whatever was acknowledged before now.
+    /// Waits until this member's state includes everything acknowledged before the call.
     pub async fn linearize(&self) -> Result<(), Problem> {
         let turn = self.quotas.waiters.try_acquire();
         let _turn = turn.map_err(|_| {
-            later("busy", "too many reads wait for the newest state; try again".to_owned())
+            later("busy", "too many reads are waiting for the latest state; try again".to_owned())
         })?;
         let slow = || {
             later(
                 "member_behind",
-                "nothing was done: this member did not reach the leader's state in time; try again"
+                "this member did not catch up with the leader in time, and nothing was changed; \
+                 try again"
                     .to_owned(),
             )
         };
@@ -129,8 +132,8 @@ impl App {
         }
     }
 
-    /// Node doors of the other members first: where to go when this one ends. Each time another one
-    /// comes first, so that not all machines go to one.
+    /// Returns the agent listener URLs of the other members, or all URLs if there are none. The
+    /// order is rotated randomly to spread the machines.
     pub fn node_urls_elsewhere(&self) -> Vec<String> {
         let all = self.log.head().machine.node_urls();
         let mut others: Vec<String> =

@@ -1,8 +1,7 @@
-//! Machines that were not let in: counted by cause, in this member's log, and the newest of each
-//! tenant in memory.
+//! Records rejected machines: counted by cause, written to this member's log output, and the latest
+//! per tenant kept in memory.
 //!
-//! Only a refusal whose token a tenant has signed is shown to that tenant. So no stranger can fill
-//! its list.
+//! A tenant sees a rejection only if it signed the token, so outsiders cannot flood its list.
 
 use crate::service::{App, Output};
 use cvlan_core::State;
@@ -13,19 +12,20 @@ use cvlan_raft::Head;
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
-/// Refusals that are kept, of all tenants.
+/// Maximum number of rejections retained across all tenants.
 pub const KEPT_MAX: usize = 4_096;
-/// Of one tenant.
+/// Maximum number of rejections retained per tenant.
 pub const KEPT_SHARE: usize = 128;
-/// What a machine says of itself is cut after so many characters.
+/// Maximum length, in characters, of each field that a machine reports about itself.
 const SAID_MAX: usize = 128;
 
-/// The newest refusals, oldest first.
+/// The latest rejections, oldest first.
 #[derive(Default)]
 pub struct Refusals(Mutex<VecDeque<(TenantId, v1::Refusal)>>);
 
 impl Refusals {
-    /// Keeps one. The oldest of its tenant goes for it, or the oldest of all.
+    /// Records a rejection. At a limit, evicts the tenant's oldest entry or else the oldest
+    /// overall.
     pub fn add(&self, tenant: TenantId, mut refusal: v1::Refusal) {
         for said in [&mut refusal.hostname, &mut refusal.os, &mut refusal.agent_version] {
             *said = said.chars().filter(|c| !c.is_control()).take(SAID_MAX).collect();
@@ -42,13 +42,13 @@ impl Refusals {
         kept.push_back((tenant, refusal));
     }
 
-    /// The newest of all tenants, newest first.
+    /// The latest rejections across all tenants, newest first.
     pub fn newest(&self, limit: usize) -> Vec<v1::Refusal> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         kept.iter().rev().take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
 
-    /// A tenant's, newest first.
+    /// A tenant's rejections, newest first.
     pub fn of(&self, tenant: TenantId, limit: usize) -> Vec<v1::Refusal> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = kept.iter().rev().filter(|(of, _)| *of == tenant);
@@ -56,7 +56,7 @@ impl Refusals {
     }
 }
 
-/// The newest refusals of a tenant's machines at this member.
+/// Lists this member's latest rejections of a tenant's machines.
 pub fn list(
     app: &App,
     head: &Head<State>,

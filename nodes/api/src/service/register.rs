@@ -1,11 +1,11 @@
-//! Machines that come with a token.
+//! Registers machines that present a registration token.
 //!
 //! ```text
 //!  token: signed by a key of its tenant? ─► CSR: signed by its own key? ─► proof: holds the WireGuard key?
 //!     ─► decide (expiry, uses, nonce, key, address) ─► node in the log ─► certificate, addresses, first map
 //! ```
-//! The same (token, WireGuard key, CSR key) again is the same node, issued again, not counted
-//! again: a machine that died before it saved its certificate just repeats.
+//! Repeating the same (token, WireGuard key, CSR key) reissues the same node's certificate without
+//! using up the token. A machine that crashed before saving its certificate can simply retry.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -34,8 +34,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// Where machines find the controllers, and what they prove their WireGuard key against. It is the
-/// same for every tenant, and for names that no tenant has: anybody may ask.
+/// Returns the controllers' URLs and the challenge key for the WireGuard key proof. The endpoint is
+/// unauthenticated, so the response is the same for every tenant name, existing or not.
 pub fn discover(app: &App) -> v1::DiscoverResponse {
     let head = app.log.head();
     v1::DiscoverResponse {
@@ -46,8 +46,8 @@ pub fn discover(app: &App) -> v1::DiscoverResponse {
     }
 }
 
-/// The head, where `check` finds nothing against it. A machine that is refused does not ask again,
-/// so it is not refused on the word of a member that may be behind.
+/// Returns the head if `check` passes. A rejected machine does not retry, so a failure is rechecked
+/// after a linearizable read.
 async fn current(
     app: &App,
     check: impl Fn(&State) -> Result<(), Rejection>,
@@ -62,8 +62,8 @@ async fn current(
     Ok(head)
 }
 
-/// Makes a machine a node; `gateways`: it knows that feature. A refusal is counted, and told to the
-/// tenant whose token it came with.
+/// Registers a machine as a node. `gateways` is true if its agent supports gateways. A rejection is
+/// counted and reported to the token's tenant.
 pub async fn register(
     app: &App,
     body: v1::RegisterRequest,
@@ -92,10 +92,10 @@ pub async fn register(
 fn refused(app: &App, machine: v1::Refusal, token: Option<ParsedToken>, problem: &Problem) {
     let (code, detail) = (problem.code, &problem.detail);
     app.metrics.registration_refused(code);
-    // A machine may call itself anything: its name is written with its control characters escaped.
+    // The host name is untrusted, so it is logged with control characters escaped.
     let (source, hostname) = (&machine.source, &machine.hostname);
-    tracing::warn!(source, ?hostname, code, %detail, "a machine was not let in");
-    // A token that has expired was verified before.
+    tracing::warn!(source, ?hostname, code, %detail, "rejected a machine's registration");
+    // An expired token has already passed signature verification.
     let signed = |token: &ParsedToken| {
         code == "token_expired" || token_verify(&app.log.head().machine, token, now_ms()).is_ok()
     };
@@ -160,7 +160,7 @@ async fn let_in(
     let from_ms = here.node.certs_valid_from_ms;
     let issued =
         issue(app, &secrets, Holder::Node { id, binding: &binding, from_ms }, &csr).await?;
-    // Access rules come by the stream, to agents that know them.
+    // Access rules arrive over the sync stream, for agents that support them.
     let short = here.cvlan.names.len() <= FIRST_MAP_PEERS && here.tenant.rules().is_none();
     let map = if short { first_map(&head, &here, gateways) } else { None };
     Ok(v1::RegisterResponse {
@@ -168,7 +168,7 @@ async fn let_in(
         certificate: issued.certificate,
         ca_chain: issued.chain,
         addresses: here.own(false).addresses,
-        // Without a map there is nothing that a delta could start from.
+        // Without a map there is no base for a delta.
         checkpoint: map.as_ref().map(|m| m.checkpoint.clone()).unwrap_or_default(),
         map,
     })
@@ -176,13 +176,13 @@ async fn let_in(
 
 fn nonce(text: &str) -> Result<[u8; 16], Problem> {
     let nonce = BASE64.decode(text).ok().and_then(|n| n.try_into().ok());
-    nonce.ok_or_else(|| Problem::invalid("nonce_invalid", "a nonce is 16 random bytes, base64"))
+    nonce.ok_or_else(|| Problem::invalid("nonce_invalid", "the nonce must be 16 random bytes in base64"))
 }
 
-/// aa:bb:cc:dd:ee:ff
+/// Parses a MAC address of the form aa:bb:cc:dd:ee:ff.
 fn mac(text: &str) -> Result<[u8; 6], Problem> {
     let invalid =
-        || Problem::invalid("mac_invalid", "a hardware address is written aa:bb:cc:dd:ee:ff");
+        || Problem::invalid("mac_invalid", "the hardware address must have the form aa:bb:cc:dd:ee:ff");
     let mut mac = [0; 6];
     let mut parts = text.split(':');
     for byte in &mut mac {
@@ -195,7 +195,7 @@ fn mac(text: &str) -> Result<[u8; 6], Problem> {
     }
 }
 
-/// What machines prove their WireGuard key against.
+/// Returns the challenge key against which machines prove possession of their WireGuard key.
 pub(super) fn challenge(state: &State, secrets: &Secrets) -> Result<StaticSecret, Problem> {
     let opened = secrets
         .cluster
@@ -216,7 +216,8 @@ fn holds_key(
 ) -> Result<(), Problem> {
     let shared = challenge.diffie_hellman(&PublicKey::from(*wg_key));
     let proof = BASE64.decode(proof).unwrap_or_default();
-    // A key of low order gives the same secret to everybody (RFC 7748 §6.1): it proves nothing.
+    // A low-order key yields the same shared secret for everyone (RFC 7748 §6.1), so it proves
+    // nothing.
     let holds = shared.was_contributory()
         && proof_check(
             &proof,
@@ -232,17 +233,18 @@ fn holds_key(
     }
     Err(Problem::unproven(
         "proof_invalid",
-        "the proof that this machine holds its WireGuard key is missing or wrong; ask discover for the challenge key again",
+        "the proof that this machine holds its WireGuard key is missing or invalid; fetch the \
+         challenge key from discover again",
     ))
 }
 
-/// The longest map that comes with the answer; others come by the stream.
+/// Maximum size of a network map in the response. Larger maps arrive over the sync stream.
 const FIRST_MAP_BYTES: usize = 256 << 10;
-/// In a larger CVLAN the map comes by the stream alone. As JSON it would take longer to write than
-/// all else in a registration.
+/// In a larger CVLAN the map arrives only over the sync stream. Encoding it as JSON would dominate
+/// the registration's cost.
 const FIRST_MAP_PEERS: usize = 200;
 
-/// The full map, where it is short.
+/// Returns the full network map if it is small enough.
 fn first_map(head: &Head<State>, here: &NodeView, gateways: bool) -> Option<v1::Map> {
     let mut map = v1::Map {
         checkpoint: head.checkpoint().to_string(),
@@ -253,7 +255,7 @@ fn first_map(head: &Head<State>, here: &NodeView, gateways: bool) -> Option<v1::
     while let Some(row) = next {
         let (nodes, rest) = here.peers_from(row);
         for node in nodes {
-            // Only gateways use the exits of devices, and no gateway registers.
+            // Only gateways use the exit nodes of devices, and no gateway registers.
             let peer = here.peer(&node, gateways, false);
             bytes += peer.encoded_len() + 4;
             if bytes > FIRST_MAP_BYTES {

@@ -1,12 +1,12 @@
-//! A request that was carried out before, under the caller's `Idempotency-Key`: what came of it,
-//! from the log.
+//! Rebuilds from the log the result of a request that already ran under the caller's
+//! `Idempotency-Key`.
 //!
 //! ```text
 //!  key ─► state: its first event ─► the command's events ─► the thing they are about, as it was after the last of them:
 //!                                    unchanged since? the state │ else folded again from its own events, by the audit
 //! ```
-//! Counts of other things (nodes of a CVLAN) and what is no change of it (presence, roles in Raft)
-//! are those of now.
+//! Counts of other resources (a CVLAN's nodes) and values that are not changes of the resource
+//! (presence, Raft roles) reflect the current state.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -23,46 +23,47 @@ use http::StatusCode;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Events of one thing that are folded for one answer, at most.
+/// Maximum number of one resource's events that are folded for one response.
 const FOLD_MAX: usize = 4096;
-/// Events read at once.
+/// Number of events per read.
 const BATCH: usize = 128;
 /// Maximum number of events that are searched for the attestation of a checkpoint.
 const ATTESTATION_EVENTS_MAX: u64 = 100_000;
-/// A checkpoint without attestation after this time never gets one: its leader has given up or failed.
+/// A checkpoint not attested within this time never gets one: its leader has given up or failed.
 const ATTESTATION_TIMEOUT_MS: u64 = 70_000;
 
-/// What a request came to.
+/// The outcome of an earlier request.
 pub struct Past {
-    /// Its last event.
+    /// The request's last event.
     pub at: Checkpoint,
     /// That event's time, milliseconds since 1970.
     pub time_ms: u64,
-    /// What it is about.
+    /// The affected resource.
     pub key: Key,
-    /// A state that has the thing as it was then.
+    /// A state with the resource as it was after the request.
     pub state: State,
-    /// The state of now.
+    /// The current state.
     pub head: Arc<Head<State>>,
 }
 
 impl Past {
-    /// The answer of then.
+    /// Builds the original response.
     pub fn output<T>(&self, body: T) -> Output<T> {
         Output { body, at: self.at, time_ms: self.time_ms, revision: None, total: None }
     }
 }
 
-/// It was done, but there is nothing left to answer from.
+/// The error for a request that succeeded but whose result can no longer be rebuilt.
 pub fn gone(first: Seq) -> Problem {
     let detail = format!(
-        "this was carried out as event {first}, but this member cannot say any more what came of it; look"
+        "this request was already executed as event {first}, but this controller no longer has \
+         its result; check the current state"
     );
     Problem::new(StatusCode::GONE, "idempotency_answer_gone", detail)
 }
 
-/// The first event of the same request, if it was carried out and this member knows it. `now_ms`: a
-/// key that has ended by then is none.
+/// Returns the first event of an identical earlier request, if this cluster member knows of one.
+/// Keys that have expired by `now_ms` are ignored.
 pub fn find(
     head: &Head<State>,
     actor: &Actor,
@@ -72,7 +73,7 @@ pub fn find(
     Ok(head.machine.used_keys.seen(actor, given, now_ms)?)
 }
 
-/// What the request whose first event this is came to.
+/// Rebuilds the outcome of the request that starts at event `first`.
 pub async fn past(app: &App, first: Seq) -> Result<Past, Problem> {
     let head = app.log.head();
     let events = command(app, first).await?;
@@ -88,7 +89,7 @@ pub async fn past(app: &App, first: Seq) -> Result<Past, Problem> {
     Ok(Past { at, time_ms: Rules::time_ms(last), key, state, head })
 }
 
-/// All events of the request whose first one this is.
+/// Returns all events of the request that starts at event `first`.
 pub async fn all(app: &App, first: Seq) -> Result<Output<Vec<Event>>, Problem> {
     let (epoch, events) = (app.log.head().epoch, command(app, first).await?);
     let last = events.last().ok_or_else(|| gone(first))?;
@@ -130,7 +131,7 @@ pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointR
     Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1))
 }
 
-/// The events of a command.
+/// Reads the events of one command.
 async fn command(app: &App, first: Seq) -> Result<Vec<Event>, Problem> {
     let (mut from, mut found): (Seq, Vec<Event>) = (first, Vec::new());
     loop {
@@ -152,7 +153,7 @@ async fn command(app: &App, first: Seq) -> Result<Vec<Event>, Problem> {
     }
 }
 
-/// A state of the thing and what it is in, folded from their own events up to `at`.
+/// Rebuilds a state with the resource and its parents by folding their events up to `at`.
 async fn folded(
     app: &App,
     event: &Event,
@@ -182,7 +183,7 @@ async fn folded(
     Ok(state)
 }
 
-/// Events about one thing, up to `last`, oldest first.
+/// Returns the events about one resource, up to `last`, oldest first.
 async fn of_thing(
     app: &App,
     key: &Key,

@@ -34,7 +34,7 @@ fn is_renewable(
     restored_ms.is_some_and(is_recent) && offline_since_ms.is_none_or(is_recent)
 }
 
-/// Repeats in a restored log the CA rotation that the restored keys show.
+/// Replays in a restored log the CA rotation that the restored keys reflect.
 ///
 /// Call it before the listeners open, and only on a cluster's single member, whose log cannot be behind.
 pub async fn adopt(app: &App) -> Result<(), Problem> {
@@ -62,7 +62,7 @@ pub async fn adopt(app: &App) -> Result<(), Problem> {
 async fn replace(app: &App, own: &Ca) -> Result<(), Problem> {
     let (secrets, system) =
         (app.security.cluster_keys.need()?, app.log.head().machine.system.clone());
-    // The restored keys may also have a later cluster key than the log.
+    // The restored keys may also have a newer cluster key than the log.
     let of_log = secrets.cluster.sealing_with(&system.challenge_key.key_id);
     let cluster = of_log.as_ref().unwrap_or(&secrets.cluster);
     let key = cluster.seal(KEY_PURPOSE, bytes(), secrets.signer.key_pem().as_bytes());

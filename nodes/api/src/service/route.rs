@@ -1,4 +1,4 @@
-//! Routes: networks behind a machine.
+//! Routes to subnets behind a subnet router.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -18,10 +18,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The member that a machine is connected to looks at it again within this.
+/// The cluster member that a machine is connected to rechecks it within this interval.
 const CHECK: Duration = Duration::from_secs(1);
 
-/// A page of the tenant's routes. The view lacks what follows from other nouns.
+/// Lists one page of the tenant's routes. Fields derived from other resources are not in the view
+/// and come from the state.
 pub async fn list(
     app: &App,
     home: &TenantState,
@@ -46,13 +47,13 @@ pub async fn list(
 pub(super) fn find<'a>(home: &'a TenantState, name: &str) -> Result<&'a Route, Problem> {
     let found = home.route_find(name).map_err(|_| {
         let detail =
-            format!("several machines of this tenant have a route to {name}; name it by its id");
+            format!("several machines in this tenant have a route to {name}; specify the route by id");
         Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
     })?;
     Ok(found.ok_or_else(route_unknown)?)
 }
 
-/// One, by id, or by a prefix that only one route of the tenant has.
+/// Gets a route by id, or by a prefix that is unique in the tenant.
 pub fn get(
     head: &Head<State>,
     home: &TenantState,
@@ -62,7 +63,6 @@ pub fn get(
     Ok(Output::read(head, route.to_proto(home)).revision(route.revision.0))
 }
 
-/// A new one.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -82,8 +82,8 @@ pub async fn create(
     shown(app, &answer, tenant, id)
 }
 
-/// Only now that a route goes through the machine does its member say that the agent is too old for
-/// routes. The answer has to have that.
+/// Waits briefly for an "agent too old for routes" fault, which the response must include. The
+/// machine's controller reports it only once a route uses the machine.
 async fn agent_checked(app: &App, via: NodeId) {
     let mut applied = app.applied.subscribe();
     let waits = || {
@@ -97,11 +97,11 @@ async fn agent_checked(app: &App, via: NodeId) {
         (is_elsewhere || app.streams.is_old(via)) && is_well
     };
     let checked = async { while waits() && applied.changed().await.is_ok() {} };
-    // No news is good news.
+    // A timeout means that no fault was reported.
     let _ = timeout(CHECK, checked).await;
 }
 
-/// Another machine, another description, or other addresses of the packets.
+/// Changes a route's subnet router, description or NAT setting.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -117,7 +117,6 @@ pub async fn update(
     read_after_write(app, caller, tenant, id, RouteCommand::Update { tenant, id, request }).await
 }
 
-/// Gone.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -136,7 +135,7 @@ pub async fn delete(
     Ok(app.written(&answer, ()))
 }
 
-/// All networks that a machine offers now. The same again changes nothing.
+/// Records the full set of subnets that a machine advertises. Idempotent.
 pub async fn offer(
     app: &App,
     machine: &NodeView,

@@ -18,7 +18,7 @@ use cvlan_raft::Head;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// All of a tenant, by name.
+/// Lists a tenant's sites, sorted by name.
 pub fn list(
     head: &Head<State>,
     home: &TenantState,
@@ -35,7 +35,7 @@ pub fn list(
     Ok(Output { total: Some(total), ..Output::read(head, v1::SiteList { items }) })
 }
 
-/// One, by id or name.
+/// Gets a site by id or name.
 pub fn get(
     head: &Head<State>,
     home: &TenantState,
@@ -45,7 +45,6 @@ pub fn get(
     Ok(Output::read(head, site.to_proto(&head.machine)).revision(site.revision.0))
 }
 
-/// A new one.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -69,7 +68,6 @@ pub async fn create(
     Ok(app.written(&answer, site.to_proto(&head.machine)).revision(site.revision.0))
 }
 
-/// Gone.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -84,8 +82,8 @@ pub async fn delete(
     Ok(app.written(&answer, ()))
 }
 
-/// The sites of a gateway, as its vrouter is told of them. Only a member with the cluster's keys can
-/// tell.
+/// Returns a gateway's sites as sent to its vrouter. Requires the cluster keys, to open the
+/// pre-shared keys.
 pub fn told(
     app: &App,
     state: &State,
@@ -101,7 +99,8 @@ pub fn told(
     told.collect()
 }
 
-/// A vrouter says which sites of a gateway are connected, and is told what the log has then.
+/// Records which of a gateway's sites its vrouter reports as connected, and returns the resulting
+/// state.
 pub async fn connected(
     app: &App,
     id: VRouterId,
@@ -114,7 +113,7 @@ pub async fn connected(
     let tenant = played_here(&before.machine, id, cvlan)?.tenant;
     let home = before.machine.tenants.get(&tenant);
     let mut connected: BTreeSet<_> = said.site_ids.iter().map(|id| SiteId::of(id)).collect();
-    // The log takes no ids that mean nothing.
+    // Keep unknown ids out of the log.
     connected.retain(|id| home.is_some_and(|home| home.sites.contains_key(id)));
     let report = SiteCommand::Report { tenant, cvlan, vrouter: id, connected };
     vrouter::command(app, id, source, request_id, Command::Site(report)).await?;

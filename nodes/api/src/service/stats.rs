@@ -1,4 +1,5 @@
-//! The log of this member in numbers; the folder's half of them also while it does not run.
+//! Statistics of this controller's log. Those read from the data directory are also available while
+//! it is stopped.
 
 use crate::base::problem::Problem;
 use crate::service::{App, Output};
@@ -12,10 +13,9 @@ use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Now.
 pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Problem> {
     let raft = app.log.status();
-    // What is the first one may be gone by the time that it is read.
+    // The first event may be trimmed before it is read.
     let first = match app.log.history(Seq(raft.history_from), 1).await {
         Err(HistoryError::Gone { first }) => app.log.history(first, 1).await?,
         read => read?,
@@ -46,7 +46,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
         member_id: raft.member,
         epoch: head.epoch.to_string(),
         events: head.seq.0,
-        // They are numbered from 0.
+        // Entries are numbered from 0.
         entries: raft.applied_index + 1,
         log_bytes,
         segments,
@@ -62,7 +62,7 @@ pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Pr
     Ok(Output::read(head, body))
 }
 
-/// Those of a data folder, oldest first.
+/// Lists the snapshots in a data directory, oldest first.
 pub fn snapshots(data: &Path) -> io::Result<Vec<LogSnapshot>> {
     let mut all = Vec::new();
     for (name, meta) in files(&data.join("snapshots"))? {
@@ -77,8 +77,8 @@ pub fn snapshots(data: &Path) -> io::Result<Vec<LogSnapshot>> {
     Ok(all)
 }
 
-/// Bytes and number of the files that hold the log of a data folder: segments, those that came from
-/// other members, or a database's.
+/// Total size and number of the log files in a data directory: segments, segments fetched from
+/// other cluster members, or database files.
 pub fn segments(data: &Path) -> io::Result<(u64, u64)> {
     let mut all = files(&data.join("log"))?;
     all.append(&mut files(&data.join("past"))?);
@@ -88,7 +88,7 @@ pub fn segments(data: &Path) -> io::Result<(u64, u64)> {
     Ok(all.iter().fold((0, 0), |(bytes, count), (_, meta)| (bytes + meta.len(), count + 1)))
 }
 
-/// Files of a folder; none where it is not there.
+/// Lists a directory's files; empty if it does not exist.
 fn files(folder: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
     let found = match std::fs::read_dir(folder) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -98,7 +98,7 @@ fn files(folder: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
     for entry in found {
         let entry = entry?;
         match entry.metadata() {
-            // Removed since.
+            // Removed since the directory was listed.
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             meta => all.push((entry.file_name().to_string_lossy().into_owned(), meta?)),
         }

@@ -1,11 +1,11 @@
-//! Certificates of machines and gateways: signed by the cluster's own CA, or by a step-ca that the operator names.
+//! Issues machine and gateway certificates, signed by the cluster's CA or by a configured step-ca.
 //!
 //! ```text
 //!  CSR ─┬─ no --step-ca ─► the cluster's CA
 //!       └─ --step-ca ─► one-time token, signed with this voter's certificate (provisioner X5C) ─► step-ca ─► checked
 //! ```
-//! Controllers keep certificates of the cluster's CA. While step-ca is away, machines go on with the certificates that they
-//! have, and ask again.
+//! Controllers always use certificates of the cluster's CA. While step-ca is unreachable, machines
+//! keep their current certificates and retry.
 
 use crate::base::causes::request_causes;
 use crate::base::clock::now_ms;
@@ -33,28 +33,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// step-ca answers within this time.
+/// Timeout for a request to step-ca.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
-/// The longest answer that is read, bytes.
+/// Maximum response size in bytes.
 const ANSWER_MAX: usize = 256 << 10;
-/// A one-time token is good for this time, seconds.
+/// Lifetime of a one-time token, in seconds.
 const TOKEN_S: u64 = 300;
-/// Clocks may differ by this time, seconds.
+/// Tolerated clock skew, in seconds.
 const SKEW_S: u64 = 30;
-/// Between two looks at the CAs of step-ca; after a failure, the second one.
+/// Interval between fetches of step-ca's CAs, and the retry interval after a failure.
 const LOOK: Duration = Duration::from_secs(3600);
 const AGAIN: Duration = Duration::from_secs(10);
-/// Between two checks of a provisioner that signs SSH certificates, or whose check failed.
+/// Interval between checks of a provisioner that signs SSH certificates, or whose check failed.
 const SSH_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of pages, of 100 provisioners each, that are searched.
 const PROVISIONER_PAGES_MAX: usize = 16;
-/// A machine whose certificate is not signed asks again after this time, seconds.
+/// Seconds after which a machine retries when signing fails.
 const RETRY_S: u64 = 30;
 
-/// What an operator names.
+/// The step-ca settings given by the administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepCaSettings {
-    /// Its address, without a slash at its end.
+    /// Base URL, without a trailing slash.
     pub url: String,
     /// SHA-256 of its root certificate, DER.
     pub root_sha256: [u8; 32],
@@ -65,7 +65,7 @@ pub struct StepCaSettings {
 /// The step-ca that signs for machines and gateways.
 pub struct StepCa {
     asked: StepCaSettings,
-    /// A client that trusts the root alone, once the root is here.
+    /// A client that trusts only the root, once the root has been fetched.
     client: Mutex<Option<Client>>,
     fault: Mutex<Option<String>>,
     /// Set while the provisioner may sign SSH certificates.
@@ -76,28 +76,25 @@ pub struct StepCa {
 pub struct Issued {
     /// PEM.
     pub certificate: String,
-    /// The certificates between it and its root, PEM.
+    /// Intermediate certificates, PEM.
     pub chain: Vec<String>,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
-    /// A machine.
     Node {
-        /// Its id.
         id: NodeId,
         /// The device binding.
         binding: &'a [u8; 32],
-        /// Certificates from before this time are refused.
+        /// Certificates from before this time are rejected.
         from_ms: u64,
     },
-    /// The program behind gateways.
     VRouter(VRouterId),
 }
 
 impl Holder<'_> {
-    /// The one URI of its certificate.
+    /// The only URI in the certificate.
     fn uri(&self) -> String {
         match self {
             Self::Node { id, .. } => format!("node:{id}"),
@@ -135,18 +132,19 @@ pub async fn issue(
     let signed = step_ca.sign(app, holder, csr).await;
     step_ca.note(signed.as_ref().err());
     signed.map_err(|_| {
-        let detail = "the certificate authority of this network does not sign now; `cvlanctl status` says why";
+        let detail = "this network's certificate authority cannot sign certificates right now; run \
+             `cvlanctl status` for the cause";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "step_ca_fails", detail, RETRY_S)
     })
 }
 
-/// Until it is dropped: has the present CAs of step-ca.
+/// Refreshes step-ca's CAs until the future is dropped.
 pub async fn keep(app: Arc<App>) {
     let Some(step_ca) = &app.security.step_ca else { return };
     let mut was_away = false;
     loop {
         let learned = step_ca.learn(&app).await;
-        // An answer here does not end a fault of the last signature.
+        // A successful fetch does not clear a fault from the last signing attempt.
         if learned.is_err() || was_away {
             step_ca.note(learned.as_ref().err());
         }
@@ -161,7 +159,7 @@ pub async fn keep(app: Arc<App>) {
 }
 
 impl StepCa {
-    /// Nothing is asked for before the first certificate, or [`keep`].
+    /// Sends no request before the first certificate or [`keep`].
     pub fn new(asked: StepCaSettings) -> Self {
         Self {
             asked,
@@ -171,7 +169,7 @@ impl StepCa {
         }
     }
 
-    /// The failure of the last attempt, and the warning of an unsafe provisioner.
+    /// The error of the last attempt, and the warning about an unsafe provisioner.
     pub fn faults(&self) -> Vec<String> {
         let read = |fault: &Mutex<Option<String>>| {
             fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -179,23 +177,23 @@ impl StepCa {
         [&self.fault, &self.ssh_warning].into_iter().filter_map(read).collect()
     }
 
-    /// Updates the warning of SSH signing. Returns true if the provisioner is known to be safe.
+    /// Updates the SSH signing warning. Returns true if the provisioner is known to be safe.
     ///
     /// The provisioner trusts every certificate of the cluster's CA, and its template restricts only X.509 requests.
     async fn check_ssh(&self, client: &Client) -> bool {
         let StepCaSettings { url, provisioner, .. } = &self.asked;
         let finding = match self.find_provisioner(client).await {
             Ok(found) => match found.map(|found| found.claims.and_then(|claims| claims.ssh)) {
-                Some(Some(true)) => Some("has SSH signing on"),
+                Some(Some(true)) => Some("has SSH signing enabled"),
                 // The provisioner inherits a default that step-ca does not publish.
                 Some(None) if answer(client.get(format!("{url}/ssh/roots"))).await.is_ok() => {
-                    Some("does not turn SSH signing off")
+                    Some("does not disable SSH signing")
                 }
                 Some(_) => None,
                 None => return false,
             },
             Err(cause) => {
-                tracing::debug!("the provisioners of step-ca were not checked: {cause}");
+                tracing::debug!("cannot check the provisioners of step-ca: {cause}");
                 return false;
             }
         };
@@ -233,23 +231,23 @@ impl StepCa {
     fn note(&self, failed: Option<&String>) {
         let said = failed.map(|cause| {
             format!(
-                "step-ca at {} does not sign for machines and gateways: {cause}",
+                "step-ca at {} cannot sign certificates for machines and gateways: {cause}",
                 self.asked.url
             )
         });
         let mut fault = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
         match &said {
             Some(said) if *fault != Some(said.clone()) => tracing::error!("{said}"),
-            None if fault.is_some() => tracing::info!("step-ca at {} signs again", self.asked.url),
+            None if fault.is_some() => tracing::info!("step-ca at {} is signing certificates again", self.asked.url),
             _ => {}
         }
         *fault = said;
     }
 
-    /// Fetches root and intermediate CAs, and trusts what they sign for machines.
+    /// Fetches the root and intermediate CAs and trusts them for machine certificates.
     async fn learn(&self, app: &App) -> Result<Client, String> {
         let StepCaSettings { url, root_sha256, .. } = &self.asked;
-        // What proves the root is its fingerprint.
+        // The root is authenticated by its fingerprint, not by TLS.
         let anyone = proxy::client_builder()?.timeout(ANSWER_TIME);
         let anyone =
             anyone.tls_danger_accept_invalid_certs(true).build().map_err(request_causes)?;
@@ -257,7 +255,7 @@ impl StepCa {
         let answer = answer(anyone.get(named)).await?;
         let root = der(&answer.ca)?;
         if <[u8; 32]>::from(Sha256::digest(&root)) != *root_sha256 {
-            return Err("its root is not the one that --step-ca-root names; check both".to_owned());
+            return Err("its root certificate does not match --step-ca-root; check both".to_owned());
         }
         let trusted = Certificate::from_der(&root).map_err(request_causes)?;
         let client = proxy::client_builder()?.timeout(ANSWER_TIME).tls_certs_only([trusted]);
@@ -279,7 +277,7 @@ impl StepCa {
             Some(client) => client,
             None => self.learn(app).await?,
         };
-        // Without an end, step-ca's provisioner says how long the certificate of a machine lasts.
+        // Without `notAfter`, the provisioner decides the lifetime of a machine's certificate.
         let end = match holder {
             Holder::Node { .. } => String::new(),
             Holder::VRouter(_) => format!("{}s", VROUTER_MS / 1000),
@@ -290,12 +288,13 @@ impl StepCa {
         let leaf = der(&answer.crt)?;
         if !holder.is_in(&leaf) || key_sha256_of(&leaf) != Some(csr.key_sha256) {
             return Err(format!(
-                "its certificate does not name the machine; the provisioner {:?} needs the template in docs/certificates.md",
+                "the issued certificate does not identify the machine; the provisioner {:?} \
+                 needs the template in docs/certificates.md",
                 self.asked.provisioner
             ));
         }
         if !app.security.machine_cas.is_outside(&leaf) {
-            // It has another intermediate CA since the last look.
+            // step-ca has changed its intermediate CA since the last fetch.
             self.learn(app).await?;
         }
         let chain = answer.cert_chain.into_iter().skip(1).collect();
@@ -308,13 +307,15 @@ impl StepCa {
         let key = own_key(keys).map_err(|e| e.to_string())?;
         let own = keys.member_pem().map_err(|e| e.to_string())?.unwrap_or_default();
         let own = CertificateDer::from_pem_slice(own.as_bytes()).map_err(|e| e.to_string())?;
-        // Also while the cluster's CA is replaced: the chain then leads to the former CA, which step-ca knows.
+        // This also works during a CA rotation: the chain then leads to the former CA, which
+        // step-ca trusts.
         let shown = app.security.ca.now().chain(own, &key).map_err(|e| e.to_string())?;
         token(&self.asked, holder, csr, &shown.cert, &key)
     }
 }
 
-/// A one-time token for the provisioner X5C: `key` belongs to the first certificate of `shown`.
+/// Builds a one-time token for the X5C provisioner. `key` belongs to the first certificate of the
+/// chain.
 pub fn token(
     asked: &StepCaSettings,
     holder: Holder<'_>,
@@ -330,7 +331,7 @@ pub fn token(
     let claims = json!({
         "iss": provisioner,
         "aud": format!("{url}/1.0/sign#x5c/{provisioner}"),
-        // step-ca compares it with the request. Released machines ask for a name of no meaning.
+        // step-ca compares this with the CSR. Released agents request a meaningless name.
         "sub": if csr.common_name.is_empty() { id } else { &csr.common_name },
         "sans": [],
         "id": id,
@@ -349,14 +350,14 @@ pub fn token(
     Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-/// What step-ca answers, each field in some of its answers. Certificates are PEM.
+/// The union of step-ca's response fields. Certificates are PEM.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Answer {
     ca: String,
     crt: String,
     crts: Vec<String>,
-    /// The certificate itself comes first.
+    /// Leaf first.
     cert_chain: Vec<String>,
     message: String,
     provisioners: Vec<Provisioner>,
@@ -378,7 +379,8 @@ struct Claims {
     ssh: Option<bool>,
 }
 
-/// The JSON that step-ca answers with. An error has the cause and the remedy.
+/// Sends a request to step-ca and parses the JSON response. An error includes the cause and the
+/// remedy.
 async fn answer(request: RequestBuilder) -> Result<Answer, String> {
     let remedy = format!(
         "check --step-ca, and whether this controller can connect to it{}",
@@ -390,20 +392,20 @@ async fn answer(request: RequestBuilder) -> Result<Answer, String> {
     while let Some(piece) = answer.chunk().await.map_err(away)? {
         body.extend_from_slice(&piece);
         if body.len() > ANSWER_MAX {
-            return Err(format!("its answer is too long; {remedy}"));
+            return Err(format!("its response is too long; {remedy}"));
         }
     }
     let read = serde_json::from_slice::<Answer>(&body).unwrap_or_default();
     match status.is_success() {
         true => Ok(read),
         false => {
-            let cause = if read.message.is_empty() { "it does not say why" } else { &read.message };
-            Err(format!("it refuses ({status}): {cause}; its own log says more"))
+            let cause = if read.message.is_empty() { "no reason given" } else { &read.message };
+            Err(format!("it rejected the request ({status}): {cause}; see its log for details"))
         }
     }
 }
 
 fn der(pem: &str) -> Result<CertificateDer<'static>, String> {
     CertificateDer::from_pem_slice(pem.as_bytes())
-        .map_err(|_| "its answer has no certificate; check --step-ca".to_owned())
+        .map_err(|_| "its response contains no certificate; check --step-ca".to_owned())
 }

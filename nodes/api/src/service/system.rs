@@ -14,7 +14,7 @@ use http::StatusCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What this member knows of the cluster.
+/// Returns the cluster status as this controller sees it.
 pub async fn status(
     app: &App,
     head: &Arc<Head<State>>,
@@ -26,7 +26,7 @@ pub async fn status(
     let (cvlans, tokens) =
         tenants.fold((0, 0), |(c, t), home| (c + home.cvlans.len(), t + home.tokens.len()));
     let last = state.system.checkpoints.last();
-    // Raft's own word lasts for as long as nobody says another one.
+    // Raft keeps reporting the leader role until it learns of a newer term.
     let in_name_alone =
         raft.role == Role::Leader && liveness::not_led(&raft, &head.members).is_some();
     let role = if in_name_alone { Role::Candidate } else { raft.role };
@@ -67,12 +67,12 @@ pub async fn status(
     Ok(Output::read(head, body))
 }
 
-/// The last completed checkpoints, newest first, with the notes that are kept here.
+/// Lists the latest completed checkpoints, newest first, with their locally stored signed notes.
 pub async fn checkpoints(app: &App, head: &Head<State>) -> Output<v1::CheckpointList> {
     let mut items: Vec<_> = head.machine.system.checkpoints.iter().rev().cloned().collect();
     for item in &mut items {
         let kept = app.peers.tree_head_signer.kept(Seq(item.seq)).await;
-        // One of another epoch is under another name.
+        // A note from another epoch has a different origin.
         let text = format!("{}\n{}\n", origin(head.epoch), item.seq);
         item.note = kept
             .filter(|n| n.text().starts_with(&text))
@@ -82,8 +82,9 @@ pub async fn checkpoints(app: &App, head: &Head<State>) -> Output<v1::Checkpoint
     Output::read(head, v1::CheckpointList { items })
 }
 
-/// Opens a checkpoint in the caller's name, and waits until it is attested. Only the leader can write
-/// the name down: a member that has just lost the leadership has its successor open one without it.
+/// Opens a checkpoint on behalf of the caller and waits until it is attested. Only the leader can
+/// record the caller: a controller that has just lost leadership asks the new leader to open one
+/// without an actor.
 pub async fn checkpoint(
     app: &App,
     caller: &Caller,
@@ -104,10 +105,11 @@ pub async fn checkpoint(
     Ok(Output::read(&app.log.head(), record))
 }
 
-/// Replays the log from where history begins and compares it with every checkpoint in it.
+/// Replays the retained log and compares the result with every checkpoint in it.
 pub async fn verify(app: &App) -> Result<Output<v1::LogVerification>, Problem> {
     let busy = |_| {
-        let detail = "this member is verifying its log already, in a second state beside its own; try again later";
+        let detail = "this controller is already verifying its log, which needs a second copy of the \
+             state; try again later";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
     };
     let _turn = app.quotas.verifying.try_acquire().map_err(busy)?;
@@ -128,7 +130,7 @@ pub async fn verify(app: &App) -> Result<Output<v1::LogVerification>, Problem> {
     Ok(Output::read(&head, verification(&report, &head, started.elapsed().as_millis() as u64)))
 }
 
-/// A report as people and scripts see it; the replay must also end where the running member is.
+/// Converts a report to its API form. The replay must also end at the running controller's head.
 fn verification(
     report: &cvlan_raft::VerifyReport,
     head: &Head<State>,
@@ -140,7 +142,8 @@ fn verification(
     let problem = match same {
         true => String::new(),
         false => format!(
-            "the replay ends at event {} with root {}, the running member is at event {} with root {}",
+            "the replay ends at event {} with root {}, but the running controller is at event {} \
+             with root {}",
             report.seq,
             hex::encode(report.root),
             head.seq,

@@ -1,11 +1,11 @@
-//! Moves gateways from vrouters that are silent or drain to vrouters that are connected. Only the
-//! member that leads does this.
+//! Gateway failover: moves gateways from silent or draining vrouters to connected ones. Runs only
+//! on the leader.
 //!
 //! ```text
 //!  POST /vrouter/alive ─► any voter ─► the leader's memory ─► due ─► GatewayMoved ─► both vrouters' lists
 //! ```
-//! A leader that is cut off takes no sign of life: a vrouter that reaches only that leader has to know that
-//! the other vrouter may have taken over.
+//! A partitioned leader rejects heartbeats, so a vrouter that reaches only that leader learns that
+//! its standby may have taken over.
 
 use crate::base::problem::Problem;
 use crate::service::App;
@@ -23,18 +23,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// Between two looks at the vrouters.
+/// Interval for checking the vrouters.
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two looks at those that stand by.
+/// Interval for checking the standby vrouters.
 const STANDBYS: Duration = Duration::from_secs(1);
-/// After a move that failed.
+/// Delay after a failed move.
 const AGAIN: Duration = Duration::from_millis(500);
-/// Moves on their way at once.
+/// Maximum number of concurrent moves.
 const MOVES: usize = 64;
-/// A leader that takes longer is gone, or about to be.
+/// A leader that takes longer to respond is down, or about to be.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Takes a vrouter's sign of life to the leader. Returns the answer, as JSON.
+/// Forwards a vrouter's heartbeat to the leader. Returns the response as JSON.
 pub async fn alive(
     app: &App,
     vrouter: VRouterId,
@@ -49,13 +49,13 @@ pub async fn alive(
     let alive = VRouterAlive { vrouter_id: vrouter.text(), request: Some(request) };
     let asked = app.peers.voters.ask_leader(Kind::VrouterAlive(alive));
     let answer = timeout(ANSWER_MAX, asked).await.map_err(|_| {
-        let detail = "the member that leads does not answer; try again";
+        let detail = "the leader is not responding; try again";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "voter_unreachable", detail, 1)
     })?;
     Ok(answer?.body)
 }
 
-/// Until it is dropped: moves gateways while this member leads.
+/// Fails gateways over while this member is the leader. Runs until dropped.
 pub async fn keep(app: Arc<App>) {
     let mut standbys = Instant::now();
     loop {
@@ -76,7 +76,7 @@ pub async fn keep(app: Arc<App>) {
     }
 }
 
-/// Writes into the log which vrouters could take over.
+/// Records in the log which standby vrouters are ready to take over.
 async fn standbys_told(app: &App) {
     let head = app.log.head();
     if head.feature_level < HEALTH_LEVEL {
@@ -91,25 +91,25 @@ async fn standbys_told(app: &App) {
         .buffer_unordered(MOVES)
         .for_each(|done| async move {
             if let Err(problem) = done {
-                tracing::debug!(code = problem.code, "a change of a standby vrouter is told later");
+                tracing::debug!(code = problem.code, "failed to record a standby vrouter's state; will retry");
             }
         })
         .await;
 }
 
-/// Returns whether the log has it.
+/// Returns true if the move was committed.
 async fn gateway_move(app: &App, due: Due, addresses: Vec<IpAddr>) -> bool {
     let endpoints = app.log.head().machine.gateway_endpoints(&due, &addresses);
     let command = Command::Gateway(GatewayCommand::Move { due, endpoints });
     let Due { cvlan, from, to, reason, .. } = due;
     match app.command(Meta::default(), command).await {
         Ok(_) => {
-            tracing::info!(%cvlan, %from, %to, ?reason, "a gateway moved");
+            tracing::info!(%cvlan, %from, %to, ?reason, "moved a gateway to another vrouter");
             true
         }
         Err(problem) => {
             let code = problem.code;
-            tracing::warn!(%cvlan, %from, %to, code, detail = %problem.detail, "a gateway did not move");
+            tracing::warn!(%cvlan, %from, %to, code, detail = %problem.detail, "failed to move a gateway to another vrouter");
             false
         }
     }

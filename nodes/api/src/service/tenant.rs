@@ -1,4 +1,4 @@
-//! Tenants.
+//! Creates, lists, updates and deletes tenants.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -27,12 +27,11 @@ pub async fn list(
     Ok(page.map(|p| v1::TenantList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-/// One.
 pub fn get(head: &Head<State>, home: &TenantState) -> Output<v1::Tenant> {
     Output::read(head, home.to_proto()).revision(home.record.revision.0)
 }
 
-/// A new one, with the server's signing key for it.
+/// Creates a tenant with a server-held signing key.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -56,7 +55,7 @@ pub async fn create(
     read_after_write(app, caller, id, command).await
 }
 
-/// Another display name.
+/// Changes the display name.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -67,7 +66,7 @@ pub async fn update(
     read_after_write(app, caller, id, TenantCommand::Update { id, name: body.name }).await
 }
 
-/// Gone; refused while it has CVLANs or users.
+/// Deletes a tenant. Rejected while it has CVLANs or users.
 pub async fn delete(app: &App, caller: &Caller, home: &TenantState) -> Result<Output<()>, Problem> {
     let answer =
         app.write(caller, Command::Tenant(TenantCommand::Delete { id: home.record.id })).await?;

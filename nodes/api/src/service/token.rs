@@ -1,4 +1,4 @@
-//! Registration tokens: the only place where their text is made and shown.
+//! Registration tokens. This is the only place where their secrets are generated and returned.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -19,13 +19,13 @@ use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A token can be seen for so long after its end, ms: 30 days.
+/// How long an expired token stays listed, in ms: 30 days.
 const KEPT_MS: u64 = 30 * 24 * 3_600_000;
-/// How often it is looked for older ones, and how many go at a time.
+/// Interval between sweeps of old tokens, and the maximum number deleted per batch.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 const SWEPT_MAX: usize = 1_000;
 
-/// A page of the tenant's.
+/// Lists a page of the tenant's tokens.
 pub async fn list(
     app: &App,
     home: &TenantState,
@@ -53,7 +53,7 @@ fn find<'a>(home: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
     Ok(found.ok_or_else(token_unknown)?)
 }
 
-/// One, by id.
+/// Gets a token by ID.
 pub async fn get(
     app: &App,
     head: &Head<State>,
@@ -66,7 +66,7 @@ pub async fn get(
     Ok(Output::read(head, body).revision(token.revision.0))
 }
 
-/// A new one, and its text.
+/// Creates a token and returns it with its secret.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -75,13 +75,13 @@ pub async fn create(
 ) -> Result<Output<v1::TokenCreateResponse>, Problem> {
     let v1::TokenCreateRequest { cvlan, max_uses, expires_in_seconds, mut tags, note } = body;
     if expires_in_seconds == 0 {
-        let detail = "every token expires: name expiresInSeconds, from 60 to 31622400 (a year)";
+        let detail = "every token must expire; set expiresInSeconds to between 60 and 31622400 (one year)";
         return Err(Problem::invalid("expiry_invalid", detail));
     }
     let cvlan = home.cvlan_find(&cvlan).ok_or_else(cvlan_unknown)?.record.id;
     let server_key = home.record.signing_keys.iter().find_map(|k| Some((k.id, k.seed.as_ref()?)));
     let (key, sealed) = server_key
-        .ok_or_else(|| Problem::internal("the tenant has no signing key of the server's"))?;
+        .ok_or_else(|| Problem::internal("the tenant has no server-held signing key"))?;
     let seed = app
         .security
         .cluster_keys
@@ -139,7 +139,7 @@ pub async fn create(
     Ok(app.written(&answer, body).revision(token.revision.0))
 }
 
-/// The line that installs CVLAN with this token; empty if there are no packages beside this program.
+/// Builds the install command for this token. Empty if this controller has no packages to serve.
 async fn line(app: &App, secret: &str, urls: &[String]) -> String {
     let name = SCRIPT.rsplit('/').next().unwrap_or_default();
     let script = tokio::fs::read_to_string(app.site.install.join(name)).await.ok();
@@ -148,7 +148,7 @@ async fn line(app: &App, secret: &str, urls: &[String]) -> String {
     line.unwrap_or_default()
 }
 
-/// No longer good; nodes that came with it stay.
+/// Revokes a token. Nodes that enrolled with it are not affected.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -160,15 +160,15 @@ pub async fn delete(
     Ok(app.written(&answer, ()))
 }
 
-/// Deletes tokens that ended long before `now_ms`; returns how many. What the log remembers of the
-/// machines that they let in goes with them.
+/// Deletes tokens that expired long before `now_ms`, with their records of the machines that they
+/// enrolled. Returns their number.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     let is_over = |token: &Token| token.expires_ms.saturating_add(KEPT_MS) < now_ms;
-    let meta = Meta { reason: "it ended more than 30 days ago".to_owned(), ..Meta::default() };
+    let meta = Meta { reason: "it expired more than 30 days ago".to_owned(), ..Meta::default() };
     delete_where(app, is_over, SWEPT_MAX, &meta).await
 }
 
-/// Deletes the active tokens that were made until `replaced_ms`: they name a certificate authority that is retired.
+/// Deletes the active tokens created up to `replaced_ms`, because they pin a retired CA.
 pub async fn delete_of_former_ca(app: &App, replaced_ms: u64, meta: &Meta) -> Result<(), Problem> {
     let now_ms = now_ms();
     let is_former = |token: &Token| {
@@ -177,7 +177,7 @@ pub async fn delete_of_former_ca(app: &App, replaced_ms: u64, meta: &Meta) -> Re
     delete_where(app, is_former, usize::MAX, meta).await.map(drop)
 }
 
-/// Deletes at most `most` tokens, of all tenants; returns how many.
+/// Deletes a limited number of matching tokens across all tenants. Returns their number.
 async fn delete_where(
     app: &App,
     is_meant: impl Fn(&Token) -> bool,
@@ -192,7 +192,7 @@ async fn delete_where(
     let count = deletes.len();
     for delete in deletes {
         match app.command(meta.clone(), Command::Token(delete)).await {
-            // Somebody else was quicker.
+            // Already deleted concurrently.
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             done => drop(done?),
         }
@@ -200,18 +200,18 @@ async fn delete_where(
     Ok(count)
 }
 
-/// Until it is dropped: sweeps now and then, where this member leads.
+/// Periodically sweeps old tokens while this member is the leader. Runs until dropped.
 pub async fn keep(app: Arc<App>) {
     loop {
         tokio::time::sleep(SWEEP_EVERY).await;
         while app.log.leads() {
-            // By the log's own time, which a clock that is wrong for a moment does not put ahead; nor
-            // does the time of an earlier leader whose clock was ahead.
+            // Use the earlier of log time and the clock, so that neither a clock jump nor a former
+            // leader's fast clock deletes tokens early.
             match sweep(&app, app.log.head().time_ms.min(now_ms())).await {
                 Ok(SWEPT_MAX) => {}
                 Ok(_) => break,
                 Err(problem) => {
-                    tracing::info!(code = problem.code, detail = %problem.detail, "old tokens were not deleted");
+                    tracing::info!(code = problem.code, detail = %problem.detail, "failed to delete old tokens");
                     break;
                 }
             }
@@ -219,12 +219,13 @@ pub async fn keep(app: Arc<App>) {
     }
 }
 
-/// What may go wrong for machines that use it.
+/// Warns about advertised URLs that other machines cannot reach.
 fn warnings(urls: &[String]) -> Vec<String> {
     let warning = |url| {
         format!(
-            "the advertised node URL {url} is reachable on this machine alone; start cvlan-api with \
-             --node-listen 0.0.0.0:8444 --advertise-node https://HOST:8444, then make a new token"
+            "the advertised node URL {url} is reachable only from this host; start cvlan-api \
+             with --node-listen 0.0.0.0:8444 --advertise-node https://HOST:8444, then create a \
+             new token"
         )
     };
     urls.iter().filter(|url| is_local(url)).map(warning).collect()

@@ -1,4 +1,4 @@
-//! Users, and one's own account.
+//! User management, and operations on the caller's own account.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -17,7 +17,7 @@ use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::sync::Arc;
 
-/// A page of a tenant's users; nil = the global ones.
+/// Lists a page of a tenant's users; a nil tenant selects the global users.
 pub async fn list(
     app: &App,
     tenant: TenantId,
@@ -31,7 +31,7 @@ pub async fn list(
 pub(super) fn unknown() -> Rejection {
     Rejection::not_found(
         "user_not_found",
-        "there is no such user here; `cvlanctl user list` shows them",
+        "user not found; `cvlanctl user list` shows the users",
     )
 }
 
@@ -48,13 +48,12 @@ pub(super) fn find<'a>(
     Ok(by_id.or_else(|| state.user_find(tenant, name)).ok_or_else(unknown)?)
 }
 
-/// One, by id or login name.
+/// Gets a user by ID or login name.
 pub fn get(head: &Head<State>, tenant: TenantId, name: &str) -> Result<Output<v1::User>, Problem> {
     let user = find(&head.machine, tenant, name)?;
     Ok(Output::read(head, user.to_proto()).revision(user.revision.0))
 }
 
-/// A new one.
 pub async fn create(
     app: &App,
     caller: &Caller,
@@ -72,7 +71,7 @@ pub async fn create(
     Ok(app.written(&answer, user.to_proto()).revision(user.revision.0))
 }
 
-/// Another role; every session of theirs ends.
+/// Changes a user's role and revokes all their sessions.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -90,7 +89,7 @@ pub async fn update(
     Ok(app.written(&answer, user.to_proto()).revision(user.revision.0))
 }
 
-/// Gone, and every session with it.
+/// Deletes a user and revokes all their sessions.
 pub async fn delete(
     app: &App,
     caller: &Caller,
@@ -103,7 +102,7 @@ pub async fn delete(
     Ok(app.written(&answer, ()))
 }
 
-/// Oneself. An API key is shown as a user is.
+/// Returns the caller. An API key is represented as a user.
 pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
     let (body, revision) = match &caller.session.principal {
         Principal::User(user) => (user.to_proto(), user.revision),
@@ -112,10 +111,11 @@ pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
     Output::read(head, body).revision(revision.0)
 }
 
-// What is forgotten in the state must have ended by itself.
+// A revoked session must expire before the state drops its revocation.
 const _: () = assert!(ENDED_MS > REFRESH_S * 1000);
 
-/// Logged out, at every member. Where one does not know of such events yet, at this one alone.
+/// Ends the session on every cluster member. If the feature level lacks this event, only this
+/// member ends it.
 pub async fn logout(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
     let head = app.log.head();
     if head.feature_level < SESSIONS_LEVEL {
@@ -126,7 +126,7 @@ pub async fn logout(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
     Ok(app.written(&answer, ()))
 }
 
-/// Another password for oneself; every session ends, this one too.
+/// Changes the caller's password and revokes all their sessions, including this one.
 pub async fn password(
     app: &App,
     caller: &Caller,
@@ -135,18 +135,16 @@ pub async fn password(
     let user = caller.session.user()?;
     let old = Some(user.password_hash.clone()).filter(|_| body.old_password.len() <= PASSWORD_MAX);
     if !app.security.auth.passwords.verify(body.old_password, old).await? {
-        // 403, not 401: the session is good, so that nobody is sent to log in again for a slip of
-        // the finger.
-        let detail = "the old password is not this user's";
+        // 403, not 401: the session is valid, and a typo should not force a new login.
+        let detail = "the old password is incorrect";
         return Err(Problem::new(http::StatusCode::FORBIDDEN, "password_wrong", detail));
     }
-    // Only over the password that was just verified.
+    // Replace only the password that was just verified.
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
     password_set(app, &caller, user.id, body.new_password).await
 }
 
-/// Another password for somebody; every session of theirs ends, and so does a lock for failed
-/// logins.
+/// Resets a user's password, revokes all their sessions, and clears any login lockout.
 pub async fn reset(
     app: &App,
     caller: &Caller,

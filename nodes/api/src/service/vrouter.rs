@@ -1,9 +1,9 @@
-//! Vrouters: as superadmins see them, and how one joins.
+//! Vrouter management for superadmins, and the join and certificate renewal of vrouters.
 //!
 //! ```text
 //!  add ─► join token ─► join: token, CSR ─► VRouterJoined ─► certificate for 8 hours ─► renew ─► …
 //! ```
-//! The certificate counts as long as the log has the vrouter.
+//! A vrouter's certificate is accepted only while the vrouter exists in the log.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -32,10 +32,10 @@ use std::sync::Arc;
 use std::time::Instant;
 use uuid::Uuid;
 
-/// Life of a join token where the request names none, seconds.
+/// Default lifetime of a join token in seconds.
 const LIFE_S: u64 = 3600;
 
-/// All of them, by name. They are few: there is one page.
+/// Lists all vrouters by name. There are few, so the list is not paginated.
 pub async fn list(
     app: &App,
     head: &Head<State>,
@@ -57,7 +57,7 @@ pub async fn list(
     Ok(Output { total: Some(total), ..Output::read(head, v1::VRouterList { items }) })
 }
 
-/// One, by id or name.
+/// Gets a vrouter by ID or name.
 pub async fn get(
     app: &App,
     head: &Head<State>,
@@ -70,7 +70,8 @@ pub async fn get(
     Ok(Output::read(head, body).revision(vrouter.revision.0))
 }
 
-/// A vrouter with its presence. The member that leads hears it; others know what the log says.
+/// Converts a vrouter to its API form, with its presence. The leader uses heartbeats; other members
+/// use the log.
 fn shown(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
     let mut shown = state.vrouter_proto(vrouter);
     let present_ms = present_ms(app.log.head().time_ms, now_ms());
@@ -86,7 +87,7 @@ fn shown(app: &App, state: &State, vrouter: &VRouter) -> v1::VRouter {
     shown
 }
 
-/// Lets a program become a vrouter; its token is shown here alone.
+/// Admits a new vrouter. This is the only response that contains its join token.
 pub async fn add(
     app: &App,
     caller: &Caller,
@@ -119,7 +120,7 @@ pub async fn add(
     Ok(app.written(&answer, body).revision(vrouter.revision.0))
 }
 
-/// Changes a vrouter as people want it.
+/// Starts or stops draining a vrouter.
 pub async fn update(
     app: &App,
     caller: &Caller,
@@ -138,7 +139,7 @@ pub async fn update(
     Ok(app.written(&answer, body).revision(vrouter.revision.0))
 }
 
-/// Gone, with every gateway that no other vrouter can play.
+/// Removes a vrouter, and every gateway that no other vrouter can host.
 pub async fn remove(
     app: &App,
     caller: &Caller,
@@ -161,7 +162,7 @@ fn meta(vrouter: VRouterId, state: &State, source: IpAddr, request_id: String) -
     }
 }
 
-/// Carries out what a vrouter says.
+/// Executes a command on behalf of a vrouter.
 pub async fn command(
     app: &App,
     vrouter: VRouterId,
@@ -174,7 +175,7 @@ pub async fn command(
     app.command(meta, command).await.map(drop)
 }
 
-/// Makes the program that has a join token a vrouter.
+/// Enrols a vrouter that presents a join token.
 pub async fn join(
     app: &App,
     body: v1::VRouterJoinRequest,
@@ -207,16 +208,16 @@ pub async fn join(
 
 fn invalid(why: &str) -> Problem {
     let detail = format!(
-        "the certificate {why}; to come back, remove the vrouter's state folder and join with a new token \
-         (`cvlanctl vrouter add`)"
+        "the certificate {why}; to reconnect, remove the vrouter's state directory and join with \
+         a new token (`cvlanctl vrouter add`)"
     );
     Problem::unproven("certificate_invalid", detail)
 }
 
-/// The vrouter whose certificate, DER, this is. That it is of this CA is known already; `grace_ms` is
-/// how long it may be over.
+/// Returns the vrouter that holds this DER certificate. The caller has already verified the issuer.
+/// `grace_ms` is the tolerated time since expiry.
 pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>, Problem> {
-    let peer = vrouter_read(der).ok_or_else(|| invalid("is not a vrouter's"))?;
+    let peer = vrouter_read(der).ok_or_else(|| invalid("is not a vrouter certificate"))?;
     if now_ms() >= peer.not_after_ms.saturating_add(grace_ms) {
         return Err(invalid("has expired"));
     }
@@ -224,10 +225,10 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>
     let vrouter = match found(&app.log.head().machine) {
         Some(vrouter) => vrouter,
         None => {
-            // A vrouter that is told so stops: not on the word of a member that may be behind.
+            // This error stops a vrouter, so never return it based on possibly stale state.
             app.linearize().await?;
             found(&app.log.head().machine).ok_or_else(|| {
-                let detail = "this vrouter was removed; `cvlanctl vrouter add` lets it join again";
+                let detail = "this vrouter was removed; run `cvlanctl vrouter add` to let it join again";
                 Problem::unproven("vrouter_removed", detail)
             })?
         }
@@ -236,7 +237,7 @@ pub async fn holder(app: &App, der: &[u8], grace_ms: u64) -> Result<Arc<VRouter>
     if (joined.is_none() || joined != key_sha256_of(der))
         && app.security.machine_cas.needs_registered_key(der)
     {
-        return Err(invalid("is of another key than the one that this vrouter joined with"));
+        return Err(invalid("does not match the key that this vrouter joined with"));
     }
     Ok(vrouter)
 }
@@ -252,20 +253,20 @@ fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
         && Csr::read(csr).is_ok_and(|csr| Some(csr.key_sha256) == registered)
 }
 
-/// The next certificate of a vrouter. What proves the vrouter is the request, signed by the key that
-/// the log knows of it.
+/// Renews a vrouter's certificate. The CSR authenticates the vrouter, because it is signed by the
+/// key recorded in the log.
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.need()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
     let der = der.ok().filter(|der| {
         app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
     });
-    let der = der.ok_or_else(|| invalid("is not of this network"))?;
+    let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
     let vrouter = holder(app, &der, GRACE_MS).await?;
     let csr = Csr::read(&body.csr)?;
     if vrouter.joined.as_ref().is_none_or(|joined| joined.key_sha256 != csr.key_sha256) {
         let detail =
-            "the certificate request is of another key than the one that this vrouter joined with";
+            "the certificate request does not match the key that this vrouter joined with";
         return Err(Problem::unproven("csr_other_key", detail));
     }
     let issued = issue(app, &secrets, Holder::VRouter(vrouter.id), &csr).await?;

@@ -1,5 +1,5 @@
-//! ROUTES and who may: every line is tried without a session, from another tenant, and as every
-//! role.
+//! Tests the authorisation of every entry of ROUTES: without a session, from another tenant, and
+//! with every role.
 
 use crate::common::{Answer, Controller, Machine, PASSWORD, Session, send, wg_key};
 use cvlan_api::http::admin::routes::{Access, ROUTES, Route, Whose};
@@ -10,7 +10,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// A route's path with the tenant filled in and every other placeholder naming nothing.
+/// A route's path with the tenant filled in; all other placeholders name nonexistent resources.
 fn path(route: &Route, tenant: &str) -> String {
     let mut path =
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
@@ -94,7 +94,7 @@ async fn check_every_route(with_api_keys: bool) {
         let Access::May(permission, whose) = route.access else { continue };
         for (role, home, session) in &people {
             let what = format!("{what} as {} of {home}", role.as_str());
-            // The things that a bare POST would put into the log.
+            // Skip the routes for which an empty POST would write to the log.
             if ["/log/checkpoint", "/cluster/ca", "/cluster/key"].contains(&route.path)
                 && route.method == "POST"
                 && *role == Role::Superadmin
@@ -110,7 +110,7 @@ async fn check_every_route(with_api_keys: bool) {
             let is_refused_key =
                 with_api_keys && *role != Role::Superadmin && is_for_users_only(route);
             if allowed(*role, *home, permission, tenant) && !is_refused_key {
-                // Past the door: what stops it now is the nonsense itself.
+                // Authorisation passed, so only the invalid request itself can fail.
                 let stopped = match answer.status {
                     200 => route.request.is_empty(),
                     400 => answer.code() == "body_invalid" && !route.request.is_empty(),
@@ -138,7 +138,7 @@ async fn check_every_route(with_api_keys: bool) {
     assert_eq!(controller.seq(), seq, "nothing was written");
 }
 
-/// Returns true if the route sets a credential or ends a session. Panics at a write to users or API
+/// Returns true if the route sets a credential or ends a session. Panics on a write to users or API
 /// keys that is in neither list, so that the author of a new route has to decide.
 fn is_for_users_only(route: &Route) -> bool {
     let is_about_accounts = ["user.", "api_key."].iter().any(|noun| route.audit.starts_with(noun))
@@ -207,7 +207,7 @@ async fn a_group_shows_users_only_to_those_who_may_list_them() {
     }
 }
 
-/// A sound body for every route that leaves an event: (method, path) → body.
+/// Returns a valid body for each route that writes an event, by method and path.
 fn sample(method: &Method, path: &str) -> Value {
     match (method.as_str(), path) {
         ("POST", "/me/password") => {
@@ -274,15 +274,16 @@ async fn every_write_leaves_the_event_that_its_line_says() {
     Machine::new("nas").register(&controller, &admin.token(1).await).await;
     let own = controller.session("", "self", PASSWORD).await;
     let ended = controller.session("", "self", PASSWORD).await.refresh;
-    // The log's time can be repaired once it is ahead: `warnings.rs` has that. From another certificate authority on
-    // people trust another one: `ca.rs` has that. Another cluster key ends all sessions: `cluster/cluster_key.rs` has that.
+    // Covered elsewhere: `warnings.rs` repairs the log's time, which must be ahead first. `ca.rs`
+    // rotates the CA, which changes what clients trust. `cluster/cluster_key.rs` rotates the
+    // cluster key, which ends all sessions.
     let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
     let here = ROUTES.iter().filter(|r| !r.audit.is_empty() && !elsewhere.contains(&r.path));
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.
     for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);
-        // Each thing by the name that its own POST gave it, each tenant by one that is empty for
-        // its DELETE.
+        // Address each resource by the name from its own POST. A tenant's DELETE uses an empty
+        // tenant.
         let cvlan = match (route.path.ends_with("/gateway"), route.method == "DELETE") {
             (true, _) => "prod",
             (false, true) => "lab-2",
@@ -328,7 +329,7 @@ async fn every_write_leaves_the_event_that_its_line_says() {
     }
 }
 
-/// As JSON spells the name of a field.
+/// Converts a field name to its JSON spelling.
 fn camel(name: &str) -> String {
     let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
     name.split('_').enumerate().map(|(i, w)| if i == 0 { w.into() } else { capital(w) }).collect()
@@ -351,7 +352,7 @@ fn every_line_is_whole() {
             matches!(route.access, Access::May(_, Whose::Tenant)),
             "{what}"
         );
-        // Who votes and who leads is Raft's, not the log's.
+        // Voters and leadership are Raft state, not events in the log.
         let raft = route.path.ends_with("/promote") || route.path == "/cluster/transfer-leader";
         let login = ["/auth/login", "/auth/refresh"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)

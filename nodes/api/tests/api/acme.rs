@@ -1,4 +1,4 @@
-//! The page's certificate comes from an ACME server, here a real step-ca.
+//! Tests obtaining the web UI's certificate from an ACME server, here a real step-ca.
 
 use crate::common::{Controller, Session, options};
 use cvlan_api::process::start::Options;
@@ -12,7 +12,7 @@ fn acme(ca: &StepCa, dir: &Path) -> Option<AcmeSettings> {
     let file = dir.join("acme-ca.pem");
     std::fs::write(&file, &ca.root_pem).unwrap();
     Some(AcmeSettings {
-        // It leads to loopback for step-ca, too.
+        // This name also resolves to loopback for step-ca.
         names: vec!["localhost".to_owned()],
         directory: format!("{}/acme/acme/directory", ca.url()),
         contact: Some("mailto:page@cvlan.example".to_owned()),
@@ -42,7 +42,8 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     let settings = acme(&ca, dir.path());
     let with = |data: &Path| Options { acme: settings.clone(), ..options(data) };
 
-    // The ACME server is away: the controller serves, and says what it misses.
+    // While the ACME server is down, the controller keeps serving and warns about the missing
+    // certificate.
     let controller = Controller::with(with).await;
     let admin = controller.admin().await;
     let look = async || {
@@ -60,16 +61,16 @@ async fn browsers_are_shown_a_certificate_that_is_got_kept_and_renewed() {
     let first = until("the certificate is there", is_shown).await;
     let is_clear = async || warnings(&admin).await.pop().map_or(Ok(()), Err);
     until("the warning is gone", is_clear).await;
-    // Clients that trust the cluster's CA ask by address, or name that CA.
+    // Clients that trust the cluster's CA connect by address, or name that CA.
     let url = controller.url("/");
     assert!(http_client(controller.running.ca_pem()).get(url).send().await.is_ok());
 
-    // Nothing is asked for again after a restart.
+    // A restart does not order a new certificate.
     ca.stop();
     let controller = controller.restart_with(with).await;
     assert_eq!(shown(&controller, &ca.root_pem).await.unwrap(), first);
 
-    // A certificate that is for a few seconds is renewed while the controller runs.
+    // A certificate that is valid for a few seconds is renewed while the controller runs.
     ca.provisioners_set(provisioners("3s"));
     ca.start().await;
     std::fs::remove_file(controller.dir.path().join("keys/page")).unwrap();
@@ -124,7 +125,7 @@ async fn port_80_answers_challenges_and_sends_browsers_to_the_page() {
     let answer = until("the port is taken up", async || ask(challenge).await).await;
     let (status, _, text) = answer;
     assert!(status == 200 && text.starts_with("a-token_1."), "{status}: {text}");
-    // A proxy may lead port 80 to the port of the page.
+    // A proxy may forward port 80 to the web UI's port.
     let same = controller.request(reqwest::Method::GET, challenge).send().await.unwrap();
     assert_eq!(same.text().await.unwrap(), text);
     assert_eq!(ask("/.well-known/acme-challenge/a.b").await.unwrap().0, 404);

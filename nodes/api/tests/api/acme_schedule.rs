@@ -1,4 +1,5 @@
-//! When the controller orders a certificate. The ACME server is scripted, because step-ca has no ARI and no rate limits.
+//! Tests when the controller orders a certificate. The ACME server is scripted, because step-ca has
+//! no ARI and no rate limits.
 
 use crate::common::{Controller, options};
 use axum::body::{Body, to_bytes};

@@ -1,5 +1,5 @@
-//! API keys: a script is let in by one as a person is by a login, in each request, and may do what
-//! the key's role says.
+//! Tests API keys. A key authenticates each request of a script and grants the permissions of its
+//! role.
 
 use crate::common::{Controller, Session, send};
 use cvlan_api::service::api_key::{report_uses, sweep};
@@ -7,7 +7,7 @@ use cvlan_testkit::PATIENCE;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// The one event with this number.
+/// Fetches the event with this sequence number.
 async fn event(admin: &Session<'_>, seq: u64) -> Value {
     admin.get(&format!("/log/events?from={seq}&limit=1")).await.expect(200).json()
 }
@@ -36,7 +36,7 @@ async fn a_script_works_with_its_key_and_the_log_names_it() {
         (&me["name"], &me["role"], &me["apiKey"]),
         (&json!("ci"), &json!("member"), &json!(true))
     );
-    // A proxy in front may need `Authorization` for itself.
+    // A reverse proxy may need `Authorization` for itself.
     let own_header = controller.request(Method::GET, "/api/v1/me").header("x-api-key", key);
     let behind_proxy = own_header.try_clone().unwrap().basic_auth("proxy", Some("its password"));
     for request in [own_header, behind_proxy] {
@@ -53,7 +53,7 @@ async fn a_script_works_with_its_key_and_the_log_names_it() {
     assert_eq!((&maker["kind"], &maker["name"]), (&json!("api_key"), &json!("ci")));
     assert_eq!(hashed(), argon2, "a request with a key runs no argon2id");
 
-    // What is a person's alone.
+    // These routes are for users only.
     let passwords = json!({"oldPassword": "x", "newPassword": "a password of other length"});
     ci.post("/me/password", passwords).await.problem(403, "forbidden");
     let boss = admin.api_key("acme", "boss", "tenantadmin").await;
@@ -83,7 +83,7 @@ async fn a_key_that_is_deleted_lets_no_request_in_and_ends_what_it_reads() {
     let read = tokio::time::timeout(PATIENCE, live.text()).await.expect("the stream ends").unwrap();
     assert!(!read.contains("too-late"), "an event after the deletion: {read}");
 
-    // What is no key says so: it was not copied whole.
+    // A malformed key gets its own error: it was probably not copied completely.
     let bare = |key: &str| {
         controller.request(Method::GET, "/api/v1/me").header("x-api-key", key.as_bytes())
     };
@@ -107,7 +107,7 @@ async fn keys_tell_their_last_use_and_end_by_themselves() {
     };
     assert!(!used(&admin, "/api-keys").await);
 
-    // At once in the list, and once in the log.
+    // The last use appears in the list immediately, and is written to the log only once.
     let app = controller.running.app();
     backup.get("/tenants/acme/cvlans").await.expect(200);
     assert!(used(&admin, "/api-keys").await);
@@ -124,7 +124,7 @@ async fn keys_tell_their_last_use_and_end_by_themselves() {
     let short = Session { controller: &controller, token: short, refresh: String::new() };
     short.get("/me").await.problem(401, "api_key_expired");
 
-    // It can be seen for 30 days more.
+    // An expired key stays visible for 30 days.
     let ended_ms = app.log.head().machine.api_keys.values().map(|key| key.expires_ms).min();
     let last_ms = ended_ms.unwrap() + 30 * 24 * 3_600_000;
     assert_eq!(sweep(app, last_ms).await.unwrap(), 0);

@@ -1,5 +1,5 @@
-//! History that is not kept any longer: it is written before it goes, and nobody is told what is
-//! not true afterwards.
+//! Tests history trimming: events are exported before they are trimmed, and later responses report
+//! what is missing.
 
 use crate::common::{Controller, Session, options, send};
 use cvlan_api::cluster::restore::restored;
@@ -27,7 +27,7 @@ pub fn trimming(data: &Path, export: Option<&Path>) -> Options {
     options
 }
 
-/// Files of the folder, by name.
+/// The files of the directory, sorted by name.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut all: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -36,7 +36,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// First and last event that each shows.
+/// The first and last event in an export file.
 fn shown(path: &Path) -> (u64, u64) {
     let range = path
         .file_stem()
@@ -67,7 +67,7 @@ async fn rename(admin: &Session<'_>) {
     admin.patch("/tenants/t1", json!({"name": hex::encode(random::<8>())})).await.expect(200);
 }
 
-/// Writes until history begins later.
+/// Writes until the start of history is past `above`.
 pub async fn trimmed(admin: &Session<'_>, above: u64) {
     until("history is trimmed", async || {
         rename(admin).await;
@@ -94,7 +94,8 @@ pub async fn filled(controller: &Controller) -> Session<'_> {
             .post("/tenants", json!({"slug": format!("t{n}"), "name": "long ".repeat(20)}))
             .await
             .expect(201);
-        // History goes only up to the oldest snapshot, and a slow machine makes fewer by itself.
+        // History is trimmed only up to the oldest snapshot, and a slow host takes fewer automatic
+        // snapshots.
         if n % 20 == 19 {
             controller.running.app().log.snapshot().await.unwrap();
         }
@@ -134,7 +135,8 @@ async fn what_goes_was_written_before_and_what_is_left_says_from_when() {
     }
     assert!(due >= kept, "events {due} to {kept} are gone, and were not written");
 
-    // What is asked for from the beginning begins where it can, and says so; what is gone is gone.
+    // A read from the beginning starts at the first retained event and reports that; a read of
+    // trimmed events fails.
     admin.get(&format!("/log/events?from={}", kept - 1)).await.problem(410, "history_gone");
     let page = events(&admin, "tenant").await;
     let oldest = page["items"][0]["seq"].as_str().unwrap().parse::<u64>().unwrap();
@@ -147,7 +149,7 @@ async fn what_goes_was_written_before_and_what_is_left_says_from_when() {
         "the log says what is not kept"
     );
 
-    // A member that starts again goes on with its folder.
+    // A restarted member continues exporting to its directory.
     let written = files(archive.path());
     let Controller { running, dir, .. } = controller;
     running.stop().await;
@@ -172,7 +174,7 @@ async fn what_cannot_be_written_does_not_go() {
     .await;
     let fails = &controller.running.app().copies.history_export_fails;
     until_true("the export fails", || fails.load(Relaxed)).await;
-    // Real time: gives ten trims a chance. History must stay, however long the wait is.
+    // Real time: allows for ten trims. History must remain, however long the wait is.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(first(&controller), 1, "all of it is held");
     std::fs::remove_file(&blocked).unwrap();
@@ -217,7 +219,7 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     assert_eq!(header.base.as_ref().unwrap().seq + 1, from);
     let is_state = |record: &&BackupRecord| matches!(record.kind, Some(Kind::State(_)));
     assert!(all.iter().any(|record| is_state(&record)));
-    // Whoever goes on with one that was cut off has the state.
+    // A client that resumes an interrupted backup already has the state.
     let frame = |record: &BackupRecord| match &record.kind {
         Some(Kind::Entry(entry)) if entry.members.is_none() => {
             Some(entry_decode(&entry.frame).unwrap().first_seq)
@@ -269,7 +271,7 @@ async fn a_backup_of_trimmed_history_begins_with_the_state_before_it_and_comes_b
     assert_eq!(running.app().log.status().history_from, from);
     running.stop().await;
 
-    // A state that is not the log's: the restore says so, and leaves nothing.
+    // If the state does not match the log, the restore fails and leaves no files.
     let mut forged = all.clone();
     let kinds = forged.iter_mut().filter_map(|record| record.kind.as_mut());
     let state = kinds

@@ -1,5 +1,5 @@
-//! Bad input, each at the door it comes through: the documented problem, nothing appended, nothing
-//! lost.
+//! Tests invalid input on each listener: the documented error is returned, nothing is appended and
+//! nothing is lost.
 
 use crate::common::{Answer, Controller, Machine, PASSWORD, Session, random, tls_connect, wg_key};
 use base64::Engine as _;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The log must not have moved.
+/// Asserts that nothing was appended to the log.
 struct Unmoved<'a>(&'a Controller, u64);
 
 impl<'a> Unmoved<'a> {
@@ -100,8 +100,8 @@ async fn tokens() {
         ("no token", "hello", 400, "token_malformed"),
         ("too long", &format!("cvj_{}", "A".repeat(9000)), 400, "token_malformed"),
     ] {
-        // The proof covers tenant, token id, keys and nonce: for a real token it must be made for
-        // that one.
+        // The proof covers tenant, token id, keys and nonce, so it must be generated for the real
+        // token.
         let like = if text.len() > 100 && token_parse(text).is_ok() { text } else { &good };
         let answer = bad_token(&controller, &machine, like, text).await;
         assert_eq!(
@@ -161,7 +161,7 @@ async fn a_machine_has_but_its_share_of_the_connections() {
     let (a, b) = (Machine::new("a"), Machine::new("b"));
     let (certificate, other) =
         (a.register(&controller, &token).await.certificate, b.register(&controller, &token).await);
-    // A machine that asks and does not read holds memory for each.
+    // A machine that sends requests without reading the responses holds memory for each connection.
     let mut held = Vec::new();
     for _ in 0..16 {
         let mut connection = tls_connect(&controller, Some((&certificate, &a.key))).await.unwrap();
@@ -204,9 +204,9 @@ async fn registrations() {
         .unwrap();
     let csr = good["csr"].as_str().unwrap();
     let broken = csr.replacen("MII", "MIA", 1).replacen("MIH", "MIA", 1);
-    // Another machine's WireGuard key: it cannot prove it, whoever it belongs to.
+    // Another machine's WireGuard key: the caller cannot prove possession, regardless of the owner.
     let stolen = BASE64.encode(x25519_dalek::PublicKey::from(&known.wg).as_bytes());
-    // The key of a known machine, really held, but with another CSR: that is not the same machine.
+    // A known machine's key with a valid proof but a different CSR is not the same machine.
     let twin = Machine { wg: known.wg.clone(), ..Machine::new("twin") };
     let replayed = Machine { nonce: known.nonce, ..Machine::new("replay") };
     let unmoved = Unmoved::new(&controller);
@@ -307,7 +307,7 @@ async fn registrations() {
         .await
         .problem(405, "method_not_allowed");
     controller.node_door(Method::GET, "/client/discover", "").await.problem(400, "query_invalid");
-    // Whether a tenant exists is nobody's business.
+    // The response must not reveal whether a tenant exists.
     let discover = async |tenant: &str| {
         let path = format!("/client/discover?tenant={tenant}");
         controller.node_door(Method::GET, &path, "").await.expect(200).text
@@ -360,7 +360,7 @@ async fn ranges() {
         );
         unmoved.check(what);
     }
-    // No range left to choose from.
+    // No free range is left.
     admin.post("/tenants", json!({"slug": "full"})).await.expect(201);
     for (name, v4) in [("a", "10.0.0.0/8"), ("b", "172.16.0.0/12"), ("c", "192.168.0.0/16")] {
         admin.post("/tenants/full/cvlans", json!({"name": name, "ipv4Cidr": v4})).await.expect(201);
@@ -374,7 +374,7 @@ async fn ranges() {
 async fn logins() {
     let controller = Controller::new().await;
     let unmoved = Unmoved::new(&controller);
-    // Unknown user, unknown tenant, wrong password: the same error, and the same work, which is one
+    // Unknown user, unknown tenant and wrong password get the same error and cost the same: one
     // hash.
     let mut texts = BTreeSet::new();
     for i in 0..4 {
@@ -391,7 +391,8 @@ async fn logins() {
     }
     assert_eq!(texts.len(), 1, "{texts:?}");
 
-    // Five failures lock, unknown names alike; without work, and the right password does not help.
+    // Five failures lock any name, known or not. A locked login costs no hash, and fails even with
+    // the right password.
     controller.login("", "admin", "still not this one").await.problem(401, "login_failed");
     let locked =
         controller.login("", "admin", &controller.password).await.problem(429, "login_locked");
@@ -419,7 +420,7 @@ async fn a_tenant_spelled_in_another_way_gives_no_more_guesses() {
     let unknown = uuid::Uuid::from_bytes(random::<16>());
     let spelled =
         |id: uuid::Uuid| [id.to_string(), id.to_string().to_uppercase(), id.simple().to_string()];
-    // One that is not there locks like one that is: the lock tells nobody.
+    // A nonexistent tenant locks like an existing one, so the lockout reveals nothing.
     for (what, first, id) in
         [("there", "acme".to_owned(), known), ("not there", unknown.urn().to_string(), unknown)]
     {
@@ -473,7 +474,7 @@ async fn sessions() {
 
     unmoved.check("sessions");
 
-    // Logging out ends both tokens, and what was renewed from them.
+    // Logging out revokes both tokens, and any refreshed from them.
     let body = json!({"refreshToken": ann.refresh});
     crate::common::send(controller.request(Method::POST, "/api/v1/auth/logout").json(&body))
         .await
@@ -483,7 +484,7 @@ async fn sessions() {
     with(renewed["accessToken"].as_str().unwrap()).get("/me").await.problem(401, "session_invalid");
     let unmoved = Unmoved::new(&controller);
 
-    // A new password ends every session and is the only one that counts.
+    // A password change ends every session and invalidates the old password.
     let (one, two) = (
         controller.session("acme", "ann", crate::common::PASSWORD).await,
         controller.session("acme", "ann", crate::common::PASSWORD).await,
@@ -504,8 +505,8 @@ async fn sessions() {
     controller.login("acme", "ann", crate::common::PASSWORD).await.problem(401, "login_failed");
     let ann = controller.session("acme", "ann", "another long password").await;
 
-    // Deleted: over, at once.
-    // Locked out, and let in again by somebody who may.
+    // Deletion ends the session immediately. A locked-out user can be readmitted by an
+    // administrator.
     for _ in 0..5 {
         controller.login("acme", "ann", "not this one at all").await.problem(401, "login_failed");
     }
@@ -530,7 +531,7 @@ async fn sessions() {
     assert!(!file.exists());
 }
 
-/// When a token ends, seconds since 1970.
+/// A token's expiry, in Unix seconds.
 fn ends(token: &str) -> u64 {
     let claims = BASE64URL.decode(token.split('.').nth(1).unwrap()).unwrap();
     serde_json::from_slice::<Value>(&claims).unwrap()["exp"].as_u64().unwrap()
@@ -556,7 +557,7 @@ async fn a_session_ends_a_week_after_its_login_however_often_it_is_prolonged() {
 async fn a_new_password_ends_sessions_though_the_logs_time_stands_still() {
     let controller = Controller::new().await;
     controller.admin().await.acme().await;
-    // Until then everything has the time of the last event.
+    // Until then, every event gets the timestamp of the last one.
     let controller = controller.restart_later(3_600_000).await;
     let set = async |session: &Session<'_>, old: &str, new: &str| {
         session
@@ -647,7 +648,7 @@ async fn certificates() {
     let given = machine.register(&controller, &token).await;
     let unmoved = Unmoved::new(&controller);
 
-    // Another CA's, for the very same node.
+    // Signed by another CA, for the same node.
     let now = cvlan_api::base::clock::now_ms();
     let (key, der) = cvlan_api::security::ca::ca_make(now).unwrap();
     let ca = std::sync::Arc::new(cvlan_api::security::ca::Ca::read(&der).unwrap());
@@ -659,26 +660,26 @@ async fn certificates() {
     let forged = other.node(node, &csr, &[0; 32], now, 0).unwrap();
     let refused = machine.sync(&controller, &forged).await.err().unwrap();
     assert!(!refused.contains("HTTP/1.1"), "a TLS alert, before any request: {refused}");
-    // Our CA's, but expired.
+    // Signed by our CA, but expired.
     let old = ours
         .signer
         .node(node, &csr, &[0; 32], now - 2 * cvlan_api::security::ca::NODE_MS, 0)
         .unwrap();
     let refused = machine.sync(&controller, &old).await.err().unwrap();
     assert!(!refused.contains("HTTP/1.1"), "a TLS alert: {refused}");
-    // Our CA's, for a node that is not there.
+    // Signed by our CA, for a nonexistent node.
     let nobody = cvlan_core::id::NodeId::of("00000000-0000-4000-8000-000000000001");
     let ghost = ours.signer.node(nobody, &csr, &[0; 32], now, 0).unwrap();
     let refused = machine.sync(&controller, &ghost).await.err().unwrap();
     assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("node_deleted"), "{refused}");
-    // None at all.
+    // No certificate.
     let bare = crate::common::tls_connect(&controller, None).await.unwrap();
     let refused = crate::common::Sync::upgrade(bare).await.err().unwrap();
     assert!(
         refused.starts_with("HTTP/1.1 401") && refused.contains("certificate_missing"),
         "{refused}"
     );
-    // A frame that makes no sense ends the stream.
+    // An invalid frame closes the stream.
     let mut stream = machine.sync(&controller, &given.certificate).await.unwrap();
     stream.say(cvlan_proto::v1::sync_frame::Frame::Bye(Default::default())).await;
     assert!(stream.next().await.is_none());

@@ -1,4 +1,4 @@
-//! Another certificate authority takes the place of the first one.
+//! Tests rotation of the certificate authority.
 
 use crate::common::{Controller, Machine, Session, options, tls_connect};
 use cvlan_api::process::start::start;
@@ -11,7 +11,7 @@ async fn status(admin: &Session<'_>) -> Value {
     admin.get("/cluster/ca").await.expect(200).json()
 }
 
-/// Who needs the former one.
+/// Lists everything that still depends on the previous CA.
 async fn waiting(admin: &Session<'_>) -> Vec<String> {
     let status = status(admin).await;
     let items = status["waiting"].as_array().unwrap().iter();
@@ -20,7 +20,7 @@ async fn waiting(admin: &Session<'_>) -> Vec<String> {
     names
 }
 
-/// For how many machines each token is that the list calls active.
+/// The use limit of each token that is listed as active.
 async fn active_tokens(admin: &Session<'_>) -> Vec<u64> {
     let list = admin.get("/tenants/acme/tokens?status=active").await.expect(200).json();
     let items = list["items"].as_array().unwrap().iter();
@@ -29,7 +29,7 @@ async fn active_tokens(admin: &Session<'_>) -> Vec<u64> {
     uses
 }
 
-/// Renews, and says that the machine trusts this authority from now on.
+/// Renews a certificate and reports that the machine now trusts this CA.
 async fn renew(controller: &Controller, machine: &Machine, certificate: &str, ca: &Value) -> Value {
     let mut body = machine.renewal(certificate);
     body["caFingerprint"] = ca.clone();
@@ -55,7 +55,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     let second = status(&admin).await;
     assert_eq!(second["formerFingerprint"], first["fingerprint"]);
     assert_ne!(second["fingerprint"], first["fingerprint"]);
-    // The controller needs no restart. The test's client trusts only the first authority.
+    // The controller needs no restart. The test's client trusts only the first CA.
     let shown = || controller.running.app().security.certificates.get().unwrap().len();
     assert!(shown() > 0);
     let learned = || {
@@ -67,7 +67,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     let login = controller.login("", "admin", &controller.password).await.expect(200).json();
     assert_eq!(login["caFingerprint"], second["fingerprint"], "cvlanctl learns it");
 
-    // What the first one signed is good, and so is what the new one signs.
+    // Certificates of both the old and the new CA are valid.
     assert!(a.sync(&controller, &of_a.certificate).await.is_ok());
     let renewed = renew(&controller, &a, &of_a.certificate, &second["fingerprint"]).await;
     let of_a = renewed["certificate"].as_str().unwrap().to_owned();
@@ -77,17 +77,17 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     let seq = controller.seq();
     renew(&controller, &a, &of_a, &second["fingerprint"]).await;
     assert_eq!(controller.seq(), seq, "it is known already");
-    // A released agent renews, too, and learns nothing.
+    // A released agent also renews, but does not learn of the new CA.
     let plain = b.renew(&controller, &of_b.certificate).await;
     assert!(b.sync(&controller, &plain.certificate).await.is_ok());
     assert_eq!(waiting(&admin).await, ["edge", "b"]);
-    // A new token names the new one.
+    // A new token pins the new CA.
     let late = Machine::new("late");
     late.register(&controller, &admin.token(1).await).await;
     assert_eq!(waiting(&admin).await, ["edge", "b"]);
     drop(admin);
 
-    // All of it outlives a restart.
+    // All of this survives a restart.
     let controller = controller.restart().await;
     let admin = controller.admin().await;
     assert_eq!(status(&admin).await["fingerprint"], second["fingerprint"]);
@@ -111,7 +111,7 @@ async fn the_former_authority_stays_until_nobody_needs_it() {
     assert!(a.sync(&controller, &of_a).await.is_ok());
     assert!(b.sync(&controller, &of_b.certificate).await.is_err(), "the first one signed it");
     assert!(b.sync(&controller, &plain.certificate).await.is_ok());
-    // What proves a machine is its key: so it comes back with the certificate that it has.
+    // A machine is authenticated by its key, so it can reconnect with its existing certificate.
     let back = renew(&controller, &b, &of_b.certificate, &second["fingerprint"]).await;
     assert!(b.sync(&controller, back["certificate"].as_str().unwrap()).await.is_ok());
 }

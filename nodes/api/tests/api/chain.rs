@@ -1,4 +1,5 @@
-//! The chain to and from subnets and the internet, and through a gateway that enforces no rules.
+//! Tests the reachability chain to and from subnets and the internet, and through a gateway that
+//! enforces no rules.
 
 use crate::common::{Controller, Machine, Session, wg_key};
 use crate::site::{berlin, gateway};

@@ -1,4 +1,4 @@
-//! The members' door: who gets in, and who leaves nothing behind.
+//! Tests admission at the peer listener, and that rejected joins leave no state behind.
 
 use crate::common::{Controller, Machine, Session, options, random};
 use cvlan_api::cluster::runtime_error::RuntimeError;
@@ -52,7 +52,7 @@ fn changed(token: &str, change: impl FnOnce(&mut JoinTokenClaims)) -> String {
     join_token_make(&claims)
 }
 
-/// The founder, with a door whose address it tells.
+/// Starts the first controller, with a peer listener whose address it advertises.
 async fn founder() -> Controller {
     Controller::with(|dir| Options { advertise_cluster: None, ..options(dir) }).await
 }
@@ -68,14 +68,15 @@ async fn a_controller_that_lost_its_folder_starts_no_second_cluster_beside_the_o
     };
     let refused = start(alone(&["127.0.0.1:1", &there])).await.err().unwrap().to_string();
     assert!(refused.contains(&format!("a controller answers at {there}")), "{refused}");
-    // No other controller is there, as at the first start of all.
+    // No other controller is reachable, as at the very first start.
     let first = start(alone(&["127.0.0.1:1"])).await.unwrap();
     stopped(first, dir.path()).await;
-    // Later starts do not ask.
+    // Later starts skip the check.
     stopped(start(alone(&[&there])).await.unwrap(), dir.path()).await;
 }
 
-/// In one process the folder is free once the last connection has let go of the log.
+/// Within one process, the directory is unlocked only once the last connection has released the
+/// log.
 async fn stopped(running: Running, folder: &Path) {
     tokio::time::timeout(PATIENCE, running.stop()).await.unwrap();
     until_true("the folder is free", || FileDisk::open(folder).is_ok()).await;
@@ -90,7 +91,7 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     let seq = founder.seq();
     let dir = tempfile::tempdir().unwrap();
 
-    // Altered, of another member, of another cluster.
+    // Tokens that are altered, for another member, or for another cluster.
     let wrong = changed(&token, |c| c.secret = random::<32>().to_vec());
     assert_eq!(refused(dir.path(), &wrong).await, "join_token_invalid");
     let stolen = join_token_parse(&other).unwrap().secret;
@@ -109,7 +110,7 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
         "it does not begin a log of its own"
     );
 
-    // The same folder and token again, as after a crash before the last file was there.
+    // The same directory and token again, as after a crash before the last file was written.
     let first = start(joining(dir.path(), &token)).await.unwrap();
     let member = first.app().member;
     assert_eq!(first.app().log.head().epoch, founder.running.app().log.head().epoch);
@@ -118,7 +119,7 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     let second = start(joining(dir.path(), &token)).await.unwrap();
     assert_eq!(second.app().member, member);
     stopped(second, dir.path()).await;
-    // Later, without the token.
+    // A later start needs no token.
     let third = start(Options { advertise_cluster: None, ..options(dir.path()) }).await.unwrap();
     assert_eq!(third.app().member, member);
     let address = third.cluster_address().to_string();
@@ -131,8 +132,8 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     })
     .await;
 
-    // It follows, and asks one that votes for its certificate: for its own key, and doors of its
-    // own, alone.
+    // A learner requests its certificate from a voter, and gets it only for its own key and its own
+    // listeners.
     let app = third.app();
     assert!(app.security.cluster_keys.get().is_none());
     let own =
@@ -167,7 +168,7 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
         let said = ask(key, names).await.unwrap_err();
         assert!(said.contains(code), "{said}");
     }
-    // Nor does anyone take keys from it.
+    // Nor does any member accept keys from it.
     let given = Kind::Keys(founder.running.app().security.cluster_keys.get().unwrap().to_proto());
     let said = app.peers.voters.ask(given, true).await.unwrap_err();
     assert!(
@@ -176,8 +177,8 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
         said.detail
     );
 
-    // What its own doors cannot have proven is not done for it, by whichever of the members' words
-    // it asks.
+    // Commands that its own listeners cannot have authenticated are rejected, whichever peer RPC
+    // carries them.
     let root = head().machine.users.values().next().cloned().unwrap();
     let person = Actor::User(root.id, root.name.to_string());
     let (seq, members) = (founder.seq(), head().members.clone());
@@ -237,12 +238,12 @@ async fn a_token_lets_one_key_in_and_nothing_else_does() {
     assert_eq!((founder.seq(), head().members.clone()), (seq, members), "nothing was appended");
     let counted = founder.metrics();
     assert!(counted.contains("\ncvlan_members_not_allowed_total 12\n"), "{counted}");
-    // What it says of itself is taken.
+    // Its reports about itself are accepted.
     let meta = Meta { id: CommandId(uuid::Uuid::new_v4()), ..Meta::default() };
     let said = app.log.write(CommandEnvelope { meta, command: advertise(member) }).await.unwrap();
     assert_eq!(said.events.len(), 1);
 
-    // Another key comes too late, and this folder is not another member's.
+    // A second key is too late for the token, and this directory cannot become another member's.
     let seq = founder.seq();
     let thief = tempfile::tempdir().unwrap();
     assert_eq!(refused(thief.path(), &token).await, "member_other_key");
@@ -256,8 +257,8 @@ struct Shown<'a> {
     key: Option<&'a KeyPair>,
 }
 
-/// What the door does with one who shows this, and says it is a member: the first byte, or why
-/// there is none.
+/// Connects with this certificate, claiming to be a cluster member. Returns the first byte, or the
+/// reason why none arrived.
 async fn greeted(
     door: std::net::SocketAddr,
     ca: &CertificateDer<'static>,
@@ -281,7 +282,7 @@ async fn greeted(
     let name = ServerName::try_from(member_name(1)).unwrap();
     let mut stream =
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())?;
-    // Nowhere is it reached itself.
+    // It advertises no reachable address.
     stream.write_u8(0).await.map_err(|e| e.to_string())?;
     tokio::time::timeout(PATIENCE, stream.read_u8()).await.unwrap().map_err(|e| e.to_string())
 }
@@ -348,7 +349,7 @@ async fn no_other_certificate_opens_the_members_door_nor_a_members_another() {
     check("another protocol", member(&own_ca, 1, &founders_key), &founders_key, b"http/1.1", None)
         .await;
 
-    // A member's at the machines' door is no node's.
+    // A cluster member's certificate is not accepted as a node's on the agent listener.
     let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", {
         use base64::Engine as _;
         base64::engine::general_purpose::STANDARD.encode(member(&own_ca, 1, &founders_key).unwrap())
@@ -381,7 +382,7 @@ async fn a_joiner_that_talks_nonsense_is_dropped() {
         let mut stream = connector.connect(name, tcp).await.unwrap();
         stream.write_all(nonsense).await.unwrap();
         let mut said = Vec::new();
-        // Closed, or a refusal; never a key.
+        // The connection is closed or rejected; no key is ever sent.
         let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut said)).await.unwrap();
         assert!(!String::from_utf8_lossy(&said).contains("PRIVATE KEY"), "{said:?}");
     }

@@ -1,4 +1,4 @@
-//! A controller, people and machines to try it with.
+//! Test fixtures: a controller, user sessions and machines.
 
 use cvlan_api::http::exposition::{Snapshot, render};
 use cvlan_api::process::config::Settings;
@@ -45,7 +45,7 @@ pub fn options(dir: &Path) -> Options {
     }
 }
 
-/// A wall clock that is ahead.
+/// A wall clock that runs ahead by a fixed offset.
 struct Ahead(SystemClock, u64);
 
 impl Clock for Ahead {
@@ -65,7 +65,7 @@ pub struct Controller {
     http: Client,
 }
 
-/// An answer, read whole.
+/// A fully read response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -131,19 +131,19 @@ impl Controller {
         Self { running, dir, password, http }
     }
 
-    /// On a folder that is there.
+    /// Starts on an existing data directory.
     pub async fn on(data: &Path, password: &str) -> Self {
         let running = start(options(data)).await.unwrap();
         let http = http_client(running.ca_pem());
         Self { running, dir: tempfile::tempdir().unwrap(), password: password.to_owned(), http }
     }
 
-    /// Stops it in order and starts it again on the same folder.
+    /// Stops the controller gracefully and restarts it on the same directory.
     pub async fn restart(self) -> Self {
         self.restart_with(options).await
     }
 
-    /// The same with other options.
+    /// Like `restart`, with different options.
     pub async fn restart_with(self, options: impl Fn(&Path) -> Options) -> Self {
         let Self { running, dir, password, http: _ } = self;
         running.stop().await;
@@ -153,8 +153,8 @@ impl Controller {
         Self { running, dir, password, http }
     }
 
-    /// Stops it and starts it again on a log that is `later_ms` older: written to, meanwhile, with
-    /// a clock that far ahead. A log's time never goes back, so what ends by it has ended.
+    /// Restarts the controller after writing to its log with a clock `later_ms` ahead. Log time
+    /// never goes back, so everything that expires within that time has expired.
     pub async fn restart_later(self, later_ms: u64) -> Self {
         let Self { running, dir, password, http } = self;
         running.stop().await;
@@ -173,7 +173,7 @@ impl Controller {
         Self { running, dir, password, http }
     }
 
-    /// What Prometheus is told.
+    /// The Prometheus metrics, as text.
     pub fn metrics(&self) -> String {
         render(&Snapshot::of(self.running.app()))
     }
@@ -182,7 +182,7 @@ impl Controller {
         self.running.app().log.head().seq.0
     }
 
-    /// Events but for presence, which comes and goes beside them.
+    /// Counts events, excluding presence events, which arrive asynchronously.
     pub async fn changes(&self) -> usize {
         let (mut from, mut found) = (Seq(1), 0);
         loop {
@@ -194,7 +194,7 @@ impl Controller {
         }
     }
 
-    /// Does the log say that this node is connected?
+    /// Returns true if the log shows this node as connected.
     pub fn online(&self, node: &str) -> bool {
         let head = self.running.app().log.head();
         head.machine.presence(NodeId::of(node)).is_some_and(|p| p.online)
@@ -223,7 +223,7 @@ impl Controller {
         self.session("", "admin", &self.password).await
     }
 
-    /// Sends bytes to the node door.
+    /// Sends bytes to the agent listener.
     pub async fn node_door(
         &self,
         method: Method,
@@ -258,7 +258,7 @@ impl Session<'_> {
         self.controller.request(method, &format!("/api/v1{path}")).bearer_auth(&self.token)
     }
 
-    /// Sees at least what is in the log now.
+    /// A read that sees at least the current contents of the log.
     pub async fn get(&self, path: &str) -> Answer {
         let now = self.controller.running.app().log.head().checkpoint();
         send(self.request(Method::GET, path).header("cvlan-checkpoint", now.to_string())).await
@@ -280,7 +280,7 @@ impl Session<'_> {
         send(self.request(Method::DELETE, path)).await
     }
 
-    /// Tenant `acme` with CVLAN `prod`.
+    /// Creates tenant `acme` with CVLAN `prod`.
     pub async fn acme(&self) {
         self.post("/tenants", json!({"slug": "acme"})).await.expect(201);
         self.post("/tenants/acme/cvlans", json!({"name": "prod", "ipv6Cidr": "auto"}))
@@ -288,14 +288,15 @@ impl Session<'_> {
             .expect(201);
     }
 
-    /// A vrouter of this name that has joined.
+    /// Creates a vrouter with this name and joins it.
     pub async fn vrouter(&self, name: &str) -> VRouter {
         let made = self.post("/vrouters", json!({"name": name})).await.expect(201).json();
         let token = made["joinToken"].as_str().unwrap();
         VRouter::join(self.controller, token, "192.0.2.7:51820").await
     }
 
-    /// A new API key of this tenant (none = the cluster's), and requests that show it.
+    /// Creates an API key for this tenant (empty for a cluster-wide key) and returns a session that
+    /// uses it.
     pub async fn api_key(&self, tenant: &str, name: &str, role: &str) -> Self {
         let home = if tenant.is_empty() { String::new() } else { format!("/tenants/{tenant}") };
         let body = json!({"name": name, "role": role});
@@ -304,7 +305,7 @@ impl Session<'_> {
         Self { controller: self.controller, token, refresh: String::new() }
     }
 
-    /// A token for `acme/prod`.
+    /// Creates a registration token for `acme/prod`.
     pub async fn token(&self, max_uses: u32) -> String {
         let body = json!({"cvlan": "prod", "expiresInSeconds": "3600", "maxUses": max_uses});
         let answer = self.post("/tenants/acme/tokens", body).await.expect(201).json();
@@ -312,12 +313,12 @@ impl Session<'_> {
     }
 }
 
-/// A sync stream in a tenant of its own, which receives nothing but heartbeats. It tells a result
-/// that an event caused from one that only came with the next heartbeat or the end of a long poll.
+/// A sync stream in its own tenant, which receives only heartbeats. It distinguishes a result
+/// caused by an event from one that only came with the next heartbeat or the end of a long poll.
 pub struct IdleStream(Sync);
 
 impl IdleStream {
-    /// Open it before the streams and polls under test, so that its timer runs out first.
+    /// Open it before the streams and polls under test, so that its timer expires first.
     pub async fn open(admin: &Session<'_>) -> Self {
         admin.post("/tenants", json!({"slug": "idle"})).await.expect(201);
         admin.post("/tenants/idle/cvlans", json!({"name": "idle"})).await.expect(201);

@@ -1,4 +1,4 @@
-//! What outlives a user or an API key, and what lists show about tokens.
+//! Tests which resources outlive a user or an API key, and what lists show about tokens.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
 use serde_json::{Value, json};
@@ -87,7 +87,7 @@ async fn a_cascade_spares_the_successor_of_a_superadmin() {
     let admin = controller.admin().await;
     admin.acme().await;
     admin.token(1).await;
-    // The deletion of the last superadmin is refused, so nothing may be revoked before it.
+    // The deletion of the last superadmin is rejected, so nothing may be revoked before it.
     assert_eq!(listed(&admin, "/users/admin").await, ["outlives token prod"]);
 
     let user = json!({"name": "alice", "role": "superadmin", "password": PASSWORD});

@@ -1,4 +1,4 @@
-//! Gateways, from a vrouter's join token to a phone's only peer.
+//! Tests gateways end to end, from a vrouter's join token to a phone's only peer.
 
 use crate::common::{
     Controller, IdleStream, Machine, Session, Sync, VRouter, random, send, wg_key,
@@ -16,7 +16,7 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 const GATEWAY: &str = "/tenants/acme/cvlans/prod/gateway";
 
-/// The description of its peers for an agent that knows these features.
+/// The peer list sent to an agent that supports these features.
 async fn peers(
     mut stream: Sync,
     features: &[&str],
@@ -82,7 +82,7 @@ async fn a_phone_goes_through_the_gateway() {
         (&json!("10.64.0.1"), &json!(true))
     );
 
-    // The machine's agent is told, if it names the feature.
+    // The machine's agent is notified if it advertises the feature.
     let open = || machine.sync(&controller, &given.certificate);
     let known = peers(open().await.unwrap(), &["relay", "gateways"]).await;
     let ranges = known["gateway"].0.clone().unwrap();
@@ -93,7 +93,7 @@ async fn a_phone_goes_through_the_gateway() {
         unknown.len() == 3 && unknown.values().all(|told| *told == (None, None)),
         "{unknown:?}"
     );
-    // A poll refuses fields that it does not know.
+    // A polling agent rejects unknown fields.
     let poll = async |features: &str| {
         let head = format!("POST /client/poll HTTP/1.1\r\ncvlan-features: {features}");
         let identity = (given.certificate.as_str(), &machine.key);
@@ -102,7 +102,7 @@ async fn a_phone_goes_through_the_gateway() {
     assert!(!poll("relay").await.contains("behindGateway"));
     assert!(poll("relay, gateways").await.contains("behindGateway"));
 
-    // The vrouter is that node, and no other.
+    // The vrouter may act as that node, and as no other.
     let mut stream = vrouter.sync(&controller, node).await.unwrap();
     stream.hello_knowing("", &["gateways"]).await;
     let map = stream.map().await;
@@ -137,7 +137,7 @@ async fn a_phone_goes_through_the_gateway() {
     };
     assert_eq!(through("old", true).await.expect(200).json()["throughGateway"], true);
     through("web", true).await.problem(409, "node_runs_agent");
-    // Its packets for the internet go to a machine.
+    // Its internet traffic goes to an exit node.
     let path = "/tenants/acme/nodes/phone";
     admin.patch(path, json!({"exit": "web"})).await.problem(409, "node_no_exit");
     let internet = json!({"prefix": "0.0.0.0/0", "via": "web"});
@@ -148,12 +148,12 @@ async fn a_phone_goes_through_the_gateway() {
         let exit = (&phone["exitId"], &phone["exit"]);
         assert_eq!(exit, (&json!(given.node_id), &json!("web")));
     }
-    // This cvlanctl makes settings with every machine as a peer.
+    // This cvlanctl version generates a configuration with every machine as a peer.
     let plain = json!({"cvlan": cvlan, "name": "plain", "wgPublicKey": wg_key()});
     let plain = admin.request(Method::POST, "/tenants/acme/nodes").json(&plain);
     let plain = send(plain.header("user-agent", "cvlanctl/0.1.0")).await.expect(201).json();
     assert_eq!(plain["throughGateway"], false);
-    // It refuses a whole export if an event has a field that it does not know.
+    // It rejects a whole export if an event has an unknown field.
     for (agent, has_vrouters) in [("cvlanctl/0.1.0", false), ("cvlanctl/0.2.0", true)] {
         let export = admin.request(Method::GET, "/log/export").header("user-agent", agent);
         let export = send(export).await.expect(200).text;
@@ -161,7 +161,7 @@ async fn a_phone_goes_through_the_gateway() {
         assert_eq!((decoded("cvlan"), decoded("vrouter")), (true, has_vrouters), "{agent}");
     }
     admin.delete(GATEWAY).await.expect(204);
-    // It may have been sent the change of the old device before.
+    // It may first have been sent the old device's change.
     let mut end = stream.next().await;
     while let Some(Frame::Delta(_) | Frame::Heartbeat(_)) = end {
         end = stream.next().await;
@@ -183,7 +183,7 @@ async fn a_phone_is_connected_if_its_gateway_says_so() {
     let device = json!({"cvlan": "office", "name": "phone", "wgPublicKey": wg_key()});
     let phone = admin.post("/tenants/acme/nodes", device).await.expect(201).json();
     let gateway = admin.get("/tenants/acme/cvlans/office/gateway").await.expect(200).json();
-    // Known, connected, and heard at some time, by the page's list, too.
+    // Whether it is known, connected and has a last-seen time, also in the web UI's list.
     let presence = async |wanted: (bool, bool, bool)| {
         until(&format!("the phone is {wanted:?}"), async || {
             let phone = admin.get("/tenants/acme/nodes/phone").await.expect(200).json();
@@ -204,7 +204,7 @@ async fn a_phone_is_connected_if_its_gateway_says_so() {
         let (status, answer) = edge.ask(&controller, &head, &said).await;
         assert_eq!((status, &answer["nodeId"]), (200, &gateway["nodeId"]), "{answer}");
     };
-    // An earlier vrouterd keeps its stream open, and says nothing of phones.
+    // An earlier vrouterd keeps its stream open and does not report devices.
     let mut stream = edge.sync(&controller, gateway["nodeId"].as_str().unwrap()).await.unwrap();
     stream.hello_knowing("", &["gateways"]).await;
     presence((false, false, false)).await;
@@ -294,7 +294,7 @@ async fn a_vrouter_hears_of_its_gateways_until_it_is_removed() {
         .problem(401, "vrouter_removed");
 }
 
-/// A sign of life that was answered.
+/// Sends a heartbeat and returns the response.
 async fn alive(vrouter: &VRouter, controller: &Controller, said: Value) -> Value {
     let head = "POST /vrouter/alive HTTP/1.1";
     let (status, answer) = vrouter.ask(controller, head, &said.to_string()).await;
@@ -320,7 +320,7 @@ async fn the_second_vrouter_takes_over() {
     let (status, keyed) = one.offer(&controller, &cvlan, &StaticSecret::from(random::<32>())).await;
     assert_eq!(status, 200, "{keyed}");
 
-    // The key goes from one vrouter to the other, and people do not see it.
+    // The key passes from one vrouter to the other and is never shown to users.
     let listed = list(one, &controller, "").await["items"][0].clone();
     assert_eq!((&listed["sealTo"], &listed["active"]), (&json!(box_key(2)), &json!(true)));
     assert_eq!(admin.get(GATEWAY).await.expect(200).json()["standbyReady"], false);
@@ -339,7 +339,7 @@ async fn the_second_vrouter_takes_over() {
     let log = admin.get("/log/events?noun=gateway").await.expect(200).text;
     assert!(log.contains("sealed") && !log.contains(&sealed), "{log}");
 
-    // Both follow the node, and only the active one is it.
+    // Both sync the node's map, but only the active vrouter acts as the node.
     let node = keyed["nodeId"].as_str().unwrap();
     let mut streams = Vec::new();
     for vrouter in &vrouters {
@@ -349,7 +349,7 @@ async fn the_second_vrouter_takes_over() {
         streams.push(stream);
     }
 
-    // The active one says where a peer is.
+    // The active vrouter reports a peer's endpoint.
     let place = json!({"cvlanId": cvlan, "wgPublicKey": box_key(9), "endpoint": "192.0.2.50:1"});
     let said = json!({"endpoints": [place]});
     // Otherwise the gateway would fail over as soon as the standby vrouter reports.
@@ -363,7 +363,7 @@ async fn the_second_vrouter_takes_over() {
     let known = json!({"memory": second["memory"], "after": second["at"]});
     assert_eq!(alive(two, &controller, known).await["endpoints"], json!([]));
 
-    // It falls silent.
+    // It stops sending heartbeats.
     let active = async || admin.get(GATEWAY).await.expect(200).json()["active"].clone();
     let moves_to = async |wanted: &str, reports: &[(&VRouter, Value)]| {
         until(&format!("{wanted} is active"), async || {
@@ -381,8 +381,8 @@ async fn the_second_vrouter_takes_over() {
     assert_eq!(node["endpoints"], json!(["192.0.2.8:51820"]));
     assert_eq!(list(one, &controller, "").await["items"][0]["active"], false);
 
-    // It comes back, and the gateway stays where it is until its vrouter is drained.
-    // Both keep reporting from here on, so silence cannot be the cause of a move.
+    // It returns, but the gateway does not fail back until the active vrouter is drained. Both keep
+    // reporting from here on, so silence cannot cause a failover.
     let both = [(two, json!({})), (one, json!({}))];
     let back = Instant::now();
     until("the leader has checked all gateways, as it does once a second", async || {
@@ -402,7 +402,7 @@ async fn the_second_vrouter_takes_over() {
     admin.post("/tenants/acme/cvlans", json!({"name": "lab"})).await.expect(201);
     admin.put("/tenants/acme/cvlans/lab/gateway", lab).await.problem(409, "vrouter_draining");
 
-    // It says that it cannot play the gateway.
+    // It reports that it cannot host the gateway.
     admin.patch("/vrouters/edge2", json!({"draining": false})).await.expect(200);
     moves_to("edge2", &[(two, json!({})), (one, json!({"failing": [cvlan]}))]).await;
 }

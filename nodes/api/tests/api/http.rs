@@ -1,5 +1,5 @@
-//! The API as HTTP: RFC 9110 for methods, headers and status codes, RFC 9457 for errors; and clients
-//! behind a proxy.
+//! Tests HTTP conformance: RFC 9110 for methods, headers and status codes, RFC 9457 for errors, and
+//! clients behind a proxy.
 
 use crate::common::{Answer, Controller, Machine, Session, options, send};
 use crate::rest::{assert_a_write_wakes, keep_alives};
@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// A route's path, with placeholders that name nothing.
+/// A route's path, with placeholders that name nonexistent resources.
 fn path(route: &str) -> String {
     let path = route.replace("{t}", "acme").replace("{level}", "0").replace("{*tile}", "000.p/1");
     path.split('/')
@@ -55,14 +55,14 @@ async fn every_route_names_its_methods() {
     }
 }
 
-/// One request, and what is due of its answer.
+/// One request and its expected response.
 struct Line<'a> {
     method: Method,
     path: &'a str,
     headers: Vec<(&'a str, &'a str)>,
     body: &'a str,
     status: u16,
-    /// Header, and how it begins; an empty text: it is not there.
+    /// Header name and expected prefix; an empty prefix means that the header is absent.
     answers: Vec<(&'a str, &'a str)>,
 }
 
@@ -143,7 +143,7 @@ async fn methods_and_headers_are_those_of_rfc_9110() {
         line(&get, tenant, vec![("if-none-match", other)], "", 200, vec![("etag", &etag)]),
         line(&get, tenant, vec![("if-match", other)], "", 412, vec![]),
         line(&get, tenant, vec![("if-match", &list)], "", 200, vec![]),
-        // Nothing is changed by those that are refused.
+        // Rejected requests change nothing.
         line(&patch, tenant, vec![json_type, ("if-match", &weak)], r#"{"name":"a"}"#, 412, vec![]),
         line(
             &patch,
@@ -263,11 +263,11 @@ async fn a_stream_of_events_goes_on_where_it_ended() {
         |query: &str| admin.request(Method::GET, &format!("/log/events?follow=true{query}"));
     let (_, seen) = events(stream(&format!("&from={from}")), 2).await;
     let last = seen.last().unwrap().0;
-    // What happens while no stream is open.
+    // Events written while no stream is open.
     for slug in ["b", "c"] {
         admin.post("/tenants", json!({"slug": slug})).await.expect(201);
     }
-    // A browser repeats the address that it began with.
+    // A browser reconnects with the original URL.
     for query in ["", &format!("&from={from}")] {
         let (_, again) = events(stream(query).header("last-event-id", last.to_string()), 2).await;
         let ids: Vec<u64> = again.iter().map(|(id, _)| *id).collect();

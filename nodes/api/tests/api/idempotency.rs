@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: one effect and the same answer, however often a request is sent.
+//! Tests `Idempotency-Key`: a repeated request is applied once and gets the same response.
 
 use crate::common::{Answer, Controller, Session, send, wg_key};
 use reqwest::Method;
@@ -51,7 +51,7 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
     let seq = controller.seq();
     same(&created, &post(&admin, path, "k-1", &node).await);
 
-    // Another body, another route, another spelling of it.
+    // A different body, route, or spelling of the route.
     let other = json!({"cvlan": "prod", "name": "b", "wgPublicKey": wg_key()});
     post(&admin, path, "k-1", &other).await.problem(422, "idempotency_key_reused");
     keyed(&admin, Method::DELETE, "/tenants/acme/nodes/a", "k-1", None)
@@ -59,7 +59,7 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
         .problem(422, "idempotency_key_reused");
     assert_eq!(controller.seq(), seq, "nothing was appended");
 
-    // By names that are gone since.
+    // Requests that use names that no longer exist.
     let rename = json!({"name": "z"});
     let renamed = keyed(&admin, Method::PATCH, "/tenants/acme/nodes/a", "k-2", Some(&rename))
         .await
@@ -72,14 +72,14 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
     let deleted =
         keyed(&admin, Method::DELETE, "/tenants/acme/nodes/z", "k-3", None).await.expect(204);
     same(&deleted, &keyed(&admin, Method::DELETE, "/tenants/acme/nodes/z", "k-3", None).await);
-    // As they were then.
+    // Responses show the resources as they were at the time.
     same(&created, &post(&admin, path, "k-1", &node).await);
     same(
         &renamed,
         &keyed(&admin, Method::PATCH, "/tenants/acme/nodes/a", "k-2", Some(&rename)).await,
     );
 
-    // Many at once are answered as they were made.
+    // A bulk request is replayed with the nodes as they were created.
     let item = |name: &str| json!({"cvlan": "prod", "name": name, "wgPublicKey": wg_key()});
     let many = json!({"items": [item("p"), item("q"), item("r")]});
     let bulk = post(&admin, "/tenants/acme/nodes:bulk", "k-5", &many).await.expect(201);
@@ -89,13 +89,13 @@ async fn a_request_sent_again_has_one_effect_and_the_same_answer() {
         same(&bulk, &post(&admin, "/tenants/acme/nodes:bulk", "k-5", &many).await);
     }
 
-    // The tenant is gone too.
+    // The tenant is deleted too.
     admin.delete("/tenants/acme/cvlans/prod").await.expect(204);
     let gone = keyed(&admin, Method::DELETE, "/tenants/acme", "k-4", None).await.expect(204);
     same(&gone, &keyed(&admin, Method::DELETE, "/tenants/acme", "k-4", None).await);
     same(&created, &post(&admin, path, "k-1", &node).await);
 
-    // It outlives the process, and ends by the log's time.
+    // The key survives a restart and expires by log time.
     admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);
     drop(admin);
     let controller = controller.restart().await;
@@ -171,7 +171,7 @@ async fn keys_are_their_actors_own_and_what_was_refused_is_not_remembered() {
     let one = post(&bob, "/tenants/acme/cvlans", "k", &net).await.expect(201);
     let two = post(&bobby, "/tenants/beta/cvlans", "k", &net).await.expect(201);
     assert_ne!(one.json()["id"], two.json()["id"]);
-    // Another one's key shows nothing of what it was used for.
+    // Another actor's key reveals nothing about its use.
     post(&bobby, "/tenants/acme/cvlans", "k2", &net).await.problem(404, "tenant_not_found");
     post(&admin, "/tenants/acme/cvlans", "k", &net).await.problem(409, "cvlan_exists");
 

@@ -1,4 +1,4 @@
-//! What a new machine fetches from its controller.
+//! Tests the installation files that a new machine downloads from its controller.
 
 use crate::common::{Controller, options, send};
 use cvlan_api::process::start::Options;
@@ -17,7 +17,7 @@ async fn both_doors_serve_the_files_of_one_folder() {
         Options { install_dir, ..options(dir) }
     })
     .await;
-    // The text of a token comes with the line that fetches the script.
+    // A new token comes with the install command that fetches the script.
     let admin = controller.admin().await;
     admin.acme().await;
     let token = json!({"cvlan": "prod", "expiresInSeconds": 600});

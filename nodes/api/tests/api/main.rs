@@ -1,5 +1,5 @@
-//! The controller from outside: the real server on loopback, real TLS with the CA pinned, a data
-//! folder of its own.
+//! Black-box tests of the controller: the real server on loopback, real TLS with a pinned CA, and a
+//! separate data directory.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! All nodes of a tenant at once: as columns, and changed together.
+//! Tests the columnar listing and bulk changes of a tenant's nodes.
 
 use crate::common::{Controller, send, wg_key};
 use cvlan_core::node::NODES_CHANGED_MAX;
@@ -10,14 +10,14 @@ use std::net::Ipv4Addr;
 const NODES: &str = "/tenants/acme/nodes";
 const COLUMNS: &str = "/tenants/acme/nodes:columns";
 
-/// The n-th value of a column of shared texts.
+/// The n-th value of a dictionary-encoded column.
 fn shared(column: &Value, n: usize) -> &str {
     let place = column["places"][n].as_u64().unwrap_or(n as u64) as usize;
     let texts = column["texts"].as_array().unwrap();
     texts.get(place).or(texts.first()).unwrap().as_str().unwrap()
 }
 
-/// The n-th value of a column of differences.
+/// The n-th value of a delta-encoded column.
 fn sum(column: &Value, n: usize) -> i64 {
     let steps = column.as_array().unwrap().iter().take(n + 1);
     steps.map(|step| step.as_str().unwrap().parse::<i64>().unwrap()).sum()
@@ -93,7 +93,7 @@ async fn many_nodes_are_changed_or_none() {
         let node = admin.get(&format!("{NODES}/{name}")).await.expect(200).json();
         assert_eq!(node["tags"], json!(["eu"]));
     }
-    // A test of the access rules has to hold after it.
+    // The policy's tests must still pass afterwards.
     let policy = json!({
         "rules": [{"name": "eu", "allow": ["all"], "from": ["tag:eu"], "to": ["any"]}],
         "tests": [{"from": ["node:web"], "to": ["node:db"], "ports": ["tcp/22"], "expect": "allow"}],

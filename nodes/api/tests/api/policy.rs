@@ -1,4 +1,4 @@
-//! Access rules: they are kept, shown and explained, and machines are told of them.
+//! Tests that access rules are stored, shown, explained and sent to machines.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, send, wg_key};
 use cvlan_proto::v1;
@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 const POLICY: &str = "/tenants/acme/policy";
 
-/// A policy whose rules open everything.
+/// A policy whose rules allow everything.
 pub fn rules(names: &[&str]) -> Value {
     let rule =
         |name: &&str| json!({"name": name, "allow": ["all"], "from": ["any"], "to": ["any"]});
     json!({ "rules": names.iter().map(rule).collect::<Vec<_>>() })
 }
 
-/// Devices of acme's CVLAN prod, each with its name as its tag.
+/// Creates devices in acme's CVLAN prod, each tagged with its name.
 async fn devices(admin: &Session<'_>, names: &[&str]) {
     admin.acme().await;
     for name in names {
@@ -24,7 +24,7 @@ async fn devices(admin: &Session<'_>, names: &[&str]) {
     }
 }
 
-/// ci may not reach the database of db, whatever else is open.
+/// ci may not reach the database on db, regardless of other rules.
 fn closed() -> Value {
     json!({
         "services": [{"name": "postgres", "ports": ["tcp/5432"]}],
@@ -100,7 +100,7 @@ async fn rules_on_trial_are_taken_back_after_a_restart_too() {
         policy if policy["rules"][0]["name"] == "a" => Ok(()),
         policy => Err(policy.to_string()),
     };
-    until("the earlier rules are back", look).await;
+    until("rolled back to the previous rules", look).await;
     let events = admin.get("/log/events?noun=policy").await.expect(200).text;
     let last: Value = serde_json::from_str(events.lines().last().unwrap()).unwrap();
     assert_eq!(last["policy"]["changed"]["trialEnd"], "taken_back");
@@ -157,7 +157,7 @@ async fn questions_are_answered_from_the_rules() {
     let get =
         async |question: &str| admin.get(&format!("{POLICY}/{question}")).await.expect(200).json();
 
-    // Before anything is changed.
+    // Before any change.
     let preview = admin.post(&format!("{POLICY}/preview"), closed()).await.expect(200).json();
     assert_eq!((&preview["pairsLosing"], &preview["gains"]), (&json!("1"), &json!([])));
     let loss = &preview["losses"][0];
@@ -202,7 +202,7 @@ async fn questions_are_answered_from_the_rules() {
     }
 }
 
-/// Names of peers, and of access rules.
+/// The names of the peers and of the access rules.
 fn told(own: Option<&v1::Self_>, peers: &[v1::Peer]) -> (Vec<String>, Option<Vec<String>>) {
     let access = own.and_then(|own| own.access.as_ref());
     let rules = access.map(|access| access.rules.iter().map(|rule| rule.name.clone()).collect());
@@ -231,7 +231,7 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
     let (mut ci, map) = open(0, &["gateways", "policy"]).await;
     assert_eq!(told(map.self_.as_ref(), &map.peers), (texts(&["db", "web"]), None));
     assert!(map.peers.iter().all(|peer| peer.labels.is_none()), "as to every version");
-    // Its agent knows no rules.
+    // Its agent does not support rules.
     let (mut db, _) = open(1, &["gateways"]).await;
 
     let rule = |to: &str, port: &str| {
@@ -245,7 +245,7 @@ async fn a_machine_is_told_of_its_rules_and_of_those_that_they_connect_it_with()
     let map = db.map().await;
     assert_eq!(told(map.self_.as_ref(), &map.peers), (vec![], None));
 
-    // A rule comes and goes: a change is enough.
+    // Adding or removing a rule needs only a delta.
     admin.patch(POLICY, json!({"setRules": [rule("db", "tcp/5432")]})).await.expect(200);
     let delta = ci.delta().await;
     let both = (texts(&["db"]), Some(texts(&["to-web", "to-db"])));
@@ -291,7 +291,7 @@ async fn tests_hold_after_each_edit_of_a_person() {
     admin.put(tags, json!({"tags": ["ci", "eu"]})).await.expect(200);
     admin.post("/tenants/acme/nodes", node).await.expect(201);
 
-    // A machine that registers is never refused, and what it breaks stops no other edit.
+    // A registration is never rejected, and a test that it breaks does not block other edits.
     let mut wanted = closed();
     wanted["tests"][0]["from"] = json!(["tag:guest"]);
     wanted["rules"].as_array_mut().unwrap().pop();
@@ -336,7 +336,7 @@ async fn a_rule_with_an_end_ends_by_itself() {
     let policy = admin.patch(POLICY, body).await.expect(200).json();
     assert_eq!(policy["rules"][1]["name"], "rule-2");
     assert!(policy["rules"][1]["until"].is_string(), "{policy}");
-    // This rule may have ended before the response is made.
+    // This rule may already have expired when the response is built.
     let rule = json!({"name": "brief", "allow": ["tcp/80"], "from": ["any"], "to": ["any"]});
     admin.patch(POLICY, json!({"setRules": [rule], "expiresInSeconds": "1"})).await.expect(200);
     until_true("the rule ends", || {
@@ -365,7 +365,7 @@ async fn users_are_named_only_by_those_who_may_list_them() {
     assert!(!shown.to_string().contains("ann"), "{shown}");
     let refused = bob.put(POLICY, wanted).await.problem(400, "policy_invalid");
     assert!(refused.text.contains("your role does not show users"), "{}", refused.text);
-    // What is there may stay.
+    // Existing references may stay.
     let mut kept = json!({"rules": shown["rules"].take()});
     kept["rules"][0]["name"] = json!("b");
     bob.put(POLICY, kept).await.expect(200);

@@ -1,4 +1,5 @@
-//! Requests that replace the whole policy: their size, their rollback, and clients of earlier versions.
+//! Tests requests that replace the whole policy: their size, their rollback, and clients of earlier
+//! versions.
 
 use crate::common::{Controller, Session, send, wg_key};
 use cvlan_testkit::wg_key_of;

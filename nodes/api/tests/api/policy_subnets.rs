@@ -112,7 +112,7 @@ async fn a_test_about_a_subnet_survives_route_changes_and_the_switch_to_separate
         admin.put(POLICY, json!({"rules": rules, "tests": [test]})).await.expect(200).json();
     assert_eq!(policy["routersNamed"], json!(["files"]));
 
-    // Each would let nas-2 carry the subnet, at once or after a failover.
+    // Each would let nas-2 route the subnet, at once or after a failover.
     let route = format!("{ROUTES}/{}", LAN.replace('/', "%2F"));
     admin.post(ROUTES, json!({"prefix": "192.168.0.0/16", "via": "nas-2"})).await.expect(201);
     for refused in [

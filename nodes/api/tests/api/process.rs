@@ -1,4 +1,4 @@
-//! The real binary: what it says when it cannot start, and what is there after kill -9.
+//! Tests the real binary: its startup errors, and durability across kill -9.
 
 use crate::common::{http_client, send, wg_key};
 use cvlan_testkit::{LISTEN_FLAGS, PATIENCE, free_ports, start, until_blocking, until_true};
@@ -21,7 +21,7 @@ fn with_ports(command: &mut Command, ports: [u16; 3]) {
     for (flag, port) in LISTEN_FLAGS.iter().zip(ports) {
         command.arg(flag).arg(format!("127.0.0.1:{port}"));
     }
-    // Announced alike at every start: nothing new is written.
+    // Advertise the same addresses at every start, so that no new event is written.
     command.args(["--cluster-listen", "127.0.0.1:0", "--advertise-cluster", "127.0.0.1:8445"]);
 }
 
@@ -31,7 +31,7 @@ struct Process {
 }
 
 impl Process {
-    /// Starts it and reads what it announces.
+    /// Starts the process and reads its startup banner.
     fn start(dir: &Path, ports: [u16; 3]) -> Self {
         Self::start_with(dir, ports, &[])
     }
@@ -49,7 +49,7 @@ impl Process {
     }
 }
 
-/// Its one line on stderr, with exit code 1.
+/// Asserts exit code 1 and returns the single line on stderr.
 fn refused(command: Command) -> String {
     ended(command, 1)
 }
@@ -96,7 +96,7 @@ fn what_cannot_start_says_why_on_one_line() {
         assert!(text.contains(part), "{part}\n{text}");
     }
 
-    // Locked by another process: whatever else is wrong too.
+    // Another process's lock is reported before any other problem.
     let mut second = binary(dir.path());
     with_ports(&mut second, ports);
     let text = refused(second);
@@ -105,7 +105,7 @@ fn what_cannot_start_says_why_on_one_line() {
     verify.args(["log", "verify"]);
     assert!(refused(verify).contains("locked"));
 
-    // A port that is taken; the folder is left as it was.
+    // A port is in use; the directory is left unchanged.
     let other = tempfile::tempdir().unwrap();
     for (at, flag) in ["--listen", "--node-listen", "--metrics-listen"].iter().enumerate() {
         let mut taken: [u16; 3] = free_ports();
@@ -118,7 +118,7 @@ fn what_cannot_start_says_why_on_one_line() {
     assert!(!other.path().join("cvlan-data/keys").exists(), "nothing was begun");
     running.kill();
 
-    // Started again: no password, the same UI line.
+    // A restart prints no password, and the same UI line.
     let again = Process::start(dir.path(), ports);
     let text = again.lines.join("\n");
     assert!(text.contains("UI and API") && !text.contains("superadmin"), "{text}");
@@ -132,21 +132,21 @@ fn an_incomplete_data_directory_is_refused_on_one_line() {
     let data = dir.path().join("cvlan-data");
     Process::start(dir.path(), free_ports()).kill();
 
-    // keys/ without its log: a half-restored backup is not started over.
+    // keys/ without its log: a half-restored backup must not be bootstrapped again.
     let half = tempfile::tempdir().unwrap();
     copy(&data.join("keys"), &half.path().join("cvlan-data/keys"));
     check_refused(half.path(), "this member's log is gone");
-    // Nor where its snapshots are there.
+    // The same if its snapshots exist.
     std::fs::create_dir(half.path().join("cvlan-data/snapshots")).unwrap();
     std::fs::write(half.path().join("cvlan-data/snapshots/00000000000000000009.snap"), "CVLANSNP")
         .unwrap();
     check_refused(half.path(), "this member's log is gone");
-    // A log without a key it needs.
+    // A log without a key that it needs.
     let keyless = tempfile::tempdir().unwrap();
     copy(&data, &keyless.path().join("cvlan-data"));
     std::fs::remove_file(keyless.path().join("cvlan-data/keys/cluster")).unwrap();
     check_refused(keyless.path(), "keys/cluster is missing");
-    // A key file that is half there.
+    // A truncated key file.
     std::fs::write(keyless.path().join("cvlan-data/keys/cluster"), "{\"id\"").unwrap();
     check_refused(keyless.path(), "keys/cluster is damaged");
     // A newer version's log.
@@ -154,13 +154,13 @@ fn an_incomplete_data_directory_is_refused_on_one_line() {
     copy(&data, &newer.path().join("cvlan-data"));
     newer_format(&newer.path().join("cvlan-data/log"));
     check_refused(newer.path(), "start the version that wrote it");
-    // Half-written where it had been whole.
+    // A previously complete file is truncated.
     let hurt = tempfile::tempdir().unwrap();
     copy(&data, &hurt.path().join("cvlan-data"));
     flip_bit(&hurt.path().join("cvlan-data/log/0000000001.seg"), 100);
     check_refused(hurt.path(), "log/0000000001.seg");
 
-    // The folder itself is as good as before.
+    // The directory itself is still intact.
     let mut verify = binary(dir.path());
     verify.args(["log", "verify"]);
     let output = verify.output().unwrap();
@@ -174,7 +174,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
     let data = dir.path().join("cvlan-data");
     Process::start(dir.path(), free_ports()).kill();
 
-    // keys/ of one log, log/ of another.
+    // keys/ and log/ come from different controllers.
     let stranger = tempfile::tempdir().unwrap();
     Process::start(stranger.path(), free_ports()).kill();
     let mixed = tempfile::tempdir().unwrap();
@@ -194,7 +194,7 @@ fn a_directory_with_parts_of_two_controllers_is_refused_on_one_line() {
     check_refused(foreign.path(), "taken from different controllers");
 }
 
-/// What a crash leaves of a write that nobody was told of goes; everything else is there.
+/// A torn, unacknowledged write is discarded after a crash; everything else survives.
 #[test]
 fn a_half_written_end_is_cut_and_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
@@ -222,7 +222,7 @@ fn a_half_written_end_is_cut_and_nothing_is_lost() {
     }
 }
 
-/// A first start that ended before its first entry is repeated with the password that was shown.
+/// A first start that exited before its first entry is repeated with the password that was printed.
 #[test]
 fn a_service_manager_hears_of_the_start_once_the_password_is_printed() {
     let dir = tempfile::tempdir().unwrap();
@@ -260,7 +260,7 @@ fn a_first_start_that_was_cut_off_is_repeated() {
     again.kill();
 }
 
-/// Writes a snapshot into a folder that no process has.
+/// Writes a snapshot into a directory that no process has open.
 fn snapshot(data: &Path) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -278,7 +278,7 @@ fn flip_bit(path: &Path, at: usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Refused twice alike: the first refusal changed nothing.
+/// Asserts the same error twice, which shows that the first attempt changed nothing.
 fn check_refused(dir: &Path, what: &str) {
     let attempt = || {
         let mut command = binary(dir);
@@ -305,7 +305,7 @@ fn newer_format(log: &Path) {
         "after 8 bytes of magic"
     );
     head[8..12].copy_from_slice(&999u32.to_le_bytes());
-    // Whole otherwise: a header with a wrong checksum is damaged, not newer.
+    // Keep the checksum valid: a header with a wrong checksum counts as corrupt, not newer.
     let sum = crc32c::crc32c(&head[..28]);
     head[28..32].copy_from_slice(&sum.to_le_bytes());
     file.write_all_at(&head, 0).unwrap();
@@ -358,10 +358,10 @@ fn settings_are_checked() {
         "https://u:hidden@x.example/in",
     ]);
     check.args(["--sink", "https://u:hidden@X.example:443/in"]);
-    // What a service manager does not try again.
+    // Errors that a service manager does not retry.
     let text = ended(check, 2);
     assert!(text.contains("come to the same place") && !text.contains("hidden"), "{text}");
-    // Files with the line ends of Windows, and variables that are set to nothing.
+    // Files with Windows line endings, and empty variables.
     let mut check = binary(dir.path());
     check.args(["config", "check"]);
     for (name, value) in [
@@ -385,7 +385,7 @@ fn settings_are_checked() {
     for [cert, key] in [["--tls-cert", "--tls-key"], ["--sink-cert", "--sink-key"]] {
         let mut check = binary(dir.path());
         check.args(["config", "check", cert, "none.pem", key, "none.key"]);
-        // The file may be there on the machine that the settings are for.
+        // The file may exist on the host that the settings are for.
         let said = check.output().unwrap();
         let warned = String::from_utf8(said.stderr).unwrap();
         assert!(
@@ -407,7 +407,7 @@ fn settings_are_checked() {
     assert!(text.contains("no.yaml") && text.matches("No such file").count() == 1, "{text}");
 }
 
-/// The API of a process, as its superadmin.
+/// A superadmin's client for the process's API.
 #[derive(Clone)]
 struct Api {
     http: reqwest::Client,
@@ -478,8 +478,7 @@ fn root_runs_offline_commands_as_the_owner_of_the_data() {
     assert_eq!((views.uid(), views.gid()), (65_534, 65_534));
 }
 
-/// A log stays with what it was begun with, whatever is asked for later, and all tools find it
-/// there.
+/// A log keeps its original storage engine regardless of later flags, and all tools detect it.
 #[test]
 fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -505,8 +504,8 @@ fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     assert!(tool(&["admin", "reset-password"]).starts_with("admin "));
     snapshot(&data);
 
-    // Without the flag it is what it was; with another one it is refused, twice alike, and nothing
-    // is begun beside it.
+    // Without the flag the engine is unchanged. A different one is rejected repeatably, and no
+    // second log is created.
     let again = Process::start(dir.path(), ports);
     assert!(!again.lines.join("\n").contains("superadmin"), "{:?}", again.lines);
     again.kill();
@@ -531,7 +530,7 @@ fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     assert!(refused(other).contains("kept by wal, not by sled"));
     assert!(!wal.path().join("cvlan-data/log/sled").exists());
 
-    // A database that is gone is a log that is gone.
+    // A missing database counts as a missing log.
     let hurt = tempfile::tempdir().unwrap();
     copy(&data, &hurt.path().join("cvlan-data"));
     for folder in ["log", "snapshots"] {
@@ -543,7 +542,7 @@ fn a_log_on_sled_is_found_by_everything_that_opens_it() {
     assert!(String::from_utf8(bad.output().unwrap().stderr).unwrap().contains("wal or sled"));
 }
 
-/// The password of the first start.
+/// The password from the first start.
 fn password(dir: &Path) -> String {
     let file = std::fs::read_to_string(dir.join("cvlan-data/keys/bootstrap")).unwrap();
     let file: Value = serde_json::from_str(&file).unwrap();
@@ -562,7 +561,8 @@ async fn a_controller_starts_again_without_the_certificate_of_its_page() {
     assert!(status["warnings"].to_string().contains("--tls-cert"), "{status}");
 }
 
-/// kill -9 under write load: every acknowledged write is there, and nothing that was never requested.
+/// kill -9 under write load: every acknowledged write survives, and nothing appears that was never
+/// requested.
 async fn killed_under_load(store: &str) {
     const WRITERS: usize = 8;
     let rounds = if std::env::var_os("CVLAN_SOAK").is_some() { 20 } else { 3 };
@@ -606,7 +606,7 @@ async fn killed_under_load(store: &str) {
                 })
             })
             .collect();
-        // However slow the machine is, the process dies under load.
+        // The process is killed under load, however slow the host is.
         until_true("writes are acknowledged", || answered.load(SeqCst) > 20).await;
         // Real time: varies the moment of the kill, and every moment is valid.
         tokio::time::sleep(Duration::from_millis(40 + 13 * round as u64 % 70)).await;

@@ -1,5 +1,5 @@
-//! The record's doors: what is sent whole says so, what is not is broken, and a folder is compared
-//! with what was kept of it.
+//! Tests backups, exports and offline verification of the log. A complete download is marked as
+//! such, and an incomplete one is aborted.
 
 use crate::common::{Controller, PASSWORD, options, random};
 use base64::Engine as _;
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// What came of a backup, and whether its body came to its end.
+/// Returns the received bytes of a backup, and whether its body was complete.
 async fn read(mut answer: reqwest::Response) -> (Vec<u8>, bool) {
     let mut bytes = Vec::new();
     loop {
@@ -30,7 +30,7 @@ async fn read(mut answer: reqwest::Response) -> (Vec<u8>, bool) {
     }
 }
 
-/// Events of a backup; the error says why it is not whole.
+/// Counts the events of a backup; the error explains why it is incomplete.
 fn checked(bytes: &[u8]) -> Result<u64, String> {
     let (mut records, mut checker) = (Splitter::new(MAGIC, FORMAT), Checker::new(Vec::new()));
     records.push(bytes);
@@ -49,7 +49,7 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
         .post("/tenants/acme/cvlans", json!({"name": "wide", "ipv4Cidr": "10.128.0.0/10"}))
         .await
         .expect(201);
-    // 12 MB, more than all buffers on the way hold. Few large nodes are cheaper than many small ones.
+    // 12 MB exceeds all buffers on the path. A few large nodes are cheaper than many small ones.
     let tags: Vec<String> = (0..TAGS_MAX).map(|n| format!("{n:t>NAME_MAX$}")).collect();
     for batch in 0..14 {
         let node = |n| {
@@ -89,7 +89,7 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
     assert_eq!(checked(&bytes), Ok(controller.seq()));
     let stats = admin.get("/log/stats").await.expect(200).json();
     assert_eq!(stats["lastBackup"]["seq"], controller.seq().to_string(), "{stats}");
-    // An export that is whole ends too.
+    // A complete export also ends cleanly.
     let (bytes, ended) =
         read(admin.request(Method::GET, "/log/export?from=5600").send().await.unwrap()).await;
     assert!(
@@ -104,8 +104,8 @@ async fn a_backup_breaks_where_its_caller_may_not_have_it_any_more() {
     );
 }
 
-/// `cvlan-api log …` on a folder: its output where it did it, its one line on stderr where it did
-/// not.
+/// Runs `cvlan-api log …` on a directory. Returns its output on success, or its single stderr line
+/// on failure.
 fn offline(data: &Path, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cvlan-api"));
     let said = command
@@ -186,7 +186,7 @@ async fn the_log_in_numbers_is_the_same_of_one_that_runs_and_of_its_folder() {
     ] {
         assert!(said.contains(&line), "{line}: {said}");
     }
-    // It knows the backup of before.
+    // It knows about the earlier backup.
     let running = start(with(data.path())).await.unwrap();
     let app = running.app();
     until_true("it finds it", || {
@@ -218,7 +218,7 @@ async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
     copy(data.path(), &cut);
     copy(data.path(), &forked);
 
-    // On from there, twice, in two ways.
+    // Continue from there twice, with diverging histories.
     for (data, tenants, noted) in [(data.path(), 5, true), (forked.as_path(), 9, false)] {
         let controller = Controller::on(data, &password).await;
         let admin = controller.admin().await;
@@ -258,7 +258,7 @@ async fn a_folder_that_was_cut_or_rewritten_is_told_from_what_was_kept() {
     };
     refused(&cut, "--held @late", "its end was cut off");
     refused(&forked, "--held @early --held @late", "history was rewritten");
-    // What the voters signed lies in the folder itself, where that was left.
+    // The voters' signed notes are in the directory itself, unless they were removed.
     refused(&cut, "--keys @keys", "there is none");
     copy(&data.path().join("notes"), &cut);
     refused(&cut, "--keys @keys", "its end was cut off");

@@ -1,4 +1,4 @@
-//! The relay: who gets in, whose packets go where, and who has to go.
+//! Tests the relay: admission, packet forwarding and eviction.
 
 use crate::common::{Controller, Machine, Sync, options, random, tls_connect};
 use bytes::{Bytes, BytesMut};
@@ -26,7 +26,7 @@ impl Relayed {
         Ok(Self { io, buffer })
     }
 
-    /// Proves `key` for `node`; true where it is let in.
+    /// Proves possession of `key` for `node`. Returns true if the relay admits it.
     async fn prove(&mut self, node: &str, key: &StaticSecret) -> bool {
         let Some(Frame::Challenge(challenge)) = self.next().await else { panic!("no challenge") };
         let (node, shared) = (NodeId::of(node), key.diffie_hellman(&PublicKey::from(challenge)));
@@ -48,7 +48,7 @@ impl Relayed {
         self.io.flush().await.unwrap();
     }
 
-    /// `None` = the relay has closed.
+    /// Returns `None` if the relay has closed the connection.
     async fn next(&mut self) -> Option<Frame> {
         let next = async {
             loop {
@@ -96,7 +96,7 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
     at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
     assert_eq!(at_b.next().await, Some(Frame::Got { from: key(&a), packet: packet.clone() }));
 
-    // A newer connection takes the place of the one before.
+    // A newer connection replaces the previous one.
     let mut newer = Relayed::enter(&controller, &node_b, &b).await;
     assert_eq!(at_b.next().await, None);
     at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
@@ -107,7 +107,7 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
     let bytes = || metrics.relay_bytes.load(Relaxed);
     until_true("both packets are counted", || bytes() == 2 * PACKET_MAX as u64).await;
 
-    // A client that does not read loses packets, and the others do not wait for it.
+    // A client that does not read loses packets and does not block the others.
     for _ in 0..4_000 {
         at_a.say(Frame::Send { to: key(&b), packet: packet.clone() }).await;
         if metrics.relay_dropped.load(Relaxed) > 0 {
@@ -116,7 +116,7 @@ async fn packets_go_between_machines_of_one_network_and_to_nobody_else() {
     }
     until_true("a packet is dropped", || metrics.relay_dropped.load(Relaxed) > 0).await;
 
-    // Deleted or disabled: out at once, and not let in again.
+    // A deleted or disabled node is disconnected immediately and cannot reconnect.
     admin.delete("/tenants/acme/nodes/a").await.expect(204);
     let ended = async { while at_a.next().await.is_some() {} };
     const { assert!(DEAD_MS > 2 * PATIENCE.as_millis() as u64, "no idle timeout can end it") };
@@ -143,7 +143,7 @@ async fn a_machine_is_told_its_address_and_other_packets_get_no_answer() {
     let machine = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     machine.connect(controller.running.node_address()).await.unwrap();
     let request = stun::request([7; 12]);
-    // Whole, but shorter than its answer.
+    // A valid request that is shorter than its response.
     let mut short = stun::request([8; 12]);
     short.truncate(20);
     short[2..4].fill(0);

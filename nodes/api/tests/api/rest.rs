@@ -1,4 +1,4 @@
-//! What every answer of the API has in common, lists, freshness, events.
+//! Tests behaviour common to the whole API: errors, lists, read consistency and events.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, options, send, wg_key};
 use cvlan_api::http::admin::events::FOLLOWERS_SHARE;
@@ -37,11 +37,11 @@ async fn requests_that_do_not_fit() {
     send(json().body("{\"slug\":\"a\",\"colour\":\"red\"}")).await.problem(400, "body_invalid");
     send(json().body("{\"slug\":7}")).await.problem(400, "body_invalid");
     send(json().body("x".repeat((1 << 20) + 1))).await.problem(413, "body_too_large");
-    // Without a length: counted while it is read.
+    // A body without a length is counted as it is read.
     let pieces = (0..40).map(|_| Ok::<_, std::io::Error>(vec![b' '; 64 << 10]));
     let stream = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
     send(json().body(stream)).await.problem(413, "body_too_large");
-    // Who has proven nothing has less room.
+    // Unauthenticated callers have a lower body limit.
     for path in ["login", "refresh", "logout"] {
         let body = |length| json!({"name": "x".repeat(length)});
         let ask = |length| {
@@ -106,7 +106,7 @@ async fn a_change_of_something_that_changed_is_refused() {
     let seq = controller.seq();
     patch(seen.header("etag"), json!({"name": "other"})).await.problem(412, "revision_mismatch");
     assert_eq!(controller.seq(), seq);
-    // What changes nothing appends nothing.
+    // A no-op appends nothing.
     let same = patch(changed.header("etag"), json!({"name": "n00"})).await.expect(200);
     assert_eq!((same.header("etag"), controller.seq()), (changed.header("etag"), seq));
     let request = admin.request(Method::DELETE, "/tenants/acme/nodes/n00").header("if-match", "*");
@@ -147,7 +147,7 @@ async fn lists_have_what_was_acknowledged_or_say_that_they_are_behind() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    // Without a checkpoint, as a script reads.
+    // Read without a checkpoint, as a script would.
     let total = async |path: &str| {
         let listed = send(admin.request(Method::GET, path)).await.expect(200);
         listed.header("x-total-count").parse::<usize>().unwrap()
@@ -166,7 +166,7 @@ async fn lists_have_what_was_acknowledged_or_say_that_they_are_behind() {
         let events = send(admin.request(Method::GET, &events)).await.expect(200);
         assert_eq!(events.text.lines().count(), 1, "{}", events.text);
     }
-    // A view that does not move any more.
+    // A view that has stalled.
     let views = controller.running.app().views.clone();
     tokio::task::spawn_blocking(move || views.stop()).await.unwrap();
     assert_eq!(total("/tenants/acme/tokens").await, 10, "it has everything still");
@@ -250,7 +250,7 @@ async fn a_tenants_people_see_their_tenant_alone() {
             assert_eq!(event["tenantId"], *tenant, "{line}");
         }
     }
-    // Pages go on where they ended, also where most of the log is not theirs.
+    // Pagination resumes correctly even if most of the log belongs to other tenants.
     let mut from = 1;
     let mut seen = Vec::new();
     loop {
@@ -323,7 +323,7 @@ async fn a_members_history() {
     let admitted = &events[0]["member"]["admitted"];
     assert_eq!((&admitted["name"], &admitted["secretHash"]), (&json!("m2"), &json!("")));
     assert_eq!(events[1]["member"]["removed"]["memberId"], id.to_string());
-    // The audit of a new view starts with its newest event, and grows backwards.
+    // The audit table of a new view starts at the newest event and is filled backwards.
     let founder = until("the audit has the founder's events", async || {
         let events = get("id=1").await;
         if events.len() >= 3 { Ok(events) } else { Err(format!("{events:?}")) }
@@ -334,7 +334,7 @@ async fn a_members_history() {
     admin.get("/log/events?id=first").await.problem(400, "query_invalid");
 }
 
-/// Reads a live stream until it has so many messages.
+/// Reads a live stream until it has the given number of messages.
 async fn messages(
     response: &mut reqwest::Response,
     text: &mut String,
@@ -471,7 +471,7 @@ async fn events_live() {
     drop(stream);
     assert_eq!(messages(&mut response, &mut text, 1).await[0].2["online"], false);
 
-    // A burst arrives whole and in order, across the pages that it is read in.
+    // A burst arrives complete and in order, across page boundaries.
     let (seq, member) = (controller.seq(), cvlan_core::id::MemberId::FOUNDER);
     let app = controller.running.app().clone();
     let writes = (0..600).map(|i| {
@@ -491,7 +491,7 @@ async fn events_live() {
     let ids: Vec<u64> = burst.iter().map(|m| m.0.parse().unwrap()).collect();
     assert_eq!(ids, (seq + 1..=seq + 600).collect::<Vec<_>>());
 
-    // Logged out: the stream ends with the session.
+    // After logout, the stream closes with the session.
     let body = json!({"refreshToken": admin.refresh});
     send(controller.request(Method::POST, "/api/v1/auth/logout").json(&body)).await.expect(204);
     let command = cvlan_core::system::SystemCommand::Advertise {
@@ -657,7 +657,7 @@ async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
         let post = controller.request(Method::POST, "/api/v1/auth/refresh");
         post.header("content-type", "application/json")
     };
-    // Somebody else at this address asks all the time.
+    // Another client at this address sends requests continuously.
     let app = controller.running.app().clone();
     let busy = tokio::spawn(async move {
         let mut pace = tokio::time::interval(Duration::from_millis(1));
@@ -667,7 +667,7 @@ async fn who_has_proven_nothing_is_limited_before_its_body_is_read() {
         }
     });
     until("a request is refused before its body has arrived", async || {
-        // The body never ends. A request that passes the limit waits for it, and is given up.
+        // The body never ends. A request that passes the rate limit waits for it and is abandoned.
         let body = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
         let sent = post().body(reqwest::Body::wrap_stream(body)).timeout(Duration::from_secs(5));
         let status = sent.send().await.map_err(|error| error.to_string())?.status();
@@ -703,8 +703,8 @@ async fn one_tenant_does_not_take_everybodys_turns() {
         .await;
         ann.get(path).await.problem(503, "busy");
         assert_eq!(asked(&admin, path).await, 200, "{path}: another home's");
-        // Whatever others do, there is room for a backup. What was asked before gives its turn back
-        // a little later.
+        // A slot is reserved for a backup, regardless of other load. The previous request releases
+        // its slot slightly later.
         let mut others = (1..).map(|n| TenantId(uuid::Uuid::from_u128(n)));
         until("all slots are taken", async || {
             held.extend(others.by_ref().map_while(|other| turns.take(other)));

@@ -1,4 +1,5 @@
-//! Routes: what the API answers, and what machines are told when a route comes, moves and goes.
+//! Tests routes: the API's responses, and the deltas sent to machines when a route is added, fails
+//! over or is deleted.
 
 use crate::common::{Controller, IdleStream, Machine, Session, Sync, send};
 use cvlan_proto::v1::{self, sync_frame::Frame};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 const LAN: &str = "192.168.1.0/24";
 const ROUTES: &str = "/tenants/acme/routes";
 
-/// The networks behind each changed machine of a delta, by name.
+/// The subnets of each changed machine in a delta, by name.
 async fn networks(stream: &mut Sync) -> Vec<(String, Vec<String>)> {
     let peer = |peer: v1::Peer| (peer.name, peer.routes.unwrap_or_default().into());
     let mut changed: Vec<_> = stream.delta().await.upserts.into_iter().map(peer).collect();
@@ -76,7 +77,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     let away = "/tenants/acme/chain?from=web&to=198.51.100.1";
     admin.get(away).await.problem(404, "node_not_found");
 
-    // nas goes, and comes back.
+    // nas disconnects and reconnects.
     drop(nas);
     assert_eq!(networks(&mut web).await, [is("nas", &[]), is("nas-2", &[LAN])]);
     assert_eq!(states(&admin, "").await, json!([["nas", "standby"], ["nas-2", "active"]]));
@@ -84,7 +85,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     assert_eq!(networks(&mut web).await, [is("nas", &[LAN]), is("nas-2", &[])]);
     drop((nas, backup));
 
-    // An agent of the released version refuses fields that it does not know.
+    // An agent of the released version rejects unknown fields.
     let poll = async |features: &str| {
         let head = format!("POST /client/poll HTTP/1.1\r\ncvlan-features: {features}");
         let identity = (given[0].certificate.as_str(), &machines[0].key);
@@ -94,7 +95,7 @@ async fn a_network_is_reached_through_the_first_machine_that_is_online() {
     assert!(!old.contains("routes") && !old.contains("networks"), "{old}");
     assert!(new["map"]["self"].get("networksPlain").is_none(), "{new}");
 
-    // A deleted node takes its routes along, from the list too.
+    // Deleting a node also removes its routes from the list.
     admin.delete("/tenants/acme/nodes/nas").await.expect(204);
     assert_eq!(states(&admin, "").await[0][0], "nas-2");
     admin.delete(&several).await.expect(204);
@@ -156,7 +157,8 @@ async fn a_machine_that_cannot_forward_packets_is_not_the_router() {
 
     // Its heartbeat is due before the presence sweep, which would also report the fault.
     let idle = IdleStream::open(&admin).await;
-    // An agent that knows no routes can carry none, and the first answer says so.
+    // An agent without route support cannot be a subnet router, and the first response reports
+    // that.
     drop((nas, backup));
     let _old = open(1, &[]).await;
     let is_old = async || {

@@ -1,4 +1,4 @@
-//! The record streamed out: whole, in order, at least once, whatever the other end does.
+//! Tests event sinks: delivery is complete, ordered and at least once, whatever the receiver does.
 
 use crate::archive::{filled, trimmed, trimming};
 use crate::common::{Controller, Session, options};
@@ -27,18 +27,18 @@ fn metrics(controller: &Controller) -> String {
     controller.metrics()
 }
 
-/// Numbers of the events in NDJSON.
+/// The sequence numbers of the events in NDJSON.
 fn seqs(text: &str) -> Vec<u64> {
-    // The last line may not be whole yet.
+    // The last line may still be incomplete.
     let seq = |line: &str| serde_json::from_str::<Value>(line).ok()?["seq"].as_str()?.parse().ok();
     text.lines().map_while(seq).collect()
 }
 
-/// Each at least once, none before the one before it.
+/// Returns true if every event appears at least once, and none before its predecessor.
 fn whole(found: &[u64], last: u64) -> bool {
     let mut due = 1;
     for seq in found {
-        // What is read while a file gets another name may have a gap; it must close.
+        // A read during a file rotation may show a gap, which must close.
         if *seq > due {
             return false;
         }
@@ -79,7 +79,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
         "{metrics}"
     );
 
-    // Where it is, is kept: what it has is not sent again. What is torn is.
+    // The sink's position is persisted: delivered events are not resent, but a torn line is.
     let Controller { running, dir: data, .. } = controller;
     running.stop().await;
     let before = seqs(&read()).len();
@@ -90,8 +90,8 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
     running.stop().await;
 }
 
-/// Answers POST with what is next of `answers`, then with 200; keeps the bodies of those that it
-/// took.
+/// Responds to POSTs with each of `answers` in turn, then with 200. Stores the bodies that it
+/// accepted.
 async fn collector(mut answers: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(String::new())));
@@ -120,7 +120,7 @@ async fn collector(mut answers: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<Str
                 }
             };
             let answer = answers.pop().unwrap_or("HTTP/1.1 200 OK");
-            // An empty one hangs up.
+            // An empty response closes the connection.
             if answer.starts_with("HTTP/1.1 2") {
                 kept.lock().unwrap().push_str(&whole.unwrap_or_default());
             }
@@ -202,14 +202,14 @@ async fn secrets_of_urls_are_in_no_metric_and_on_no_disk() {
     let kept = controller.dir.path().join("sinks");
     until_true("both are kept", || std::fs::read_dir(&kept).is_ok_and(|files| files.count() == 2))
         .await;
-    // One may be written anew just now.
+    // A file may be in the middle of being rewritten.
     let on_disk = std::fs::read_dir(&kept)
         .unwrap()
         .filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok());
     assert!(!text.contains("hidden") && !on_disk.collect::<String>().contains("hidden"));
 }
 
-/// Takes messages, over TLS where there is a key; hangs up when it is told to.
+/// Receives syslog messages, over TLS if given an acceptor. Closes the connection when notified.
 async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, Arc<Notify>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got, hang_up) =
@@ -251,14 +251,14 @@ fn messages(bytes: &[u8]) -> Vec<String> {
     found
 }
 
-/// Numbers of the events in messages.
+/// The sequence numbers of the events in the messages.
 fn received(got: &Mutex<Vec<u8>>) -> Vec<u64> {
     let messages = messages(&got.lock().unwrap());
     messages.iter().flat_map(|message| seqs(message.split_once("] ").unwrap().1)).collect()
 }
 
-/// Events come whole, also after a connection that the other end gave up. They count as taken once
-/// the collector has read a connection to its end.
+/// Checks that all events arrive, even after the collector closes a connection. They count as
+/// delivered once the collector has read a connection to its end.
 async fn streams(controller: &Controller, got: &Mutex<Vec<u8>>, hang_up: &Notify) {
     // The hang-up comes first: after five quiet seconds the controller would confirm the events.
     let (first, sink) = (controller.seq(), &controller.running.app().copies.sinks[0]);

@@ -1,4 +1,5 @@
-//! Sites, from the administrator's request to what the gateway's vrouter is told.
+//! Tests sites, from the administrator's request to the configuration sent to the gateway's
+//! vrouter.
 
 use crate::common::{Controller, Session, VRouter, random, send};
 use serde_json::{Value, json};
@@ -6,7 +7,7 @@ use x25519_dalek::StaticSecret;
 
 const SITES: &str = "/tenants/acme/sites";
 
-/// A sound request.
+/// A valid request.
 pub fn berlin(cvlan: &str) -> Value {
     json!({
         "name": "berlin",
@@ -17,7 +18,7 @@ pub fn berlin(cvlan: &str) -> Value {
     })
 }
 
-/// A vrouter that runs with VPP, and plays the gateway of this new CVLAN.
+/// Creates a CVLAN and a VPP vrouter that hosts its gateway.
 pub async fn gateway(admin: &Session<'_>, vrouter: &str, cvlan: &str) -> (VRouter, String) {
     let controller = admin.controller;
     let edge = admin.vrouter(vrouter).await;
@@ -65,7 +66,7 @@ async fn a_vrouter_is_told_the_secret_and_tells_what_is_connected() {
     let again = edge.ask(&controller, &head, "{}").await;
     assert_eq!(again, (200, json!({"siteIds": [site["id"]]})), "it has just connected");
 
-    // No answer has the secret. Other tenants do not see the site.
+    // No response contains the secret. Other tenants do not see the site.
     for path in [SITES.to_owned(), format!("{SITES}/berlin"), "/log/events?noun=site".to_owned()] {
         let text = admin.get(&path).await.expect(200).text;
         assert!(text.contains("203.0.113.9") && !text.contains("0123456789abcdef"), "{text}");
@@ -93,7 +94,7 @@ async fn a_site_that_cannot_work_is_refused() {
     admin.post(SITES, with("cvlan", "prod")).await.problem(404, "gateway_not_found");
     admin.post(SITES, with("cvlan", "lab")).await.problem(404, "cvlan_not_found");
     admin.post(SITES, with("remote", "berlin.example")).await.problem(400, "remote_invalid");
-    // The same request again, after an answer that was lost.
+    // Retry the request, as after a lost response.
     let request = || admin.request(reqwest::Method::POST, SITES).header("idempotency-key", "k1");
     let first = send(request().json(&berlin("office"))).await.expect(201).json();
     assert_eq!(send(request().json(&berlin("office"))).await.expect(201).json(), first);

@@ -1,4 +1,4 @@
-//! A real step-ca signs for machines and gateways.
+//! Tests issuing machine and gateway certificates with a real step-ca.
 
 use crate::common::{Controller, Machine, VRouter, options, tls_connect};
 use cvlan_api::process::start::Options;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
-/// The template that operators are told to use.
+/// The template that the manual gives to operators.
 fn template() -> String {
     let docs = include_str!("../../../../docs/certificates.md");
     let block = docs.split("```").find(|block| block.contains(".AuthorizationCrt"));
@@ -40,7 +40,7 @@ fn der(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
 }
 
-/// The common name of who signed it, and for how many hours it is good.
+/// The issuer's common name and the validity in hours.
 fn issued(pem: &str) -> (String, i64) {
     let der = der(pem);
     let (_, read) = x509_parser::parse_x509_certificate(&der).unwrap();
@@ -56,7 +56,7 @@ async fn warnings(controller: &Controller) -> Vec<String> {
     serde_json::from_value(cluster["warnings"].clone()).unwrap()
 }
 
-/// A machine shows its certificate with the chain that came with it.
+/// Returns true if a machine can connect with this certificate and chain.
 async fn connects(controller: &Controller, machine: &Machine, pem: &str, chain: &[String]) -> bool {
     let shown = [pem, &chain.concat()].concat();
     machine.sync(controller, &shown).await.is_ok()
@@ -77,7 +77,7 @@ async fn a_provisioner_that_may_sign_for_ssh_is_a_warning() {
     let with = |data: &Path| Options { step_ca: Some(settings.clone()), ..options(data) };
     let mut controller = Controller::new().await;
     for (claim, finding) in
-        [(json!(true), "has SSH signing on"), (Value::Null, "does not turn SSH signing off")]
+        [(json!(true), "has SSH signing enabled"), (Value::Null, "does not disable SSH signing")]
     {
         let mut ours = provisioners(controller.running.ca_pem())[0].take();
         ours["claims"]["enableSSHCA"] = claim;
@@ -105,7 +105,7 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     let settings = settings(&ca);
     let with = |data: &Path| Options { step_ca: Some(settings.clone()), ..options(data) };
 
-    // A machine of before, with a certificate of the cluster's CA.
+    // An existing machine with a certificate from the cluster's CA.
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -117,7 +117,8 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     ca.provisioners_set(provisioners(controller.running.ca_pem()));
     drop(admin);
 
-    // step-ca is away: the machine goes on, a new one has to wait, and the operator is told.
+    // While step-ca is down, existing machines keep working, new ones must wait, and the operator
+    // gets a warning.
     let controller = controller.restart_with(with).await;
     assert!(connects(&controller, &old, &of_old.certificate, &[]).await);
     let new = Machine::new("new");
@@ -139,7 +140,7 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     assert!((2100..=2160).contains(&hours), "as long as the voter's certificate: {hours}");
     assert!(connects(&controller, &new, &of_new, &chain).await);
     assert_eq!(warnings(&controller).await, Vec::<String>::new());
-    // The machine of before has the next one from there, and so has a gateway.
+    // The existing machine gets its next certificate from step-ca, and so does a gateway.
     let next = old.renew(&controller, &of_old.certificate).await;
     assert_eq!(issued(&next.certificate).0, OUTSIDE);
     assert!(connects(&controller, &old, &next.certificate, &next.ca_chain).await);
@@ -147,11 +148,11 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     assert_eq!(issued(&next.certificate).0, OUTSIDE);
     let gateway: VRouter = controller.admin().await.vrouter("edge").await;
     assert_eq!(issued(&gateway.certificate), (OUTSIDE.to_owned(), 8));
-    // Controllers keep their own.
+    // Controllers keep their certificates from the cluster's CA.
     let url = controller.url("/");
     assert!(http_client(controller.running.ca_pem()).get(url).send().await.is_ok());
 
-    // A certificate that names a machine is no proof without that machine's key.
+    // A certificate that names a machine proves nothing without that machine's key.
     let stranger = Machine::new("stranger");
     let forged = ca.sign(&format!("node:{}", text(&answer, "nodeId")), &stranger.key);
     let tls = tls_connect(&controller, Some((&forged, &stranger.key))).await;
@@ -159,7 +160,8 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     let refused = stranger.sync(&controller, &forged).await.err().unwrap();
     assert!(refused.contains("certificate_invalid"), "{refused}");
 
-    // Only voters may ask step-ca: not a gateway, though the cluster's CA signed its certificate.
+    // Only voters may request certificates from step-ca. A gateway may not, although the cluster's
+    // CA signed its certificate.
     let csr = Csr::read(old.renewal("")["csr"].as_str().unwrap()).unwrap();
     let assert_refused = async |certificate: &str, key| {
         let holder = Holder::VRouter(VRouterId::of("0"));
@@ -176,7 +178,7 @@ async fn machines_and_gateways_have_certificates_of_step_ca() {
     // The template runs only after Go's crypto/x509 has parsed and verified the machine's certificate.
     assert_refused(&of_old.certificate, &old.key).await;
 
-    // After a restart without step-ca, and also without the setting, machines go on.
+    // Machines keep working after a restart without step-ca, and also without the setting.
     ca.stop();
     let controller = controller.restart_with(with).await;
     assert!(connects(&controller, &new, &of_new, &chain).await);

@@ -1,4 +1,4 @@
-//! Machines: registration, the stream, presence, restart.
+//! Tests machine registration, the sync stream, presence and restarts.
 
 use crate::common::{Controller, IdleStream, Machine, tls_connect};
 use cvlan_api::base::clock::now_ms;
@@ -44,7 +44,7 @@ async fn a_machine_follows_its_network() {
     assert_eq!((names(&delta.upserts), delta.removed.len()), (vec!["b"], 0));
     assert_eq!(delta.upserts[0].endpoints, ["192.0.2.1:51820"]);
 
-    // A machine's endpoints become an event of its own, and a delta for the others.
+    // A machine's endpoints become a separate event, and a delta for its peers.
     let mut other = b.sync(&controller, &second.certificate).await.unwrap();
     other.hello(&second.checkpoint).await;
     other.say(Frame::Endpoints(v1::Endpoints { endpoints: vec!["198.51.100.7:1".into()] })).await;
@@ -58,11 +58,11 @@ async fn a_machine_follows_its_network() {
         (Some("node"), Some("b"))
     );
 
-    // Deleted: its own stream ends, the others hear of it at once.
+    // Deletion closes the node's stream and notifies its peers immediately.
     admin.delete("/tenants/acme/nodes/b").await.expect(204);
     let delta = stream.delta().await;
     assert_eq!(delta.removed, [second.node_id.as_str()]);
-    // b may have been sent its own endpoints' delta before.
+    // b may first have been sent the delta of its own endpoints.
     let bye = loop {
         match other.next().await {
             Some(Frame::Bye(bye)) => break bye,
@@ -76,7 +76,7 @@ async fn a_machine_follows_its_network() {
     let refused = b.sync(&controller, &second.certificate).await.err().unwrap();
     assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("node_deleted"), "{refused}");
 
-    // Disabled: the same, and enabled again it may come back.
+    // Disabling has the same effect, and the node can reconnect once enabled.
     admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);
     assert_eq!(stream.bye().await.code, "node_disabled");
     let refused = a.sync(&controller, &first.certificate).await.err().unwrap();
@@ -110,7 +110,7 @@ async fn a_stream_goes_on_by_delta_after_a_restart() {
     assert_eq!(controller.changes().await, changes, "all is there, nothing was added");
     until_true("the session of before has ended", || !controller.online(&given.node_id)).await;
 
-    // The same password, the same token; b comes while a is away.
+    // The password and the token still work. b registers while a is offline.
     b.register(&controller, &token).await;
     let mut stream = a.sync(&controller, &given.certificate).await.unwrap();
     stream.hello(&given.checkpoint).await;
@@ -118,11 +118,11 @@ async fn a_stream_goes_on_by_delta_after_a_restart() {
     until_true("a is back", || controller.online(&given.node_id)).await;
     let metrics = &controller.running.app().metrics;
     assert_eq!((metrics.sent_count(Sent::Map), metrics.sent_count(Sent::Delta)), (0, 1));
-    // A checkpoint of another log: the full map.
+    // A checkpoint of another log gets the full map.
     let mut lost = a.sync(&controller, &given.certificate).await.unwrap();
     lost.hello(&format!("{}.1", "ab".repeat(16))).await;
     assert_eq!(names(&lost.map().await.peers), ["b"]);
-    // Only one stream a node: the newer one.
+    // A node has only one stream; the newer one wins.
     assert_eq!(stream.bye().await.code, "superseded");
 }
 
@@ -134,7 +134,7 @@ async fn a_registration_that_was_cut_off_is_repeated() {
     let token = admin.token(1).await;
     let mut machine = Machine::new("laptop");
 
-    // The machine is gone before it can read the answer.
+    // The machine disconnects before it can read the response.
     let body = machine.request(&controller, &token).await.to_string();
     let mut io = tls_connect(&controller, None).await.unwrap();
     let head = format!(
@@ -180,7 +180,7 @@ async fn a_certificate_is_renewed_for_the_key_that_it_was_for() {
         controller.node_door(Method::POST, "/client/renew", body.to_string()).await
     };
 
-    // One that was made so many days ago, and was good for a year.
+    // Issues a one-year certificate dated this many days ago.
     let of_before = |days: u64| {
         let secrets = controller.running.app().security.cluster_keys.need().unwrap();
         let csr = Csr::read(a.renewal("")["csr"].as_str().unwrap()).unwrap();
@@ -250,7 +250,7 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
     let listed = admin.get("/tenants/acme/nodes").await.expect(200).json();
     assert_eq!(listed["items"][0]["online"], true);
     assert_eq!(admin.get("/cluster").await.expect(200).json()["nodesOnline"], "2");
-    // A newer stream takes over: the node stays, and nothing is written.
+    // A newer stream takes over: the node stays online and nothing is written.
     let newer = a.sync(&controller, &given.certificate).await.unwrap();
     assert_eq!(stream.bye().await.code, "superseded");
     drop(stream);
@@ -269,7 +269,7 @@ async fn presence_is_in_the_log_and_is_no_configuration() {
     );
     assert_eq!((controller.changes().await, controller.seq()), (changes, seq + 2));
 
-    // In the log, and left out unless it is asked for.
+    // Presence events are in the log, but are omitted unless requested.
     let events = async |query: &str| {
         let path = format!("/log/events?from={seq}{query}");
         let text = admin.get(&path).await.expect(200).text;
@@ -311,7 +311,7 @@ async fn a_node_says_where_it_is_at_most_every_ten_seconds_however_often_it_conn
     until_true("the first is taken", || endpoints() == ["198.51.100.1:1"]).await;
     let taken = controller.changes().await;
     drop(first);
-    // Two more streams, one after the other: the newest wins, in its time.
+    // Two more streams in a row: the latest endpoints win once the interval has passed.
     for endpoint in ["198.51.100.2:1", "198.51.100.3:1"] {
         drop(say(endpoint).await);
     }
@@ -340,13 +340,13 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     }
     let [a, b, _] = &machines;
     let mut stream = a.sync(&controller, &given[0].certificate).await.unwrap();
-    // A stream without a hello would end after some seconds.
+    // A stream without a hello would close after a few seconds.
     let mut other = b.sync(&controller, &given[1].certificate).await.unwrap();
     other.hello(&given[1].checkpoint).await;
     let node = async || admin.get("/tenants/acme/nodes/a").await.expect(200);
     let before = node().await;
 
-    // What it says of itself is shown, and is no change that an edit could collide with.
+    // Self-reported status is shown, but cannot conflict with an edit.
     let hello = v1::Hello {
         checkpoint: given[0].checkpoint.clone(),
         hostname: "a.example".into(),
@@ -381,7 +381,7 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     assert_eq!(health["unreached"][0], "c\u{fffd}");
     assert!(health["warnings"][0].as_str().unwrap().len() < 1_000);
 
-    // Those that were asked about, that are online, and that are its peers.
+    // The response lists only requested nodes that are online peers.
     let ids: Vec<String> = given.iter().map(|given| format!("node={}", given.node_id)).collect();
     let ask = format!(
         "GET /client/online?{}&node=x HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n",
@@ -396,7 +396,7 @@ async fn a_machine_says_how_it_is_and_asks_which_peers_are_online() {
     .await;
 }
 
-/// One poll: status and body.
+/// Polls once and returns status and body.
 async fn poll(
     controller: &Controller,
     machine: &Machine,
@@ -412,7 +412,7 @@ async fn poll(
     request(controller, machine, certificate, &ask).await
 }
 
-/// One request: status and body.
+/// Sends one request and returns status and body.
 async fn request(
     controller: &Controller,
     machine: &Machine,
@@ -423,7 +423,7 @@ async fn request(
     tls.write_all(ask.as_bytes()).await.unwrap();
     let mut text = String::new();
     let read = tokio::time::timeout(PATIENCE, tls.read_to_string(&mut text));
-    // The other side may end without a TLS goodbye.
+    // The server may close without a TLS close_notify.
     let _ = read.await.expect("a response");
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
     (
@@ -446,7 +446,7 @@ async fn a_poll_gives_what_the_stream_gives() {
             .await
     };
 
-    // Nothing known, or another incarnation of the log: everything.
+    // No checkpoint, or one from another epoch, gets the full map.
     let other_epoch = format!("{}.5", "0".repeat(32));
     for checkpoint in ["", other_epoch.as_str()] {
         let (status, all) = ask(checkpoint, 30).await;
@@ -464,18 +464,18 @@ async fn a_poll_gives_what_the_stream_gives() {
         "between two polls it is there"
     );
 
-    // Nothing new until the wait is over: as far as this member is.
+    // With no change before the timeout, the response has this member's position.
     admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
     let (status, still) = ask(&first.checkpoint, 0).await;
     assert_eq!((status, &still["keepalive"]), (200, &json!(true)));
     let now = still["checkpoint"].as_str().unwrap().to_owned();
     assert!(seq_of(&now) > seq_of(&first.checkpoint) && seq_of(&now) <= controller.seq(), "{now}");
-    // An agent that is ahead of this member is not led back.
+    // An agent that is ahead of this member is not rewound.
     let (epoch, seq) = now.split_once('.').unwrap();
     let ahead = format!("{epoch}.{}", seq.parse::<u64>().unwrap() + 100);
     assert_eq!(ask(&ahead, 1).await.1["checkpoint"], json!(ahead));
 
-    // One that waits is answered when something changes; what it says of itself becomes an event.
+    // A long poll returns when something changes. Its self-reported data becomes an event.
     let register = async {
         until_true("a waits", || controller.running.app().quotas.polls.waiting() == 1).await;
         b.register(&controller, &token).await
@@ -501,7 +501,7 @@ async fn a_poll_gives_what_the_stream_gives() {
         by_stream.peers
     );
 
-    // A newer one takes its place.
+    // A newer poll replaces it.
     let now = controller.running.app().log.head().checkpoint().to_string();
     let newer = async {
         until_true("the older one waits", || controller.running.app().quotas.polls.waiting() == 1)
@@ -511,7 +511,7 @@ async fn a_poll_gives_what_the_stream_gives() {
     let (older, newer) = tokio::join!(ask(&now, WAIT_MAX_S), newer);
     assert_eq!((older.0, &older.1["code"], newer.0), (409, &json!("superseded"), 200));
 
-    // Nonsense, and too much.
+    // Invalid and oversized requests.
     for body in [json!({"wait": WAIT_MAX_S + 1}), json!({"checkpoint": "x"})] {
         let (status, refused) = poll(&controller, &a, &first.certificate, &body).await;
         assert_eq!((status, &refused["code"]), (400, &json!("poll_invalid")), "{body}");
@@ -527,7 +527,7 @@ async fn a_poll_gives_what_the_stream_gives() {
         .await
         .problem(405, "method_not_allowed");
 
-    // Refused as the stream is, also one that waits.
+    // Polls are rejected like streams, including a pending long poll.
     let disable = async {
         until_true("a waits", || controller.running.app().quotas.polls.waiting() == 1).await;
         admin.patch("/tenants/acme/nodes/a", json!({"status": "disabled"})).await.expect(200);

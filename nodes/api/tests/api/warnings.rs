@@ -1,4 +1,4 @@
-//! What an operator has to mend though all seems well.
+//! Tests the warnings about latent problems that an operator has to fix.
 
 use crate::common::*;
 use cvlan_api::process::start::Options;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// What `cvlanctl status` shows of it.
+/// The warnings that `cvlanctl status` shows.
 async fn warnings(admin: &Session<'_>) -> Vec<String> {
     let list = async |path: &str| -> Vec<String> {
         serde_json::from_value(admin.get(path).await.expect(200).json()["warnings"].take()).unwrap()
@@ -26,7 +26,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
     cluster
 }
 
-/// Milliseconds from now until a time in an answer.
+/// Milliseconds from now until a timestamp in a response.
 fn left_ms(time: &Value) -> i64 {
     let time: cvlan_proto::Timestamp = serde_json::from_value(time.clone()).unwrap();
     let (time_ms, now_ms) =
@@ -54,7 +54,7 @@ async fn a_log_that_is_ahead_of_the_clock_says_so_and_is_repaired() {
         line.unwrap().parse::<u64>().unwrap()
     };
     assert!(ahead(&controller) > YEAR_MS / 1000 - 60);
-    // People's ends are the clock's.
+    // User-facing expiry times follow the wall clock.
     Machine::new("early").register(&controller, &before).await;
     let body = json!({"cvlan": "prod", "expiresInSeconds": "3600", "maxUses": 1});
     let made = admin.post("/tenants/acme/tokens", body).await.expect(201).json();
@@ -68,7 +68,7 @@ async fn a_log_that_is_ahead_of_the_clock_says_so_and_is_repaired() {
     let named = admin.post("/tenants/acme/groups", json!({"name": "later"})).await.expect(201);
     assert!(left_ms(&named.json()["createdAt"]).abs() < 60_000, "{}", named.text);
     assert_eq!(admin.post("/log/verify", Value::Null).await.expect(200).json()["ok"], true);
-    // It stays so.
+    // The change is permanent.
     drop(admin);
     let controller = controller.restart().await;
     assert_eq!(ahead(&controller), 0);
@@ -106,7 +106,7 @@ async fn a_certificate_for_browsers_that_ends_is_told_of() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_and_a_backup_that_fails_are_in_the_metrics() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    // A folder within a file cannot be made.
+    // A directory cannot be created inside a file.
     let folder = file.path().join("backups");
     let backup = Schedule { folder, every: std::time::Duration::from_secs(3600), keep: 2 };
     let with = |dir: &std::path::Path| Options { backup: Some(backup.clone()), ..options(dir) };

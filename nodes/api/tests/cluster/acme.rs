@@ -1,4 +1,5 @@
-//! The voters share one certificate for browsers, and any of them answers the ACME server.
+//! Tests that the voters share one browser certificate and that any of them can serve ACME
+//! challenges.
 
 use crate::common::Cluster;
 use cvlan_testkit::{StepCa, page_certificate, until};
@@ -14,7 +15,8 @@ async fn one_controller_answers_the_acme_server_for_all() {
     let file = dir.path().join("root.pem").display().to_string();
     let (directory, listen) =
         (format!("{}/acme/acme/directory", ca.url()), format!("127.0.0.1:{}", ca.challenge_port));
-    // On one machine the founder alone gets the port. So it answers for the other controllers.
+    // On a single host only the first controller can bind the port, so it serves the challenges for
+    // the others.
     let flags = [
         "--acme-domain=localhost",
         &format!("--acme-directory={directory}"),

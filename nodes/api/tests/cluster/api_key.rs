@@ -1,10 +1,11 @@
-//! An API key is good at every member at once, and at none once it is deleted.
+//! Tests that an API key is valid on every cluster member immediately, and on none after its
+//! deletion.
 
 use crate::common::{Answer, Cluster, send, with_idempotency_key};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// One request that a key proves.
+/// Sends one request authenticated by an API key.
 async fn with_key(cluster: &Cluster, key: &str, at: usize, method: Method, body: &Value) -> Answer {
     let request = cluster.http.request(method, cluster.url(at, "/tenants/acme/cvlans"));
     let request = request.header("x-api-key", key);
@@ -19,14 +20,14 @@ async fn a_key_opens_every_member_until_it_is_deleted() {
         let body = json!({"name": "ci", "role": "member"});
         let made = cluster.post(maker, "/tenants/acme/api-keys", body).await.expect(201).body;
         let key = made["secret"].as_str().unwrap();
-        // Also at a member that has not heard of it yet.
+        // It also works on a member that has not applied it yet.
         for at in 0..3 {
             with_key(&cluster, key, at, Method::GET, &Value::Null).await.expect(200);
             let cvlan = json!({"name": format!("net-{maker}-{at}")});
             with_key(&cluster, key, at, Method::POST, &cvlan).await.expect(201);
         }
         cluster.delete(maker, "/tenants/acme/api-keys/ci").await.expect(204);
-        // No cache outlives the key: a member refuses it as soon as it has applied the deletion.
+        // No cache outlives the key: a member rejects it as soon as it has applied the deletion.
         for at in 0..3 {
             cluster.get(at, "/tenants/acme").await.expect(200);
             let answer = with_key(&cluster, key, at, Method::GET, &Value::Null).await;

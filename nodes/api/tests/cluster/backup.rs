@@ -1,5 +1,5 @@
-//! A cluster is lost, all of it: one member comes back out of a backup and a copy of its keys, and
-//! machines find it.
+//! Tests disaster recovery: one member is restored from a backup and a copy of its keys, and
+//! machines reconnect to it.
 
 use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
 use crate::life::node;
@@ -10,7 +10,7 @@ use serde_json::json;
 use std::path::Path;
 use std::process::Command;
 
-/// What the running member sends.
+/// Downloads a backup from a running member.
 pub async fn backup(cluster: &Cluster, at: usize, file: &Path) {
     let url = format!("https://127.0.0.1:{}/api/v1/cluster/backup", cluster.members[at].ports[0]);
     let answer = cluster.http.get(url).bearer_auth(&cluster.token).send().await.unwrap();
@@ -26,7 +26,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     for n in 0..10 {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
-    // With who the members were in its digest.
+    // Its digest includes the membership.
     cluster.post(0, "/log/checkpoint", json!({})).await.expect(200);
     cluster.get(1, "/tenants/acme/nodes/n9").await.expect(200);
     let (file, safe) = (cluster.folder("cvlan.cvbackup"), cluster.folder("safe"));
@@ -56,7 +56,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     let text = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success(), "{text}{}", String::from_utf8_lossy(&done.stderr));
     assert!(text.contains("alone, in epoch"), "{text}");
-    // It backs itself up from now on.
+    // From now on it takes its own backups.
     let folder = made.display().to_string();
     let flags = ["--backup-dir", &folder, "--backup-every", "1", "--backup-keep", "2"];
     cluster.members[2] = Member::start_with(back, free_ports(), None, &flags);
@@ -70,7 +70,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     cluster.get(2, "/tenants/acme/nodes/n99").await.problem(404, "node_not_found");
     let verified = cluster.post(2, "/log/verify", json!({})).await.expect(200).body;
     assert_eq!(verified["ok"], true, "{verified}");
-    // A machine of before, with its certificate and where it was: it gets the whole map.
+    // An existing machine connects with its certificate and checkpoint, and gets the full map.
     let mut stream = agent.connect(&cluster, 2).await;
     let map = stream.map().await;
     assert!(
@@ -78,8 +78,8 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
         "{map:?}"
     );
 
-    // One that came after the backup is not told that somebody had deleted it; a machine of an
-    // older version is.
+    // A machine that registered after the backup is not reported as deleted, unless it runs an
+    // older version.
     for (path, code) in [
         (format!("/client/sync?epoch={}", report.epoch), "node_unknown"),
         ("/client/sync".into(), "node_deleted"),
@@ -98,7 +98,7 @@ async fn a_lost_cluster_comes_back_and_machines_find_it() {
     cluster.until_at(2..3, "three vote", |c| voters(c) == 3).await;
     cluster.post(3, "/tenants/acme/nodes", node(100)).await.expect(201);
 
-    // Two stay of those that it made, and each is whole, the newest with what came last.
+    // Two of its backups are retained. Both are complete, and the newest has the latest write.
     let seq = cluster.seen.split_once('.').unwrap().1.parse::<u64>().unwrap();
     until("two backups are kept", async || {
         let found =

@@ -1,4 +1,4 @@
-//! Another certificate authority, while a controller is down and another one leads.
+//! Tests CA rotation while a controller is down and the leader changes.
 
 use crate::common::{Cluster, Member, free_ports, send, voters};
 use crate::life::prod;
@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 impl Cluster {
-    /// Waits until these, and nobody else, need the former authority, as the member at `at` says.
+    /// Waits until the member at `at` reports that exactly these still depend on the previous CA.
     async fn until_waiting(&self, at: usize, wanted: &[&str]) -> Value {
         let look = async || {
             let answer = self.ask(at, Method::GET, "/cluster/ca", None).await;
@@ -29,7 +29,7 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
     let machine = Machine::new("web");
     let given = machine.register(&cluster.members[0], made["secret"].as_str().unwrap()).await;
 
-    // Two voters go on. The one that made the new authority dies.
+    // Two voters continue. The one that generated the new CA is killed.
     cluster.members[2].kill();
     cluster.post(0, "/cluster/ca", Value::Null).await.expect(204);
     cluster.until_waiting(1, &["m3", "web"]).await;
@@ -37,10 +37,10 @@ async fn a_controller_that_was_down_follows_the_new_authority() {
     cluster.members[0].kill();
     cluster.members[2].again();
     let status = cluster.until_waiting(2, &["web"]).await;
-    // From here on people trust the new one.
+    // From here on, clients trust the new CA.
     cluster.http = http_client(&cluster.members[2].ca_pem());
 
-    // Each of them signs for machines with the new one, and takes what either signed.
+    // Each controller signs machine certificates with the new CA, and accepts those of either CA.
     for at in [1, 2] {
         let mut body = machine.renewal(&given.certificate);
         body["caFingerprint"] = status["fingerprint"].clone();
@@ -69,13 +69,13 @@ async fn controllers_join_and_restart_after_the_authority_is_replaced() {
     }
     cluster.http = http_client(&cluster.members[2].ca_pem());
 
-    // A controller comes with a token that names the former one.
+    // A controller joins with a token that pins the previous CA.
     let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&early));
     cluster.members.push(m4);
     cluster.until_waiting(3, &[]).await;
     cluster.post(3, "/cluster/ca/retire", json!({})).await.expect(204);
 
-    // Afterwards all of them find each other again, one after the other.
+    // Afterwards they restart one at a time and reconnect.
     for at in 0..4 {
         cluster.members[at].kill();
         cluster.members[at].again();

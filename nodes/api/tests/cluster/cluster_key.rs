@@ -1,4 +1,4 @@
-//! Another cluster key, while a voter is down, and after all have it.
+//! Tests cluster key rotation, while a voter is down and once all voters have the new key.
 
 use crate::common::Cluster;
 use crate::keys::password;
@@ -8,14 +8,14 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 impl Cluster {
-    /// Logs in again: the former session has ended.
+    /// Logs in again, because the previous session has ended.
     async fn log_in_again(&mut self, at: usize, password: &str) {
         let body = json!({"name": "admin", "password": password});
         let answer = self.login(at, &body).await.expect(200).body;
         self.token = answer["accessToken"].as_str().unwrap().to_owned();
     }
 
-    /// Names of the cluster keys in this member's folder; the one that seals comes first.
+    /// The names of the cluster keys in this member's directory, with the active key first.
     fn key_names(&self, at: usize) -> Vec<String> {
         let file = self.members[at].dir.join("keys/cluster");
         let file: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
@@ -36,7 +36,7 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     let [first] = &cluster.key_names(0)[..] else { panic!("one key") };
     let first = first.clone();
 
-    // All voters have to have the new key first.
+    // All voters must have the new key first.
     cluster.members[2].kill();
     for _ in 0..6 {
         let refused = cluster.post(1, "/cluster/key", Value::Null).await;
@@ -69,7 +69,8 @@ async fn all_voters_seal_with_a_new_cluster_key() {
     until("all seal with the new key", new).await;
     assert!(cluster.key_names(0).contains(&first), "earlier backups need the former key");
 
-    // The tenant's secrets open everywhere, also after a restart: tokens are signed with one of them.
+    // The tenant's secrets can be unsealed on every member, even after a restart: one of them signs
+    // tokens.
     for at in 0..3 {
         cluster.members[at].kill();
         cluster.members[at].again();

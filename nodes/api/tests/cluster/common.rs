@@ -1,4 +1,4 @@
-//! Controllers as processes that form a cluster, and requests to them.
+//! Fixtures: a cluster of controller processes, and requests to it.
 
 pub use cvlan_testkit::{Member, free_ports};
 
@@ -11,25 +11,25 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
-/// Members by the order in which they came: founder, m2, m3.
+/// The members in join order: founder, m2, m3.
 pub struct Cluster {
     pub members: Vec<Member>,
     pub http: Client,
     pub token: String,
-    /// The newest that was seen anywhere.
+    /// The latest checkpoint seen on any member.
     pub seen: String,
     _dir: TempDir,
 }
 
-/// An answer, read whole.
+/// A fully read response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
     pub checkpoint: String,
     pub location: String,
-    /// The controller had carried out this request before.
+    /// The controller had already applied this request.
     pub replayed: bool,
-    /// How often the request was sent.
+    /// How many times the request was sent.
     pub attempts: usize,
     pub body: Value,
 }
@@ -47,7 +47,7 @@ pub async fn send_once(request: RequestBuilder) -> reqwest::Result<Answer> {
     Ok(Answer { status, checkpoint, location, replayed, attempts: 1, body })
 }
 
-/// Repeats a request for as long as an election prevents its final response. A write must be
+/// Retries a request for as long as an election prevents its final response. A write must be
 /// idempotent, or have an idempotency key.
 pub async fn send(request: RequestBuilder) -> Answer {
     let mut attempts = 0;
@@ -103,7 +103,7 @@ impl Answer {
 }
 
 impl Cluster {
-    /// One member, and its superadmin's session.
+    /// Bootstraps a single-member cluster and logs in as its superadmin.
     pub async fn founded(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let founder = Member::start_with(dir.path().join("founder"), free_ports(), None, flags);
@@ -126,18 +126,18 @@ impl Cluster {
         self._dir.path().join(name)
     }
 
-    /// A join token from any member.
+    /// Gets a join token from the member at `at`.
     pub async fn admit(&mut self, at: usize, name: &str) -> String {
         let made = self.post(at, "/cluster/members", json!({"name": name})).await.expect(201);
         made.body["joinToken"].as_str().unwrap().to_owned()
     }
 
-    /// Three that vote.
+    /// Starts a cluster of three voters.
     pub async fn three() -> Self {
         Self::three_with(&[]).await
     }
 
-    /// The same, each with further flags.
+    /// Like `three`, with extra flags for each controller.
     pub async fn three_with(flags: &[&str]) -> Self {
         let mut cluster = Self::founded(flags).await;
         for name in ["m2", "m3"] {
@@ -150,12 +150,12 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until the list of members, as any that runs tells it, is as it is wanted.
+    /// Waits until the member list from any running member satisfies `holds`.
     pub async fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         self.until_at(0..self.members.len(), what, holds).await
     }
 
-    /// The same, as one of these tells it.
+    /// Like `until`, but queries only these members.
     pub async fn until_at(
         &self,
         at: std::ops::Range<usize>,
@@ -178,7 +178,7 @@ impl Cluster {
         until(what, look).await
     }
 
-    /// Waits until every member that runs says that these nodes are online, and these are not.
+    /// Waits until every running member reports these nodes as online and those as offline.
     pub async fn until_online(&self, online: &[&str], offline: &[&str]) {
         for at in (0..self.members.len()).filter(|at| self.members[*at].runs()) {
             for (name, wanted) in
@@ -198,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// The place of the one that leads.
+    /// The index of the leader.
     pub async fn leader(&self) -> usize {
         let found = self.until("one leads", |c| roles(c).iter().any(|(_, r)| r == "leader")).await;
         let name = roles(&found).into_iter().find(|(_, role)| role == "leader").unwrap().0;
@@ -222,7 +222,7 @@ impl Cluster {
         until(&format!("{to} leads"), transfer).await;
     }
 
-    /// Removes a cluster member while all voters run. After a pause they seem silent for a moment.
+    /// Removes a cluster member while all voters run. After a pause they briefly seem unresponsive.
     pub async fn remove(&mut self, at: usize, name: &str) {
         let remove = async || {
             let answer = self.delete(at, &format!("/cluster/members/{name}")).await;
@@ -290,7 +290,7 @@ impl Cluster {
         send(self.request(at, Method::POST, path).header("idempotency-key", key).json(body)).await
     }
 
-    /// A write that outlasts elections. Later reads ask for its checkpoint.
+    /// A write that is retried across elections. Later reads wait for its checkpoint.
     pub async fn write(&mut self, at: usize, method: Method, path: &str, body: Value) -> Answer {
         let mut request = self.request(at, method, path);
         // The response to a checkpoint cannot be replayed, and a second checkpoint is harmless.
@@ -336,8 +336,8 @@ impl Cluster {
     }
 }
 
-/// As an operator copies the keys of a member that runs, which may replace a file meanwhile: again,
-/// where one is gone.
+/// Copies the keys of a running member as an operator would. Retries if a file is replaced during
+/// the copy.
 pub fn keys_copy(dir: &Path, to: &Path) {
     until_blocking("the keys are copied", || {
         let status = Command::new("cp").arg("-rT").arg(dir.join("keys")).arg(to).status().unwrap();
@@ -356,7 +356,7 @@ pub fn roles(list: &Value) -> Vec<(String, String)> {
         .collect()
 }
 
-/// How many vote.
+/// The number of voters.
 pub fn voters(list: &Value) -> usize {
     list["items"].as_array().into_iter().flatten().filter(|m| m["voter"] == true).count()
 }

@@ -1,4 +1,4 @@
-//! A leader that was deposed while it was paused, and one that is cut off.
+//! Tests a leader that was deposed while paused, and one that is partitioned.
 
 use crate::common::{Cluster, send, with_idempotency_key};
 use reqwest::Method;
@@ -20,11 +20,11 @@ async fn a_deposed_leader_takes_no_old_name_for_another_thing() {
     cluster.post(0, "/tenants/acme/nodes", node("x", 0)).await.expect(201);
     let leader = cluster.leader().await;
     let other = (0..3).find(|at| *at != leader).unwrap();
-    // An open connection, so that the request is there as soon as the leader goes on.
+    // Open a connection first, so that the request is waiting when the leader resumes.
     cluster.get(leader, "/tenants/acme/nodes/x").await.expect(200);
     cluster.members[leader].pause();
 
-    // Through another one: `x` becomes `y`, and there is a new `x`.
+    // Through another member, rename `x` to `y` and create a new `x`.
     let path = "/tenants/acme/nodes/x";
     cluster.write(other, Method::PATCH, path, json!({"name": "y"})).await.expect(200);
     cluster.post(other, "/tenants/acme/nodes", node("x", 1)).await.expect(201);
@@ -42,7 +42,7 @@ async fn a_deposed_leader_takes_no_old_name_for_another_thing() {
     };
     assert_eq!((status("x").await, status("y").await), (404, 200));
 
-    // While a leader is cut off it refuses nothing on the word of its own state.
+    // A partitioned leader rejects nothing based on its own, possibly stale, state.
     let leader = cluster.leader().await;
     let others = (0..3).filter(|at| *at != leader);
     others.clone().for_each(|at| cluster.members[at].pause());

@@ -1,5 +1,5 @@
-//! A member that follows has none of the cluster's keys, and everything works through its doors all
-//! the same.
+//! Tests that a learner holds none of the cluster's keys, yet serves every request on its
+//! listeners.
 
 use crate::common::{Cluster, Member, free_ports, voters};
 use cvlan_testkit::{AgentListener, Machine, until};
@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-/// What a voter has in keys/.
+/// The files that a voter has in keys/.
 const KEYS: [&str; 2] = ["cluster", "ca.key"];
 
 pub fn password(cluster: &Cluster) -> String {
@@ -17,7 +17,7 @@ pub fn password(cluster: &Cluster) -> String {
     line.split_whitespace().last().unwrap().to_owned()
 }
 
-/// Status, code of the problem, Retry-After, body.
+/// Returns status, problem code, Retry-After and body.
 async fn ask(
     cluster: &Cluster,
     at: usize,
@@ -48,7 +48,7 @@ fn text(body: &Value, key: &str) -> String {
     body[key].as_str().unwrap().to_owned()
 }
 
-/// Every file below a folder.
+/// Collects every file under a directory.
 fn files(folder: &Path, into: &mut Vec<std::path::PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -56,7 +56,7 @@ fn files(folder: &Path, into: &mut Vec<std::path::PathBuf>) {
     }
 }
 
-/// Nothing of the folder has the cluster's keys in the clear.
+/// Asserts that no file in the directory contains the cluster's keys in plaintext.
 fn has_none(founder: &Path, folder: &Path) {
     let read = |name: &str| std::fs::read_to_string(founder.join("keys").join(name)).unwrap();
     let cluster: Value = serde_json::from_str(&read("cluster")).unwrap();
@@ -72,7 +72,7 @@ fn has_none(founder: &Path, folder: &Path) {
     assert!(KEYS.iter().all(|name| !folder.join("keys").join(name).exists()));
 }
 
-/// A founder and one that follows: two that vote would survive nothing more.
+/// Starts one voter and one learner: two voters would tolerate no more failures than one.
 async fn two() -> Cluster {
     let mut cluster = Cluster::founded(&[]).await;
     let token = cluster.admit(0, "m2").await;
@@ -81,7 +81,7 @@ async fn two() -> Cluster {
     cluster
 }
 
-/// Login, tenant, CVLAN, enrolment token, machine: all through one member.
+/// Logs in and creates a tenant, CVLAN, registration token and machine, all through one member.
 async fn everything(cluster: &mut Cluster, at: usize, admin: &Value, slug: &str) {
     let (status, session) = login(cluster, at, admin.clone()).await;
     assert_eq!(status, 200, "{session}");
@@ -113,7 +113,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
         401
     );
 
-    // Once only, through whichever member.
+    // It works only once, through any member.
     let cvlan = |name: &str| json!({"name": name});
     for (first, then) in [(1, 0), (0, 1)] {
         let (key, path) = (format!("k{first}"), "/tenants/acme/cvlans");
@@ -124,10 +124,10 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
         let other = cluster.keyed(then, path, &key, &cvlan("other")).await;
         other.problem(422, "idempotency_key_reused");
     }
-    // What is about the member itself takes no keys, whatever the caller sends along.
+    // Requests about the member itself need no keys, whatever the caller includes.
     cluster.keyed(1, "/log/verify", "verify", &json!({})).await.expect(200);
 
-    // Nobody may more than elsewhere.
+    // Permissions are the same as on any other member.
     cluster.post(1, "/tenants", json!({"slug": "other"})).await.expect(201);
     let people = json!({"name": "vera", "role": "readonly", "password": "a-long-password"});
     cluster.post(1, "/tenants/acme/users", people).await.expect(201);
@@ -153,7 +153,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
         assert_eq!(ask(&cluster, at, &cvlans("acme"), &forged, None).await.1, "session_invalid");
     }
 
-    // A session that is ended here is over everywhere, and is not prolonged.
+    // A session ended here is invalid on all members and cannot be refreshed.
     let session = login(&cluster, 1, admin.clone()).await.1;
     let (access, refresh) =
         (text(&session, "accessToken"), json!({"refreshToken": text(&session, "refreshToken")}));
@@ -178,7 +178,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     }
     assert_eq!(ask(&cluster, 0, "/auth/logout", "", Some(refresh)).await.0, 204, "again");
 
-    // It sends a backup like the others: what it does not have of the keys is not in one.
+    // It serves backups like the others, because a backup does not contain the keys that it lacks.
     let file = cluster.folder("of-a-learner.cvbackup");
     crate::backup::backup(&cluster, 1, &file).await;
     let report = cvlan_api::cluster::backup_file::check(&file, Vec::new()).unwrap();
@@ -188,7 +188,8 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
         "{report:?}"
     );
 
-    // Without a voter: what was seen is answered, the rest says what it lacks, also after a start.
+    // Without a voter, previously seen requests are served and others report what is missing, also
+    // after a restart.
     let unseen = text(&login(&cluster, 0, admin.clone()).await.1, "accessToken");
     has_none(&founder, &folder);
     cluster.members[0].kill();
@@ -209,7 +210,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     assert_eq!(refused.status(), 503);
     assert!(refused.headers().contains_key("retry-after"));
     cluster.members[1].kill();
-    // Alone it could open nothing of what the log has sealed.
+    // On its own, it could not unseal any of the log's secrets.
     let mut alone = Member::command(&folder, cluster.members[1].ports, None);
     let out = alone.arg("--force-new-cluster").stderr(Stdio::piped()).output().unwrap();
     let said = String::from_utf8_lossy(&out.stderr);
@@ -223,7 +224,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
     })
     .await;
 
-    // Once it votes it has them, and needs nobody.
+    // Once it is a voter, it has the keys and depends on no other member.
     let token = cluster.admit(1, "m3").await;
     let m3 = Member::start(cluster.folder("m3"), free_ports(), Some(&token));
     cluster.members.push(m3);
@@ -245,7 +246,7 @@ async fn one_that_follows_has_no_keys_and_answers_everything() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_votes_before_it_has_the_keys() {
     let mut cluster = two().await;
-    // Where the file would be written, something is in its way.
+    // Block the path to which the file would be written.
     let blocked = cluster.members[1].dir.join("keys/.cluster.new");
     std::fs::create_dir(&blocked).unwrap();
     cluster
@@ -256,7 +257,7 @@ async fn nobody_votes_before_it_has_the_keys() {
         .await;
     let promote = async || {
         let answer = cluster.post(1, "/cluster/members/m2/promote", json!({})).await;
-        // After a pause the learner seems silent for a moment.
+        // After a pause the learner briefly seems unresponsive.
         if answer.body["code"] == "member_behind" {
             Err(answer.body.to_string())
         } else {

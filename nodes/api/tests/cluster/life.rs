@@ -1,4 +1,4 @@
-//! Join, write, lose the leader, hand over, remove.
+//! Tests the cluster lifecycle: joining, writing, leader loss, leadership transfer and removal.
 
 use crate::common::{Cluster, Member, free_ports, metric, roles, send, voters};
 use crate::rebuild::refused as told;
@@ -31,7 +31,8 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
     let mut cluster = Cluster::three().await;
     prod(&mut cluster).await;
 
-    // Through each, and seen at each: lists, things by id, and the newest state on request.
+    // Write through each member and read on each: lists, resources by id, and the latest state on
+    // request.
     for n in 0..30 {
         let at = n as usize % 3;
         cluster.post(at, "/tenants/acme/nodes", node(n)).await.expect(201);
@@ -58,7 +59,7 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
         get("/tenants?consistency=strong", "").await.problem(400, "query_invalid");
     }
 
-    // A request that is sent again through another member has one effect, also once its thing has
+    // A request retried through another member is applied once, even after its resource has
     // changed.
     let made = cluster.keyed(0, "/tenants/acme/nodes", "k", &node(90)).await.expect(201);
     assert!(made.is_first());
@@ -79,7 +80,7 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
     cluster.write(2, Method::PATCH, "/tenants/acme/nodes/n90", rename).await.expect(200);
     again(&cluster, 1).await;
 
-    // kill -9 of the leader: the others go on.
+    // After kill -9 of the leader, the others continue.
     let leader = cluster.leader().await;
     let others: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     cluster.members[leader].kill();
@@ -90,14 +91,14 @@ async fn every_member_takes_writes_and_the_leader_may_be_lost() {
         again(&cluster, at).await;
     }
 
-    // It comes back without a flag, as the member that it is, and has everything.
+    // It restarts without flags as the same member and catches up.
     cluster.members[leader].again();
     cluster.get_at_least(leader, path, "").await.expect(200);
     cluster.until("three vote again", |c| voters(c) == 3).await;
     cluster.until_logs_are_equal().await;
 }
 
-/// SIGTERM of the leader: it hands over, and no request through the other members fails.
+/// On SIGTERM the leader transfers leadership, and no request through the other members fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_stopped_hands_over() {
     let mut cluster = Cluster::three().await;
@@ -131,7 +132,7 @@ async fn a_member_is_removed_for_good() {
     cluster.delete(0, "/cluster/members/nobody").await.problem(404, "member_not_found");
     cluster.transfer_leader(1, "founder").await;
 
-    // One is away: without another one too few would be left.
+    // One member is down, so removing another would lose the quorum.
     cluster.members[2].kill();
     cluster.until_at(0..1, "m3 is silent", |c| silence_of_m3(c) >= Some(3_000)).await;
     cluster.delete(0, "/cluster/members/m2").await.problem(409, "quorum_would_be_lost");
@@ -142,12 +143,12 @@ async fn a_member_is_removed_for_good() {
     );
     cluster.members[2].again();
 
-    // What is refused for another reason changes nothing either.
+    // A removal rejected for another reason changes nothing either.
     let request = cluster.request(0, Method::DELETE, "/cluster/members/m3");
     send(request.header("cvlan-reason", "x".repeat(257))).await.expect(400);
     assert_eq!(voters(&cluster.get(0, "/cluster/members").await.body), 3);
 
-    // The one that leads may be removed; it says so and ends by itself.
+    // The leader can be removed; it reports that and exits.
     cluster.remove(1, "founder").await;
     assert!(cluster.members[0].ended().await.success());
     cluster
@@ -166,7 +167,7 @@ async fn a_member_is_removed_for_good() {
     let said = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(again.status.success() && said.contains("removed from the cluster"), "{said}");
 
-    // A new one takes its place, through whichever member.
+    // A new member replaces it, added through any member.
     let token = cluster.admit(2, "m4").await;
     let m4 = Member::start(cluster.folder("m4"), free_ports(), Some(&token));
     cluster.members.push(m4);
@@ -215,7 +216,7 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
         cluster.members[at].kill();
     }
     cluster.until_readiness(follower, 503, "no leader").await;
-    // A machine that looks for its controllers is told of all that are known.
+    // Discovery returns all known controllers.
     assert_eq!(discovered(&cluster, follower).await, 200);
     cluster.members[follower].kill();
     cluster.members[follower].again();
@@ -224,7 +225,7 @@ async fn one_that_is_cut_off_is_not_ready_and_says_no_to_no_machine() {
     cluster.until_readiness(leader, 200, "ready").await;
     cluster.until_readiness(follower, 200, "ready").await;
 
-    // One that leads and hears nobody.
+    // A leader that is isolated from all other members.
     let now = cluster.leader().await;
     let other = if now == leader { follower } else { leader };
     cluster.members[other].kill();
@@ -276,7 +277,7 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
             .contains("goes with no command")
     );
 
-    // It has everything, says that it is alone, and takes writes; the epoch is another one.
+    // It has all data, reports that it is the only member, and accepts writes in a new epoch.
     let flag = format!("--force-new-cluster={epoch}");
     cluster.members[1] = Member::start_with(dir.clone(), ports, None, &[&flag]);
     cluster.seen.clear();
@@ -291,7 +292,7 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
     let audit = cluster.get(1, "/log/events?from=1").await;
     assert!(audit.status == 200, "{}", audit.body);
 
-    // One of the old ones is not let in, and what it says is no news here.
+    // A former member is rejected, and its messages have no effect.
     cluster.members[0].again();
     let page = cluster.get(1, "/cluster/members").await;
     assert_eq!(roles(&page.body).len(), 1);
@@ -308,7 +309,7 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
         cluster.members.push(member);
     }
     cluster.until_at(1..2, "three vote", |c| voters(c) == 3).await;
-    // With the flag left on it starts as ever.
+    // It starts normally if the flag is left set.
     cluster.members[1].kill();
     cluster.members[1] = Member::start_with(dir, ports, None, &[&flag]);
     cluster.until_at(1..2, "all are there", |c| roles(c).iter().any(|(_, r)| r == "leader")).await;
@@ -317,8 +318,8 @@ async fn a_majority_is_lost_for_good_and_one_goes_on_alone() {
     cluster.get(1, "/tenants/acme/nodes/n6").await.expect(200);
 }
 
-/// Returns true if the server still waits for this handshake: it then answers an invalid record
-/// with a TLS alert. A refused or expired connection gets no answer.
+/// Returns true if the server is still waiting for this handshake: it then responds to an invalid
+/// record with a TLS alert. A rejected or expired connection gets no response.
 async fn is_in_handshake(stream: &mut TcpStream) -> bool {
     const ALERT: u8 = 21;
     let answer = async {
@@ -367,7 +368,7 @@ async fn who_fills_the_members_door_from_one_address_keeps_no_member_out() {
     until("only the address that is at its limit is refused", attempt).await;
 }
 
-/// One is started with a flag that is wrong; then all of them move at once.
+/// One member starts with a wrong address flag; then all members change address at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_are_not_where_the_log_says_are_found() {
     let mut cluster = Cluster::three().await;
@@ -378,7 +379,7 @@ async fn members_that_are_not_where_the_log_says_are_found() {
     cluster.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
     // Real time: the others must keep the working address, however long they know the wrong one.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    // The others still know where it is: with one of them it is a majority.
+    // The others still know its address: it forms a quorum with one of them.
     cluster.members[2].kill();
     cluster.post(0, "/tenants", json!({"slug": "beta"})).await.expect(201);
     cluster.members[2].again();
@@ -388,9 +389,9 @@ async fn members_that_are_not_where_the_log_says_are_found() {
         member.ended().await;
         [member.ports[3]] = free_ports();
     }
-    // Nobody is where anybody looks, but the founder, for those who are told.
+    // No member is at its recorded address. The first member's new address is passed to the others.
     let founder = format!("127.0.0.1:{}", cluster.members[0].ports[3]);
-    // Who is no member yet is not let in by that alone.
+    // That alone does not admit a controller that is not yet a member.
     let doors = ["--listen", "--node-listen", "--metrics-listen", "--cluster-listen"];
     let mut args: Vec<&str> = doors.iter().flat_map(|door| [*door, "127.0.0.1:0"]).collect();
     args.extend(["--join", &founder]);
@@ -401,7 +402,7 @@ async fn members_that_are_not_where_the_log_says_are_found() {
         *member = Member::start_with(member.dir.clone(), member.ports, None, flags);
     }
     cluster.post(0, "/tenants", json!({"slug": "gamma"})).await.expect(201);
-    // From then on the log says it.
+    // From then on, the log has the new addresses.
     let ports: Vec<String> =
         cluster.members.iter().map(|m| format!("127.0.0.1:{}", m.ports[3])).collect();
     cluster

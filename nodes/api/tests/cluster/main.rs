@@ -1,4 +1,4 @@
-//! Three controllers as processes on loopback: what a cluster is for.
+//! Cluster tests: three controller processes on loopback.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Access rules that are on trial while the leader is lost.
+//! Tests a policy change that is awaiting confirmation when the leader is lost.
 
 use crate::common::Cluster;
 use crate::life::prod;
@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 const POLICY: &str = "/tenants/acme/policy";
-/// Long enough for another leader to be there.
+/// Long enough for a new leader to be elected.
 const TRIAL_S: &str = "6";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,6 +33,6 @@ async fn another_leader_takes_rules_on_trial_back() {
             let is_back = names(&policy) == ["within-cvlan"] && policy["confirmBy"].is_null();
             if is_back { Ok(()) } else { Err(policy.to_string()) }
         };
-        until("the earlier rules are back", look).await;
+        until("rolled back to the previous rules", look).await;
     }
 }

@@ -1,7 +1,7 @@
-//! The view in PostgreSQL: nobody waits for it, somebody always writes it, and it is what the
-//! members say.
+//! Tests the PostgreSQL view: it blocks no request, always has a writer, and matches the members'
+//! state.
 
-#[allow(dead_code)] // Other tests want more of it.
+#[allow(dead_code)] // Other tests use more of this module.
 #[path = "../../../../projections/tests/postgres/server.rs"]
 mod server;
 
@@ -14,11 +14,11 @@ use server::Server;
 use sqlx::{Connection, PgConnection, Row};
 use std::collections::BTreeSet;
 
-/// How each member that runs says the view is.
+/// The view's status as reported by each running member.
 async fn views(cluster: &Cluster) -> Vec<(usize, Value)> {
     let mut all = Vec::new();
     for at in (0..cluster.members.len()).filter(|at| cluster.members[*at].runs()) {
-        // A member that was just started may not be ready for it.
+        // A member that has just started may not be ready yet.
         if let Ok(answer) = cluster.ask(at, Method::GET, "/cluster", None).await
             && answer.status == 200
         {
@@ -28,7 +28,7 @@ async fn views(cluster: &Cluster) -> Vec<(usize, Value)> {
     all
 }
 
-/// Waits until one member writes the view and has all that was seen; which one.
+/// Waits until one member is the view's writer and has caught up. Returns its index.
 async fn written(cluster: &Cluster) -> usize {
     let seen: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
     until("one member has written the view", async || {
@@ -45,7 +45,7 @@ async fn written(cluster: &Cluster) -> usize {
     .await
 }
 
-/// Every node in PostgreSQL is as a member tells it, and every event has one line in the audit.
+/// Asserts that every node in PostgreSQL matches the API, and that every event has one audit row.
 async fn same(cluster: &Cluster, server: &Server) {
     let mut db = PgConnection::connect(&server.url("postgres")).await.unwrap();
     let rows = "SELECT id::text, name, ipv4, revision::text FROM cvlan.nodes";
@@ -68,7 +68,7 @@ async fn same(cluster: &Cluster, server: &Server) {
         let (seq, from): (i64, i64) = (meta.get(0), meta.get(1));
         let audit = "SELECT count(*), min(seq) FROM cvlan.audit WHERE seq <= $1";
         let audit = sqlx::query(audit).bind(seq).fetch_one(&mut db).await.unwrap();
-        // No machine connects here: every event is in it.
+        // No machine connects in this test, so the audit has every event.
         let found: (i64, i64, Option<i64>) = (from, audit.get(0), audit.get(1));
         if found == (1, seq, Some(1)) { Ok(()) } else { Err(format!("{found:?} of {seq}")) }
     })
@@ -86,7 +86,8 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
     written(&cluster).await;
     same(&cluster, &server).await;
 
-    // While it is dead: writes, lists that see them, readiness; the members say that it is away.
+    // While PostgreSQL is down, writes, lists and readiness still work, and the members report it
+    // as unavailable.
     server.kill();
     // If each round waited two seconds for PostgreSQL, all of them would take longer than PATIENCE.
     let rounds = async {
@@ -128,7 +129,7 @@ async fn its_death_and_its_writers_death_lose_and_double_nothing() {
     let writer = written(&cluster).await;
     same(&cluster, &server).await;
 
-    // The member that writes it dies: another one does, and the first stands by when it is back.
+    // If the writer dies, another member takes over, and the first becomes standby when it returns.
     cluster.members[writer].kill();
     let survivor = (writer + 1) % 3;
     for n in 40..60 {

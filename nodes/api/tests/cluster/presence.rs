@@ -1,4 +1,4 @@
-//! Who is online, as every member says it, while agents move and members are lost.
+//! Tests the presence reported by every member while agents move and members are lost.
 
 use crate::common::Cluster;
 use cvlan_proto::v1::sync_frame::Frame;
@@ -15,7 +15,7 @@ pub struct Agent {
     checkpoint: String,
 }
 
-/// A controller's listener for agents. It does not borrow the cluster.
+/// A controller's agent listener. It does not borrow the cluster.
 struct Listener(SocketAddr, String);
 
 impl Listener {
@@ -92,7 +92,7 @@ pub async fn agents<const N: usize>(cluster: &mut Cluster, names: [&str; N]) -> 
     made.try_into().unwrap_or_else(|_| unreachable!())
 }
 
-/// All that the log has, in order.
+/// All presence transitions in the log, in order.
 async fn transitions(cluster: &Cluster, at: usize) -> Vec<Value> {
     let events = cluster.get(at, "/log/events?noun=presence").await.expect(200).body;
     let of =
@@ -110,7 +110,7 @@ async fn an_agent_that_moves_to_another_member_stays_online() {
         (stays.connect(&cluster, lost).await, moves.connect(&cluster, lost).await);
     cluster.until_online(&["stays", "moves"], &[]).await;
 
-    // It moves: the member that it leaves sees that late, and does not send it away.
+    // The agent moves. The member that it leaves notices late, and must not mark it offline.
     let _moved = moves.connect(&cluster, to).await;
     until("the log has the move", async || {
         let all = transitions(&cluster, to).await;
@@ -143,7 +143,7 @@ async fn only_the_agents_of_a_killed_member_go_offline() {
         cluster.members[lost].ended().await;
         cluster.until_online(&["moves"], &["stays"]).await;
 
-        // Back, as the member that it was.
+        // It restarts as the same member.
         cluster.members[lost].again();
         let both = cluster.until_online(&["stays", "moves"], &[]);
         stays.connected_during(Listener::of(&cluster, lost), both).await;
@@ -160,7 +160,7 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
     let _streams = (one.connect(&cluster, killed).await, two.connect(&cluster, removed).await);
     cluster.until_online(&["one", "two"], &[]).await;
 
-    // An hour before the others would say so, it says itself that what it had is over.
+    // It ends its previous sessions itself, an hour before the others would expire them.
     cluster.members[killed].kill();
     cluster.members[killed].again();
     cluster.until_online(&["two"], &["one"]).await;
@@ -191,7 +191,7 @@ async fn who_is_with_a_member_that_is_cut_off_is_sent_elsewhere_once() {
     };
     assert_eq!(redirect.urls.len(), 2, "the others: {redirect:?}");
 
-    // It finds nobody else, comes back, and is let be.
+    // The agent finds no other controller, reconnects, and is not redirected again.
     let mut back = stays.connect(&cluster, left).await;
     let sent_away = async {
         loop {

@@ -1,4 +1,4 @@
-//! What the voters sign together, and what an implementation that is not ours says of it.
+//! Tests the checkpoints that voters co-sign, and verifies them with an independent implementation.
 
 use crate::common::{Cluster, Member, free_ports};
 use crate::life::{node, prod};
@@ -16,7 +16,7 @@ fn signers(proof: &Value) -> usize {
     proof["signers"].as_array().unwrap().len()
 }
 
-/// Waits for a proof with this number of signatures. A voter that is slow does not sign.
+/// Waits for a proof with this number of signatures. A slow voter does not sign.
 async fn signed_by(cluster: &Cluster, at: usize, query: &str, count: usize) -> Value {
     until(&format!("{count} voters sign"), async || {
         let proof = proof(cluster, at, query).await;
@@ -32,10 +32,10 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
     for n in 0..40 {
         cluster.post(n as usize % 3, "/tenants/acme/nodes", node(n)).await.expect(201);
     }
-    // More than a tile.
+    // More than one tile.
     let devices: Vec<_> = (40..260).map(node).collect();
     cluster.post(0, "/tenants/acme/nodes:bulk", json!({ "items": devices })).await.expect(201);
-    // A key is told by its member, a moment after it is there.
+    // Each member publishes its key shortly after it joins.
     let keys = until("all voters have announced their keys", async || {
         let keys = cluster.get(0, "/log/keys").await.expect(200).body;
         let voters = keys["items"].as_array().unwrap().iter().filter(|key| key["voter"] == true);
@@ -43,7 +43,7 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
     })
     .await;
     let size: u64 = cluster.seen.split_once('.').unwrap().1.parse().unwrap();
-    // Asked of any, all three sign the same.
+    // All three sign the same note, whichever member gets the request.
     for at in 0..3 {
         let proof = signed_by(&cluster, at, &format!("?size={size}&seq=7&since=9"), 3).await;
         assert_eq!(proof["voters"], 3, "{proof}");
@@ -69,7 +69,8 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
         assert_eq!(raw(&cluster, 1, &format!("tile/{beyond}")).await, Err(404), "{beyond}");
     }
 
-    // One that does not answer: two are enough. Then one alone, which says so.
+    // With one voter down, two signatures suffice. A single remaining voter reports that it is
+    // alone.
     let leader = cluster.leader().await;
     cluster.members[(leader + 1) % 3].kill();
     let made = cluster.post(leader, "/log/checkpoint", json!({})).await.expect(200).body;
@@ -80,12 +81,12 @@ async fn a_majority_signs_and_each_only_what_its_own_log_says() {
     assert_eq!(kept, two["note"].as_str().unwrap());
     let list = cluster.get(leader, "/log/checkpoints").await.expect(200).body;
     assert_eq!(list["items"][0]["note"].as_str(), Some(kept.as_str()), "{list}");
-    // Notes of checkpoints alone are kept, whatever is asked for.
+    // Only notes of checkpoints are stored, whatever is requested.
     assert!(!notes.join(format!("{size:020}.note")).exists());
     cluster.members[(leader + 2) % 3].kill();
     let one = proof(&cluster, leader, &format!("?size={}", size - 2)).await;
     assert_eq!((signers(&one), one["voters"].as_u64()), (1, Some(3)), "{one}");
-    // What a majority has signed is still there.
+    // A note signed by a quorum is still available.
     let all = proof(&cluster, leader, &format!("?size={seq}")).await;
     assert_eq!(signers(&all), 2, "{all}");
 }
@@ -109,7 +110,7 @@ async fn one_that_does_not_vote_asks_those_who_do() {
             .map(|k| k["voter"] == true)
     };
     assert_eq!(votes("1"), Some(true), "{keys}");
-    // An export from one that follows is signed by the one that votes.
+    // An export from a learner is signed by the voter.
     let export = cluster
         .http
         .get(format!("https://127.0.0.1:{}/api/v1/log/export", cluster.members[1].ports[0]));
@@ -120,7 +121,7 @@ async fn one_that_does_not_vote_asks_those_who_do() {
     none.problem(400, "seq_beyond");
 }
 
-/// What lies there, as it is, or the status.
+/// Fetches the raw body at a path, or the error status.
 async fn raw(cluster: &Cluster, at: usize, path: &str) -> Result<Vec<u8>, u16> {
     let url = format!("https://127.0.0.1:{}/api/v1/log/{path}", cluster.members[at].ports[0]);
     let request =
@@ -132,7 +133,7 @@ async fn raw(cluster: &Cluster, at: usize, path: &str) -> Result<Vec<u8>, u16> {
     }
 }
 
-/// Every tile of the tree of so many leaves, from whichever member.
+/// Fetches every tile of the tree with `size` leaves, from any member.
 async fn tiles(cluster: &Cluster, size: u64) -> Value {
     let mut all = serde_json::Map::new();
     for level in (0..8).take_while(|level| size >> (8 * level) > 0) {
@@ -149,7 +150,7 @@ async fn tiles(cluster: &Cluster, size: u64) -> Value {
     all.into()
 }
 
-/// `golang.org/x/mod` checks every note, inclusion and consistency.
+/// Verifies every note, inclusion proof and consistency proof with `golang.org/x/mod`.
 fn go_says(given: &Value) {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/go");
     let go = std::env::var("GO_BIN").unwrap_or_else(|_| "go".to_owned());

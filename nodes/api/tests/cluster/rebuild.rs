@@ -1,4 +1,4 @@
-//! A member whose log is damaged or lost is taken anew from the others, by one command.
+//! Tests `rebuild`, which restores a member's corrupt or lost log from the other members.
 
 use crate::common::{Cluster, Member, free_ports, keys_copy, roles, voters};
 use crate::life::{node, prod};
@@ -35,7 +35,7 @@ fn done(dir: &Path, args: &[&str]) -> String {
     text(&out)
 }
 
-/// Runs a rebuild and kills it as soon as it says that it is so far.
+/// Runs a rebuild and kills it as soon as it prints `step`.
 fn killed_at(dir: &Path, step: &str) {
     let mut child = command(dir, &["rebuild", "--yes"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -60,7 +60,7 @@ fn flip(dir: &Path, what: &[u8]) {
     panic!("nothing in the log has {what:?}");
 }
 
-/// A folder with the same keys/, and nothing else.
+/// Creates a directory with only a copy of keys/.
 fn keys_copied(cluster: &Cluster, dir: &Path) -> PathBuf {
     let copy = cluster.folder("copy");
     std::fs::create_dir(&copy).unwrap();
@@ -98,14 +98,14 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     let before = members(&cluster).await;
     let (dir, ports) = (cluster.members[2].dir.clone(), cluster.members[2].ports);
     refused(&dir, &["rebuild", "--yes"], &["locked by another process"]);
-    // A copy of the folder of one that runs takes its place from nobody.
+    // A copy of a running member's directory cannot replace that member.
     let copy = keys_copied(&cluster, &dir);
     refused(&copy, &["rebuild", "--yes"], &["member_alive", "stop it first"]);
     let writer = Writer::start(&cluster, &[0, 1], 1_000, SLOW).await;
     cluster.members[2].kill();
     writer.wait_for_writes(10).await;
 
-    // It names the record, and what to do.
+    // The error names the corrupt record and the remedy.
     flip(&dir, b"n7");
     let out = Member::command(&dir, ports, None).stderr(Stdio::piped()).output().unwrap();
     let said = text(&out);
@@ -124,7 +124,7 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     let aside = std::fs::read_dir(&dir).unwrap().map(|f| f.unwrap().path());
     let aside = aside.into_iter().find(|f| f.to_string_lossy().contains("set-aside-")).unwrap();
     assert!(aside.join("log").is_dir() && aside.join("views.db").is_file());
-    // Twice is once, and a copy of what it was is nobody.
+    // The rebuild is idempotent, and a copy of the former member is rejected.
     let now = members(&cluster).await;
     done(&dir, &["rebuild", "--yes"]);
     assert_eq!(id_of(&members(&cluster).await, "m3"), id_of(&now, "m3"));
@@ -132,9 +132,10 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
 
     writer.wait_for_writes(10).await;
 
-    // Its join token may be set still: it is an older one now.
+    // Its join token may still be set, although it is now outdated.
     cluster.members[2] = Member::start(dir.clone(), ports, Some(&token));
-    // It begins at an older state, in which it voted as the one that it was: the others are asked.
+    // It starts from an older state, in which it was a voter under its former id, so query the
+    // others.
     let after =
         cluster.until_at(0..2, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
     assert!(id_of(&now, "m3") > id_of(&before, "m3"), "{now}");
@@ -144,7 +145,7 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     cluster.seen.clear();
     cluster.post(2, "/tenants/acme/nodes", node(500)).await.expect(201);
     cluster.until_logs_are_equal().await;
-    // It counts: with it alone the rest go on without another one.
+    // It counts towards the quorum: the cluster survives the loss of another member.
     cluster.members[0].kill();
     cluster.post(2, "/tenants/acme/nodes", node(501)).await.expect(201);
     cluster.members[2].terminate();
@@ -152,7 +153,7 @@ async fn a_damaged_member_is_rebuilt_and_writes_go_on() {
     assert!(done(&dir, &["log", "verify"]).contains("ok "));
 }
 
-/// The founder, whose log is gone; the command is killed at every step.
+/// Rebuilds the first member after the loss of its log, killing the command at every step.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     let mut cluster = Cluster::three().await;
@@ -173,7 +174,8 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     killed_at(&dir, "3/4");
     done(&dir, &["rebuild", "--yes"]);
     cluster.members[0].again();
-    // It begins at an older state, in which it voted as the one that it was: the others are asked.
+    // It starts from an older state, in which it was a voter under its former id, so query the
+    // others.
     let after =
         cluster.until_at(1..3, "three vote", |c| voters(c) == 3 && roles(c).len() == 3).await;
     assert!(id_of(&after, "founder") > 1, "{after}");
@@ -183,14 +185,14 @@ async fn a_rebuild_that_is_killed_is_finished_by_the_next() {
     cluster.post(0, "/tenants/acme/nodes", node(500)).await.expect(201);
     cluster.until_logs_are_equal().await;
 
-    // Whoever was removed on purpose does not come back by it.
+    // A deliberately removed member cannot rejoin through a rebuild.
     cluster.remove(0, "m2").await;
     assert!(cluster.members[1].ended().await.success());
     refused(&cluster.members[1].dir, &["rebuild", "--yes"], &["member_gone", "cluster add"]);
 }
 
-/// One without the cluster's keys cannot sign itself a certificate: the one that it was given is
-/// all that it has.
+/// A member without the cluster's keys cannot sign its own certificate, so it has only the one that
+/// it was issued.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_that_is_killed_between_certificate_and_id_is_finished() {
     let mut cluster = Cluster::three().await;
@@ -232,7 +234,7 @@ async fn nobody_is_rebuilt_from_nothing() {
     let dir = alone.members[0].dir.clone();
     refused(&dir, &["rebuild", "--yes"], &["no other member is known", "restore a backup"]);
     refused(&dir, &["rebuild", "--yes", "--from", "nowhere"], &["--from", "HOST:PORT"]);
-    // No controller listens at the first address, and one of another cluster at the second.
+    // No controller listens at the first address, and the second belongs to another cluster.
     let unused = format!("127.0.0.1:{}", free_ports::<1>()[0]);
     let stranger = format!("127.0.0.1:{}", other.members[0].ports[3]);
     let from = format!("{unused},{stranger}");
@@ -242,7 +244,7 @@ async fn nobody_is_rebuilt_from_nothing() {
         &[&unused, &stranger, "no member could serve it"],
     );
     assert!(dir.join("log").is_dir());
-    // It is what it was.
+    // The member is unchanged.
     alone.members[0].again();
     alone.post(0, "/tenants", json!({"slug": "acme"})).await.expect(201);
 }

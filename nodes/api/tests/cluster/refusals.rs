@@ -1,4 +1,4 @@
-//! Machines that a controller refuses are listed by all of them.
+//! Tests that a machine rejected by one controller is listed by all of them.
 
 use crate::common::{Cluster, send};
 use cvlan_testkit::{AgentListener, Machine, http_client, until};

@@ -1,6 +1,5 @@
-//! Members are upgraded one by one, and back, while writes go on. One build plays both versions:
-//! `--play-level 1` is one that knows none of the events, nor the fields of saved states, that came
-//! with later levels.
+//! Tests rolling upgrades and rollbacks under write load. One build acts as both versions: with
+//! `--play-level 1` it supports none of the events or snapshot fields of later levels.
 
 use crate::common::{Cluster, Member, metric};
 use crate::life::{node, prod};
@@ -23,14 +22,14 @@ async fn levels(cluster: &Cluster) -> Vec<u64> {
     all
 }
 
-/// The levels after the leader has had a chance to raise them, which it has once a second.
+/// The levels after the leader's next check whether to raise them, which runs once a second.
 async fn levels_after_a_check(cluster: &Cluster) -> Vec<u64> {
     // Real time: callers assert that the level does not rise, which holds after any wait.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     levels(cluster).await
 }
 
-/// Restarts one of three cluster members with these flags, while the others take the writes.
+/// Restarts one of three cluster members with these flags, while the others accept the writes.
 async fn roll(cluster: &mut Cluster, writer: &Writer, at: usize, flags: &[&str]) {
     writer.switch_to(cluster, &[(at + 1) % 3, (at + 2) % 3]).await;
     if cluster.leader().await == at {
@@ -65,7 +64,7 @@ async fn members_are_upgraded_and_put_back_while_no_write_fails() {
     assert_eq!(levels(&cluster).await, [1, 1, 1]);
     let writer = Writer::start(&cluster, &[0, 1, 2], 1, SLOW).await;
 
-    // Forth and, before the last one, back.
+    // Upgrade, then roll back before the last member.
     let leader = cluster.leader().await;
     let (second, third) = ((leader + 1) % 3, (leader + 2) % 3);
     roll(&mut cluster, &writer, second, &NEW).await;
@@ -95,7 +94,7 @@ async fn members_are_upgraded_and_put_back_while_no_write_fails() {
     );
     cluster.until_logs_are_equal().await;
 
-    // There is no way back now: an older version says so and changes nothing.
+    // Rollback is now impossible: an older version reports that and changes nothing.
     cluster.members[third].terminate();
     assert!(cluster.members[third].ended().await.success());
     let (dir, at) = (cluster.members[third].dir.clone(), cluster.members[third].ports);

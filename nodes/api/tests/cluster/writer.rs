@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Time between writes that is short enough for one to be open during a handover.
+/// Interval between writes, short enough that one is in flight during a leadership transfer.
 pub const FAST: Duration = Duration::from_millis(5);
 /// Time between writes in long tests, where the fast pace would occupy a whole core.
 pub const SLOW: Duration = Duration::from_millis(60);
@@ -22,7 +22,8 @@ pub struct Writer {
 }
 
 struct Progress {
-    /// Ports of the controllers that take the writes in turn. The writer ends when there is none.
+    /// Ports of the controllers that receive the writes in turn. The writer stops when the list is
+    /// empty.
     ports: Vec<[u16; 4]>,
     /// The Raft term that planned handovers and earlier failed writes account for.
     expected_term: u64,
@@ -45,7 +46,7 @@ impl Writer {
         Self { progress, task }
     }
 
-    /// Continues through these cluster members. Returns when no write is open at any other.
+    /// Continues through these cluster members. Returns when no write is in flight at any other.
     pub async fn switch_to(&self, cluster: &Cluster, members: &[usize]) {
         let ports = members.iter().map(|at| cluster.members[*at].ports).collect();
         self.progress.lock().unwrap().ports = ports;

@@ -20,13 +20,13 @@ const DELETED: u8 = 4;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// The control daemon of a CVLAN machine: joins with a token, then follows the controller and tells
-/// cvland.
+/// The control daemon of a CVLAN machine: enrols with a token, then syncs with the controller and
+/// configures cvland.
 ///
-/// It registers once. From then on its state folder is the identity of the machine, and a new token
-/// only tells it where the controllers are now. If its node was deleted, the machine joins again with
-/// a new token. It goes on from its own checkpoint after any restart: its own, cvland's or the
-/// controller's.
+/// It enrols once. After that, its state directory holds the machine's identity, and a new token
+/// only updates the controllers' addresses. If its node has been deleted, a new token enrols the
+/// machine again. It resumes from its own checkpoint after a restart of itself, cvland or the
+/// controller.
 #[derive(Parser)]
 #[command(
     name = "cvlan-ctrl",
@@ -34,14 +34,14 @@ const VERSION: &str = cvlan_version::version!();
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
-  cvlan-ctrl --token-file /root/token      the first time; later the token is not needed
+  cvlan-ctrl --token-file /root/token      first start; the token is needed only once
   cvlan-ctrl                               as a service
-  cvlancli status                          how it is doing; -o json for scripts
+  cvlancli status                          show the status; -o json for scripts
 
-Files in the state folder: state.db (identity, peers, checkpoint; 0600), addresses.json (where controllers were
-reached).
+Files in the state directory: state.db (identity, peers, checkpoint; mode 0600) and addresses.json \
+(the last known addresses of the controllers).
 Log: stderr; CVLAN_LOG=debug shows more.
-Exit: 0 asked to end, 1 failed, 2 usage, 3 the controller refused the registration, 4 the node was deleted
+Exit: 0 stopped by a signal, 1 failure, 2 usage error, 3 registration rejected, 4 the node was deleted
 (systemd: RestartPreventExitStatus=2 3 4)."
 )]
 struct Cli {
@@ -55,68 +55,68 @@ struct Cli {
 enum Command {
     /// Shows node, addresses, checkpoint and peers.
     Status(Status),
-    /// Removes the names of CVLANs from the hosts file; the package runs this when it is removed.
+    /// Removes the CVLAN names from the hosts file; run when the package is removed.
     #[command(hide = true)]
     RemoveNames,
 }
 
 #[derive(Args)]
 struct Run {
-    /// Registration token (cvj_…); only needed to enrol. Others see it in the list of processes:
+    /// Registration token (cvj_…); only needed to enrol. It is visible in the process list, so
     /// prefer --token-file.
     #[arg(long, env = "CVLAN_TOKEN", hide_env_values = true, conflicts_with = "token_file")]
     token: Option<String>,
     /// File with the registration token; - reads standard input.
     #[arg(long, env = "CVLAN_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// Remove the token file after the registration. /etc/cvlan/token is always removed.
+    /// Remove the token file after enrolment. /etc/cvlan/token is always removed.
     #[arg(long)]
     remove_token_file: bool,
-    /// Folder of state.db.
+    /// Directory that holds state.db.
     #[arg(long, env = "CVLAN_STATE_DIR", default_value = "/var/lib/cvlan")]
     state_dir: PathBuf,
-    /// Where cvland listens.
+    /// Path of cvland's socket.
     #[arg(long, env = "CVLAN_CVLAND_SOCKET", default_value = "/run/cvlan/cvland.sock")]
     cvland_socket: PathBuf,
-    /// Where to answer `status` and other tools [default: ctrl.sock beside cvland's socket].
+    /// Socket for `status` and other tools [default: ctrl.sock next to cvland's socket].
     #[arg(long, env = "CVLAN_CTRL_SOCKET")]
     ctrl_socket: Option<PathBuf>,
-    /// The machine's name, from which the node's is made [default: the system's].
+    /// Host name from which the node's name is derived [default: the system's host name].
     #[arg(long, env = "CVLAN_HOSTNAME")]
     hostname: Option<String>,
-    /// Where other machines reach this one's WireGuard port, beside what its interfaces show: a
-    /// forwarded port, a cloud's public address; several with commas between.
+    /// Additional endpoints at which peers reach this machine's WireGuard port, such as a forwarded
+    /// port or a public cloud address; comma-separated.
     #[arg(long, env = "CVLAN_ENDPOINT", value_name = "ADDRESS:PORT")]
     endpoint: Vec<List<SocketAddr>>,
-    /// File that gets the names of the CVLAN's machines, as db.office.internal; `none` writes no
-    /// names [default: /etc/hosts, in a network namespace /etc/netns/NAME/hosts]
+    /// Hosts file for the names of the CVLAN's machines, such as db.office.internal; `none` writes
+    /// no names [default: /etc/hosts, in a network namespace /etc/netns/NAME/hosts]
     #[arg(long, env = "CVLAN_HOSTS_FILE", value_name = "FILE")]
     hosts_file: Option<HostsFile>,
-    /// A network that this machine is on, for the other machines of the CVLAN: 192.168.1.0/24. 0.0.0.0/0
-    /// offers the internet. Several with commas between. Nothing goes there before an administrator
-    /// says `cvlanctl route approve PREFIX --via NODE`. The route ends when the machine starts without
-    /// this
+    /// Advertise this machine as a subnet router for these comma-separated prefixes, such as
+    /// 192.168.1.0/24. 0.0.0.0/0 advertises it as an exit node. A route is used only after an
+    /// administrator runs `cvlanctl route approve PREFIX --via NODE`, and is withdrawn when the
+    /// machine starts without this option
     #[arg(long, env = "CVLAN_OFFER_ROUTE", value_name = "PREFIX", value_parser = |text: &str| List::read(text, prefix_parse))]
     offer_route: Vec<List<IpNet>>,
-    /// HTTP proxy on the way to controllers and relays: http://HOST:PORT, with USER:PASSWORD@ before
-    /// HOST if it wants them; `none` = no proxy. Others see it in the list of processes: prefer the
-    /// variable [default: that of HTTPS_PROXY; NO_PROXY names hosts that need none]
+    /// HTTP proxy for connections to controllers and relays: http://HOST:PORT, with USER:PASSWORD@
+    /// before HOST if required; `none` disables it. The flag is visible in the process list, so
+    /// prefer the variable [default: HTTPS_PROXY, except for hosts in NO_PROXY]
     #[arg(long, env = "CVLAN_PROXY", hide_env_values = true, value_name = "URL")]
     proxy: Option<String>,
 }
 
 #[derive(Args)]
 struct Status {
-    /// Folder of state.db.
+    /// Directory that holds state.db.
     #[arg(long, env = "CVLAN_STATE_DIR", default_value = "/var/lib/cvlan")]
     state_dir: PathBuf,
-    /// Where the daemon answers [default: where it said].
+    /// The daemon's socket [default: the path that the daemon recorded].
     #[arg(long, env = "CVLAN_CTRL_SOCKET")]
     ctrl_socket: Option<PathBuf>,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
-    /// End with 1 unless changes come and packets go: for health checks.
+    /// Exit with 1 unless the machine receives updates and passes traffic: for health checks.
     #[arg(long)]
     check: bool,
     /// Exit with 1 unless this machine's tunnel is up, whatever the state of controllers and peers: for startup
@@ -127,7 +127,7 @@ struct Status {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable.
     Text,
     /// For scripts; stable.
     Json,
@@ -150,13 +150,13 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
                 Output::Text => status.to_string(),
                 Output::Json => format!("{}\n", serde_json::to_string_pretty(&status)?),
             };
-            // A reader that has seen enough is no error.
+            // A broken pipe is not an error.
             let _ = std::io::stdout().write_all(text.as_bytes());
             let fails = (args.check && !status.is_well()) || (args.ready && !status.is_ready());
             Ok(if fails { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Some(Command::RemoveNames) => {
-            ctrl::remove_names(&cli.run.state_dir).context("the names stay in /etc/hosts")?;
+            ctrl::remove_names(&cli.run.state_dir).context("cannot remove the names from /etc/hosts")?;
             Ok(ExitCode::SUCCESS)
         }
         None => {

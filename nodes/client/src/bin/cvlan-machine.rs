@@ -1,6 +1,8 @@
-//! All programs of a machine in one file, which releases contain: each of the three runs by its name.
+//! The multi-call binary shipped in releases. It runs `cvland`, `cvlan-ctrl` or `cvlancli`,
+//! depending on the name it is invoked by.
 //!
-//! Their code is nearly the same, so one file takes half of the disk, and both daemons share its pages in memory.
+//! The three share most of their code, so one binary halves the disk usage and lets both daemons
+//! share memory pages.
 
 #[path = "cvlan-ctrl.rs"]
 mod cvlan_ctrl;
@@ -20,7 +22,8 @@ fn main() -> ExitCode {
         Some("cvlancli") => cvlancli::main(),
         _ => {
             eprintln!(
-                "This file is three programs. Give it the name of the one that you need: cvland, cvlan-ctrl or cvlancli."
+                "This is a multi-call binary. Invoke it as cvland, cvlan-ctrl or cvlancli, \
+                 through a link or by renaming it."
             );
             ExitCode::from(2)
         }

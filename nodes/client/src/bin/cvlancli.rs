@@ -1,4 +1,4 @@
-//! `cvlancli`: what people ask a machine.
+//! `cvlancli`: the command line for inspecting and controlling the local machine.
 
 use anyhow::{Result, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -15,22 +15,22 @@ use std::process::ExitCode;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// Shows what this machine does in its CVLAN, and helps to find out why something does not work.
+/// Shows the state of this machine in its CVLAN, and helps to troubleshoot it.
 #[derive(Parser)]
 #[command(
     name = "cvlancli",
     version = VERSION,
     after_help = "\
-Something does not work? Ask in this order:
+To troubleshoot, run these in order:
   cvlancli status           is this machine connected, and does anything need attention?
-  cvlancli peers            which machines does it reach, by which path, and why not the others?
-  cvlancli ping db          does one of them answer, and which way do the packets take?
-  cvlancli netcheck         what do the routers around this machine let through?
-  cvlancli support-bundle   everything at once as a file, for others; without keys
+  cvlancli peers            which peers are reachable, by which path, and why not the others?
+  cvlancli ping db          does a peer reply, and is the path direct or relayed?
+  cvlancli netcheck         what do the local NAT and firewall allow?
+  cvlancli support-bundle   all of the above in one file to share; contains no keys
 
-Every user may run status, peers and nc. Commands that change this machine need root.
-Machines have names: db.office.internal is the machine db of the CVLAN office.
-Exit: 0 done, 1 failed or no answer, 2 usage."
+Any user may run status, peers and nc. Commands that change this machine require root.
+Machines have names: db.office.internal is the machine db in the CVLAN office.
+Exit: 0 success, 1 failure or no reply, 2 usage."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -41,20 +41,20 @@ struct Cli {
 
 #[derive(Args)]
 struct Common {
-    /// Folder of cvlan-ctrl's state
+    /// State directory of cvlan-ctrl
     #[arg(long, global = true, env = "CVLAN_STATE_DIR", default_value = "/var/lib/cvlan")]
     state_dir: PathBuf,
-    /// Where cvlan-ctrl answers [default: where it said]
+    /// Socket of cvlan-ctrl [default: the path that it recorded]
     #[arg(long, global = true, env = "CVLAN_CTRL_SOCKET")]
     ctrl_socket: Option<PathBuf>,
-    /// Form of the output
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Format,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show how this machine is doing, in a few lines
+    /// Show a short summary of this machine's status
     Status {
         /// Also show the sync state, and each peer with its path and last handshake
         #[arg(short, long)]
@@ -66,18 +66,18 @@ enum Command {
         #[arg(long)]
         ready: bool,
     },
-    /// List the machines of the CVLAN: by which path each one is reached, or why it is not
+    /// List the peers, with the path to each or the reason why it is unreachable
     #[command(after_help = "\
 PATH is
   direct     packets go straight to the machine
   relayed    packets go through a controller, which cannot read them
-  unreached  the machine is online, and does not answer
-  away       the machine does not answer; it is switched off, most likely")]
+  unreached  the machine is online but does not respond
+  away       the machine does not respond and is probably switched off")]
     Peers {
-        /// Only this one: its name or address
+        /// Show only the peer with this name or address
         name: Option<String>,
     },
-    /// Ping a machine of the CVLAN, and show which way the packets take
+    /// Ping a machine in the CVLAN, and show the path that the packets take
     #[command(after_help = "\
 Examples:
   cvlancli ping db
@@ -85,13 +85,13 @@ Examples:
 
 The first packets may go through a relay, until both machines have found a direct path.")]
     Ping {
-        /// Its name or address
+        /// Name or address of the machine
         name: String,
-        /// How many pings
+        /// Number of pings
         #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         count: u32,
     },
-    /// Connect standard input and output with a port of a machine, for ssh and scripts
+    /// Connect standard input and output to a port on a machine, for ssh and scripts
     #[command(after_help = "\
 Examples:
   cvlancli nc db 5432
@@ -101,34 +101,35 @@ In ~/.ssh/config, for all machines of the CVLAN office:
   Host *.office.internal
     ProxyCommand cvlancli nc %h %p
 
-It works with `cvland --userspace`, too, where programs have no other way into the CVLAN. It ends when the other side
-has sent its last byte.")]
+It also works with `cvland --userspace`, where programs cannot reach the CVLAN directly. It exits \
+when the remote
+side has finished sending.")]
     Nc {
-        /// Its name or address
+        /// Name or address of the machine
         host: String,
         /// TCP port
         #[arg(value_parser = port_parse)]
         port: u16,
     },
-    /// Check the network around this machine: address translation, UDP, latency of the relays
+    /// Check the local network conditions: NAT, UDP connectivity and relay latency
     Netcheck,
-    /// Send this machine's internet traffic through another one; without a name, list those that may be
-    /// used
+    /// Route this machine's internet traffic through an exit node; without a name, list the
+    /// available exit nodes
     #[command(after_help = "\
 Examples:
-  cvlancli exit        which machines are exits, and which one is used
-  cvlancli exit gw     internet traffic goes through gw, also after a restart
-  cvlancli exit off    it leaves by this machine's own network again
+  cvlancli exit        list the exit nodes and show which one is in use
+  cvlancli exit gw     route internet traffic through gw; persists across restarts
+  cvlancli exit off    use this machine's own internet connection again
 
-An administrator makes gw an exit:
+An administrator makes gw an exit node with:
   cvlanctl route add 0.0.0.0/0 --via gw      and ::/0 for IPv6
 
-While gw does not answer, or is no exit any more, internet traffic is blocked until you say
-`exit off`. IPv6 is blocked, too, if gw is an exit for IPv4 only.
-Networks that this machine is on stay reachable. SSH sessions from the internet to this machine
-end: come through the CVLAN instead.")]
+If gw is unreachable or no longer an exit node, internet traffic is blocked until you run
+`exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
+Local networks stay reachable. SSH sessions from the internet to this machine are
+disconnected; connect through the CVLAN instead.")]
     Exit {
-        /// The machine's name or address; off = none
+        /// Name or address of the exit node; off disables it
         name: Option<String>,
     },
     /// Show the settings that cvlan-ctrl and cvland run with
@@ -143,42 +144,42 @@ The health check passes if the machine is connected for 10 seconds, and a peer t
 the update replies again. Otherwise the old version and its state are restored, also after a reboot.
 Connections through the tunnel stay open.")]
     Update {
-        /// A package of this machine's kind: .deb or .rpm
+        /// A .deb or .rpm package, matching this machine's system
         package: Option<PathBuf>,
-        /// Install what a controller asks for; systemd calls this
+        /// Install the version requested by the controller; run by systemd
         #[arg(long, hide = true, conflicts_with = "package")]
         asked: bool,
         /// Run the updater in this process; the launcher of every later version relies on this flag
         #[arg(long, hide = true, conflicts_with = "asked")]
         run: bool,
     },
-    /// Take this machine out of its CVLAN: tunnel, names and certificate go
+    /// Remove this machine from its CVLAN, deleting its tunnel, host names and certificate
     #[command(after_help = "\
-The node stays on the controller, offline, until somebody deletes it there:
+The node remains on the controller, offline, until an administrator deletes it:
   cvlanctl node delete NAME
 To join a CVLAN again, start cvlan-ctrl with a new token.")]
     Leave {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Print everything that helps to find a fault, for a report; it has no keys
+    /// Print diagnostics for a bug report; the output contains no keys
     Debug,
-    /// Write the same as an archive that you can send to others
+    /// Write the diagnostics to an archive that you can share
     SupportBundle {
-        /// The new file [default: cvlan-support-TIME.tar.gz in the current folder]
+        /// File to create [default: cvlan-support-TIME.tar.gz in the current directory]
         #[arg(long, value_name = "FILE")]
         to: Option<PathBuf>,
     },
 }
 
 fn port_parse(text: &str) -> Result<u16, &'static str> {
-    text.parse().ok().filter(|port| *port != 0).ok_or("a port is a number from 1 to 65535")
+    text.parse().ok().filter(|port| *port != 0).ok_or("a port must be a number from 1 to 65535")
 }
 
 pub(crate) fn main() -> ExitCode {
     version::set(VERSION);
-    // Ends the process if the shell asks for completions.
+    // Exits if the shell is requesting completions.
     CompleteEnv::with_factory(Cli::command).complete();
     let cli: Cli = cvlan_link::settings::parse();
     if let Command::Update { run: true, package, .. } = &cli.command {
@@ -189,7 +190,7 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => return failed(&error.into()),
     };
     let done = runtime.block_on(run(cli));
-    // Otherwise the end would wait for a name look-up.
+    // Otherwise exiting would wait for a pending DNS lookup.
     runtime.shutdown_background();
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -230,14 +231,15 @@ async fn run(cli: Cli) -> Result<bool> {
 async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
     let status = daemon.status().await?;
     let who = format!("{} in {} of {}", status.name, status.cvlan, status.tenant);
-    if !yes && !asked(&format!("Take this machine ({who}) out of its CVLAN?"))? {
+    if !yes && !asked(&format!("Remove this machine ({who}) from its CVLAN?"))? {
         return Ok(false);
     }
     if !ctrl::leave(daemon).await? {
-        bail!("this machine is in no CVLAN");
+        bail!("this machine is not in a CVLAN");
     }
     let say = format!(
-        "This machine has left. Its node is still on the controller; to delete it: cvlanctl node delete {}\n",
+        "This machine has left the CVLAN. Its node is still on the controller; to delete it, \
+         run: cvlanctl node delete {}\n",
         status.name
     );
     let _ = std::io::stderr().write_all(say.as_bytes());
@@ -246,7 +248,7 @@ async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
 
 fn asked(question: &str) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
-        bail!("this command asks before it acts, and there is no terminal to ask on: add --yes");
+        bail!("cannot ask for confirmation without a terminal; add --yes");
     }
     write!(std::io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();

@@ -19,20 +19,20 @@ use std::sync::Arc;
 use tokio::runtime::Builder;
 
 const USAGE: u8 = 2;
-/// In the place of a device's name, where there is none.
+/// Placeholder for the interface name in userspace mode.
 const NO_DEVICE: &str = "userspace";
 
 const VERSION: &str = cvlan_version::version!();
 
 /// The data daemon of a CVLAN machine: WireGuard on a TUN device.
 ///
-/// It makes and keeps the machine's WireGuard key, runs what cvlan-ctrl tells it over a local
-/// socket, keeps that, and comes up from it alone at the next start. It needs the right to make a
-/// TUN device (root, or CAP_NET_ADMIN and /dev/net/tun). For networks behind the machine it needs the
-/// program nft.
+/// It generates and stores the machine's WireGuard key, and applies the configuration that
+/// cvlan-ctrl sends over a local socket. It saves that configuration, so it can start without
+/// cvlan-ctrl. It must be able to create a TUN device (root, or CAP_NET_ADMIN and /dev/net/tun). A
+/// subnet router also needs nft.
 ///
-/// With --userspace it needs no right at all: in containers, CI jobs and on shared hosts, programs get into
-/// the CVLAN by a proxy.
+/// With --userspace it runs unprivileged, for containers, CI jobs and shared hosts. Programs then
+/// reach the CVLAN through a proxy.
 #[derive(Parser)]
 #[command(
     name = "cvland",
@@ -42,44 +42,46 @@ Examples:
   cvland                                   with the defaults, as root
   cvland --ifname cvlan1 --listen-port 51821 --socket /run/cvlan/1.sock --state-dir /var/lib/cvland1
 
-Without rights, in a folder of your own:
+Unprivileged, in a directory that you own:
   cvland --userspace --socket ~/cvlan/cvland.sock --state-dir ~/cvlan/cvland --publish 8080:127.0.0.1:3000
   cvlan-ctrl --cvland-socket ~/cvlan/cvland.sock --state-dir ~/cvlan/ctrl --token-file token
   curl --proxy socks5h://127.0.0.1:1080 http://db.office.internal/
   export http_proxy=http://127.0.0.1:1080 https_proxy=http://127.0.0.1:1080
 
-Files in the state folder: wg.key (private key, 0600), config.json (what it last ran), addresses.json (where
-controllers were reached), connections.bin (the connection table, between a stop and the next start).
-Log: stderr; CVLAN_LOG=debug shows more. SIGTERM removes the TUN device and ends.
-Exit: 0 asked to end, 1 failed, 2 usage."
+Files in the state directory: wg.key (private key, 0600), config.json (last configuration), \
+addresses.json (last
+known controller addresses), connections.bin (connection tracking table, saved across restarts).
+Log: stderr; CVLAN_LOG=debug shows more. SIGTERM removes the TUN device and exits.
+Exit: 0 stopped on request, 1 failed, 2 usage."
 )]
 struct Args {
     /// Name of the TUN device.
     #[arg(long, env = "CVLAN_IFNAME", default_value = "cvlan0", value_parser = ifname_parse)]
     ifname: String,
-    /// Where cvlan-ctrl finds it; only this user and root may connect.
+    /// Socket that cvlan-ctrl connects to; only this user and root may connect.
     #[arg(long, env = "CVLAN_CVLAND_SOCKET", default_value = "/run/cvlan/cvland.sock")]
     socket: PathBuf,
-    /// Folder of the key and the last configuration.
+    /// Directory for the key and the last configuration.
     #[arg(long, env = "CVLAN_CVLAND_STATE_DIR", default_value = "/var/lib/cvland")]
     state_dir: PathBuf,
-    /// UDP port of WireGuard.
+    /// UDP port for WireGuard.
     #[arg(long, env = "CVLAN_LISTEN_PORT", default_value_t = 51820, value_parser = clap::value_parser!(u16).range(1..))]
     listen_port: u16,
-    /// Longest packet inside the tunnel, bytes, from 1280 to 8920. Outside it is up to 80 longer:
-    /// choose less if large packets get lost on their way
+    /// Tunnel MTU in bytes, from 1280 to 8920. Encapsulation adds up to 80 bytes; lower it if large
+    /// packets are lost
     #[arg(long, env = "CVLAN_MTU", default_value_t = MTU, value_parser = clap::value_parser!(u16).range(i64::from(MTU_MIN)..))]
     mtu: u16,
-    /// What the kernel is not to do with many packets at a time, separated by commas: udp-send, udp-receive,
-    /// tun-tcp, tun-udp. Some kernels and drivers damage packets so; without it the tunnel is slower
+    /// Comma-separated offloads to disable: udp-send, udp-receive, tun-tcp, tun-udp. Some kernels
+    /// and drivers corrupt offloaded packets; disabling offloads makes the tunnel slower
     #[arg(long, env = "CVLAN_OFFLOADS_OFF", value_name = "NAMES", default_value = "", hide_default_value = true, value_parser = offloads_parse)]
     offloads_off: Offloads,
-    /// Run without a TUN device and without rights. Programs of this machine reach the CVLAN by the proxy at
-    /// --proxy-listen, and machines of the CVLAN reach the ports of --publish. Pings are answered
+    /// Run in userspace mode, unprivileged and without a TUN device. Local programs reach the CVLAN
+    /// through the proxy at --proxy-listen, and peers reach the ports given with --publish. The
+    /// machine still replies to pings
     #[arg(long, env = "CVLAN_USERSPACE", value_parser = FalseyValueParser::new())]
     userspace: bool,
-    /// Where the proxy of --userspace listens, for SOCKS5 and HTTP. It asks for no password: whoever
-    /// reaches it gets into the CVLAN
+    /// Listen address of the SOCKS5 and HTTP proxy in userspace mode. The proxy has no
+    /// authentication: any client that can connect to it can access the CVLAN
     #[arg(
         long,
         env = "CVLAN_PROXY_LISTEN",
@@ -87,8 +89,8 @@ struct Args {
         default_value = "127.0.0.1:1080"
     )]
     proxy_listen: SocketAddr,
-    /// With --userspace: a TCP port of this machine in the CVLAN, and the service that gets its
-    /// connections: 8080:127.0.0.1:3000, or 8080 for the same port on 127.0.0.1. Several with commas between
+    /// With --userspace: forward a TCP port on this machine's CVLAN address to a service:
+    /// 8080:127.0.0.1:3000, or 8080 for the same port on 127.0.0.1. Comma-separated
     #[arg(
         long,
         env = "CVLAN_PUBLISH",
@@ -96,9 +98,9 @@ struct Args {
         requires = "userspace"
     )]
     publish: Vec<List<Publish>>,
-    /// HTTP proxy on the way to the relay: http://HOST:PORT, with USER:PASSWORD@ before
-    /// HOST if it wants them; `none` = no proxy. Others see it in the list of processes: prefer the
-    /// variable [default: that of HTTPS_PROXY; NO_PROXY names hosts that need none]
+    /// HTTP proxy for the connection to the relay: http://HOST:PORT, with USER:PASSWORD@ before
+    /// HOST if required; `none` disables it. The flag is visible in the process list, so prefer the
+    /// variable [default: HTTPS_PROXY, except for hosts in NO_PROXY]
     #[arg(long, env = "CVLAN_PROXY", hide_env_values = true, value_name = "URL")]
     proxy: Option<String>,
 }
@@ -107,7 +109,7 @@ fn ifname_parse(name: &str) -> Result<String> {
     let fits = (1..=15).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
     if !fits || name == "." || name == ".." {
-        bail!("1 to 15 letters, digits, - and _");
+        bail!("must be 1 to 15 letters, digits, - and _");
     }
     Ok(name.to_owned())
 }
@@ -115,7 +117,7 @@ fn ifname_parse(name: &str) -> Result<String> {
 fn offloads_parse(names: &str) -> Result<Offloads> {
     let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
     Offloads::without(names).map_err(|name| {
-        anyhow::anyhow!("{name:?} is none of them: choose from {}", Offloads::NAMES.join(", "))
+        anyhow::anyhow!("unknown offload {name:?}; choose from {}", Offloads::NAMES.join(", "))
     })
 }
 
@@ -127,17 +129,18 @@ pub(crate) fn main() -> ExitCode {
         tracing::error!("{error}");
         return ExitCode::from(USAGE);
     }
-    // Two: one direction of the traffic each.
+    // One worker thread for each direction of traffic.
     daemon::run(Builder::new_multi_thread().worker_threads(2), run(&args))
 }
 
 async fn run(args: &Args) -> Result<ExitCode> {
-    // A larger setting of an older version goes on working, with packets that arrive.
+    // Older versions accepted a larger MTU. Clamp it, so that such a setting still works and
+    // packets are delivered.
     let mtu = args.mtu.min(MTU_MAX);
     if mtu < args.mtu {
-        tracing::warn!("the MTU is {mtu}: {} is more than the tunnel can carry", args.mtu);
+        tracing::warn!("using MTU {mtu}: {} exceeds the tunnel's maximum", args.mtu);
     }
-    // Before this process writes there.
+    // Read before this process writes to the state directory.
     let run_mark = RunMark::read(&args.state_dir);
     let _lock = store::folder_lock(&args.state_dir).context("--state-dir")?;
     address_book::open(&args.state_dir);
@@ -185,7 +188,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     serve::serve(cvland, listener, ifname, run_mark, ended).await;
-    // It takes its rules away.
+    // The forwarder removes its nft rules on shutdown.
     let _ = forwarder.await;
     let _ = std::fs::remove_file(&args.socket);
     anyhow::ensure!(!is_network_gone, "{NETWORK_GONE}");
@@ -193,7 +196,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lets programs of this machine into the CVLAN, and its machines to the published ports.
+/// Starts the proxy for local programs, and forwards the published ports for peers.
 async fn proxy_start(
     cvland: &mut Daemon<WireGuard>,
     listen: SocketAddr,
@@ -209,7 +212,7 @@ async fn proxy_start(
     let dialer = Dialer::new(stack.clone(), cvland.machine_names(), published);
     let proxy = Proxy::listen(listen, dialer).await?;
     let address = proxy.address()?;
-    tracing::info!(%address, "the proxy listens, for SOCKS5 and HTTP");
+    tracing::info!(%address, "SOCKS5 and HTTP proxy listening");
     cvland.proxy_set(address, stack.clone());
     tokio::spawn(stack.run());
     tokio::spawn(publisher.run());

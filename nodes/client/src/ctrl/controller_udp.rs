@@ -1,4 +1,5 @@
-//! Asks controllers by UDP (STUN). Their port answers there, too, unless a firewall drops it.
+//! Sends STUN requests to controllers. A controller also serves STUN on its port over UDP, unless a
+//! firewall drops it.
 
 use cvlan_core::stun::{Transaction, answer_read, request};
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
@@ -7,12 +8,12 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-/// How long a controller may take for an answer.
+/// Timeout for a STUN response.
 const ANSWER_MAX: Duration = Duration::from_millis(600);
-/// Requests to a controller: UDP loses some.
+/// Number of attempts per controller, since UDP is lossy.
 pub(crate) const TRIES: usize = 3;
 
-/// True where the controller answers at one of its addresses.
+/// Returns true if the controller responds at one of its addresses.
 pub(super) async fn answers(controller: &ControllerClient, url: &ControllerUrl) -> bool {
     let Ok(socket) = socket().await else { return false };
     let addresses = controller.addresses(url).await;
@@ -26,7 +27,7 @@ pub(super) async fn answers(controller: &ControllerClient, url: &ControllerUrl) 
     false
 }
 
-/// A socket for questions to all controllers.
+/// Binds a socket that can reach all controllers.
 pub(crate) async fn socket() -> std::io::Result<UdpSocket> {
     match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await {
         Ok(socket) => Ok(socket),
@@ -35,7 +36,7 @@ pub(crate) async fn socket() -> std::io::Result<UdpSocket> {
     }
 }
 
-/// Under which address the controller sees this socket.
+/// Sends a binding request, and returns this socket's reflexive address.
 pub(crate) async fn ask(socket: &UdpSocket, controller: SocketAddr) -> Option<SocketAddr> {
     let mut transaction = Transaction::default();
     getrandom::fill(&mut transaction).ok()?;

@@ -1,5 +1,5 @@
-//! Looks up at which addresses the controllers are, and the proxy on the way to them: a CVLAN may have
-//! the same ones, and the data daemon has to know.
+//! Resolves the addresses of the controllers and of the proxy. The data daemon needs them, because
+//! a CVLAN's range may overlap them.
 
 use super::Shared;
 use cvlan_link::address_book;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
-/// How long the look-up of one name may take.
+/// Timeout for resolving one name.
 const LOOKUP_MAX: Duration = Duration::from_secs(5);
-/// How often names are looked up again.
+/// Interval between resolutions.
 const AGAIN: Duration = Duration::from_secs(300);
-/// The same where the connection to a controller has changed.
+/// Delay before resolving again after the controller connection changes.
 const AGAIN_SOON: Duration = Duration::from_secs(3);
 
-/// Looks them up again and again; ends where the local state cannot be read.
+/// Resolves the addresses periodically. Returns only if the local state cannot be read.
 pub(crate) async fn watch(shared: &Shared) -> StoreError {
     let mut live = shared.live.clone();
     loop {
@@ -35,7 +35,7 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
             addresses.extend(look_up(proxy.host(), connected).await);
         }
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        // Without an answer, what is known still holds.
+        // If resolution fails, keep the previous addresses.
         if !addresses.is_empty() && *shared.controllers.borrow() != addresses {
             shared.controllers.replace(addresses);
             shared.settings_changed.notify_one();
@@ -47,7 +47,8 @@ pub(crate) async fn watch(shared: &Shared) -> StoreError {
     }
 }
 
-/// Without an answer, and without a connection, a host may still be where it was before.
+/// Resolves a host. Adds its cached addresses if resolution fails or the controller is
+/// disconnected.
 async fn look_up(host: (&str, u16), connected: bool) -> Vec<IpAddr> {
     let found = timeout(LOOKUP_MAX, lookup_host(host)).await;
     let found = found.ok().and_then(Result::ok).into_iter().flatten();

@@ -1,5 +1,5 @@
-//! The data daemon, as the control daemon sees it: one connection, over which everything goes in
-//! order.
+//! The control daemon's client for the data daemon. It uses a single connection, so requests stay
+//! in order.
 
 use super::Shared;
 use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-/// How soon a data daemon that is gone is asked again, and one that refused.
+/// Retry delays for a data daemon that is down, and for one that rejected a request.
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_REFUSED: Duration = Duration::from_secs(3);
 
-/// The data daemon, as it describes itself.
+/// The identity that the data daemon reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CvlandInfo {
     pub public_key: Vec<u8>,
@@ -35,7 +35,7 @@ impl CvlandInfo {
     }
 }
 
-/// Connects, waiting until a data daemon answers.
+/// Connects, retrying until the data daemon responds.
 pub(crate) async fn connect(path: &Path) -> (Client, CvlandInfo) {
     let mut known = String::new();
     loop {
@@ -59,7 +59,8 @@ pub(crate) async fn identify(path: &Path) -> Result<(Client, CvlandInfo), LocalE
     Ok((client, info))
 }
 
-/// Reconfigures the data daemon when another CA signs: it verifies relays by that CA. Ends if the store fails.
+/// Reconfigures the data daemon when the active CA changes, because it verifies relays against that
+/// CA. Returns only if the store fails.
 pub(crate) async fn watch_signing_authority(shared: &Shared) -> StoreError {
     let mut changes = shared.store.borrow().watch_authorities();
     let mut known = None;
@@ -77,48 +78,50 @@ pub(crate) async fn watch_signing_authority(shared: &Shared) -> StoreError {
     }
 }
 
-/// The data daemon runs, and no packet passes.
-const OTHER_KEY: &str = "its WireGuard key is not the one with which this machine joined, so no machine answers it; restore \
-                         wg.key in its state folder, or join again: cvlancli leave, then start cvlan-ctrl with a new token";
+/// With a mismatched key the data daemon runs, but no traffic passes.
+const OTHER_KEY: &str = "its WireGuard key differs from the one this machine enrolled with, so no peer accepts it; \
+     restore wg.key in its state directory, or enrol again: run cvlancli leave, then start \
+     cvlan-ctrl with a new token";
 
-/// A task waits for the data daemon's status.
+/// A status request, and the channel for its response.
 pub(crate) type Asked = (StatusQuestion, oneshot::Sender<Status>);
 
-/// What the data daemon is fed by.
+/// Sends the configuration to the data daemon.
 pub(crate) struct CvlandClient<'a> {
     pub shared: &'a Shared,
     pub socket: &'a Path,
     pub identity: &'a Identity,
-    /// What the data daemon says of itself.
+    /// Publishes the identity that the data daemon reports.
     pub infos: &'a watch::Sender<CvlandInfo>,
     pub asked: mpsc::Receiver<Asked>,
     pub client: Option<Client>,
-    /// The checkpoint that the data daemon knows; empty = it runs nothing. It is not told of steps in
-    /// which nothing changes.
+    /// The checkpoint last sent to the data daemon; empty if its tunnel is down. Checkpoints
+    /// without changes are not sent.
     pub runs: Option<String>,
-    /// The data daemon cannot have its UDP port.
+    /// The data daemon cannot bind its UDP port.
     pub is_port_taken: bool,
-    /// The data daemon has lost its folder, say.
+    /// The data daemon's key differs from the enrolled one, for example after losing its state
+    /// directory.
     pub has_other_key: bool,
 }
 
-/// Work beside the changes of the store.
+/// Events other than changes of the store.
 pub(crate) enum Event {
     Gone,
-    /// There are other relays, controllers or another exit.
+    /// The relays, controllers or exit node changed.
     SettingsChanged,
     Asked(Asked),
 }
 
 impl CvlandClient<'_> {
-    /// What goes with each configuration.
+    /// Builds the settings that accompany every configuration.
     fn config(&self, checkpoint: String) -> Result<Config, StoreError> {
         let exit = self.shared.store.borrow().exit()?;
         let known = self.shared.relays.borrow().clone();
         let urls = known.urls.into_iter().take(URLS_MAX).collect::<Vec<_>>();
         let Identity { node_id, ca_pin, .. } = self.identity;
         let signs = self.shared.store.borrow().authority()?;
-        // Before a controller has named any, those that the data daemon knows still count.
+        // Until a controller has sent relays, the data daemon keeps the ones it has.
         let relays = (!urls.is_empty()).then(|| Relays {
             node_id: node_id.to_string(),
             ca_pin: signs.unwrap_or(*ca_pin).to_vec(),
@@ -170,7 +173,7 @@ fn failed(error: LocalError) -> FeedError {
         LocalError::Unreachable { path, source }
             if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
         {
-            let detail = format!("it is not running at {path}; start it, and see its log");
+            let detail = format!("it is not running at {path}; start it and check its log");
             FeedError::Failed { detail, again: RETRY }
         }
         error => FeedError::Failed { detail: error.to_string(), again: RETRY },
@@ -225,11 +228,11 @@ impl DataPlane for CvlandClient<'_> {
             Event::Gone => {
                 (self.client, self.runs) = (None, None);
                 Err(FeedError::Failed {
-                    detail: "it has ended; start it, and see its log".to_owned(),
+                    detail: "it has exited; start it and check its log".to_owned(),
                     again: RETRY,
                 })
             }
-            // Else the next configuration says it.
+            // If nothing is configured yet, the next configuration includes the change.
             Event::SettingsChanged => match self.runs.clone().filter(|runs| !runs.is_empty()) {
                 Some(runs) => {
                     let config = self.config(runs.clone())?;
@@ -241,7 +244,7 @@ impl DataPlane for CvlandClient<'_> {
                 if self.client.is_some()
                     && let Reply::Status(status) = self.call(Request::Status(question)).await?
                 {
-                    // Whoever asked may have given up.
+                    // The requester may have timed out.
                     let _ = asked.send(*status);
                 }
                 Ok(())
@@ -257,7 +260,7 @@ impl DataPlane for CvlandClient<'_> {
             return;
         }
         let code = if self.is_port_taken { PORT_TAKEN } else { TUNNEL_DOWN };
-        let detail = format!("cvland, which carries the packets: {trouble}");
+        let detail = format!("cvland (the data plane): {trouble}");
         let fault = new_fault(code, detail);
         if known.as_ref().is_none_or(|(known, _)| *known != fault) {
             tracing::warn!("cvland: {trouble}");

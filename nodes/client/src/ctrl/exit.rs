@@ -1,4 +1,4 @@
-//! The exit: a machine of the CVLAN that this one sends its internet traffic through. Its user chooses it.
+//! Selects and monitors the exit node through which this machine sends its internet traffic.
 
 use super::status::{AWAY, DaemonLocation, Status, UNREACHED};
 use super::{Question, Shared};
@@ -9,10 +9,11 @@ use cvlan_link::store::{Exit, StoreError};
 use cvlan_proto::v1;
 use uuid::Uuid;
 
-/// Code of the warning that only a controller's word leads to: it may be some seconds old.
+/// Code of a warning that relies only on the controller's presence data, which may be a few seconds
+/// old.
 pub(super) const OFFLINE: &str = "exit_offline";
 
-/// Remembers the choice, and has the data daemon told of it.
+/// Saves the selected exit node, and notifies the data daemon.
 pub(super) fn choose(shared: &Shared, node: Option<Uuid>) -> Result<Reply, StoreError> {
     let mut store = shared.store.borrow_mut();
     let peers = store.peers()?;
@@ -21,7 +22,7 @@ pub(super) fn choose(shared: &Shared, node: Option<Uuid>) -> Result<Reply, Store
         Err(refused) => return Ok(refused),
     };
     store.exit_set(exit.as_ref())?;
-    tracing::info!(exit = exit.map_or("none".to_owned(), |exit| exit.name), "exit chosen");
+    tracing::info!(exit = exit.map_or("none".to_owned(), |exit| exit.name), "exit node selected");
     shared.settings_changed.notify_one();
     Ok(Reply::answer(&()))
 }
@@ -33,45 +34,47 @@ fn find(peers: &[v1::Peer], node_id: Uuid) -> Result<Exit, Reply> {
         return Ok(Exit { node_id, name });
     }
     let detail = format!(
-        "{name} is no exit; an administrator makes it one with `cvlanctl route add 0.0.0.0/0 --via {name}`"
+        "{name} is not an exit node; an administrator can make it one with `cvlanctl route add \
+         0.0.0.0/0 --via {name}`"
     );
     Err(Reply::error("node_no_exit", detail))
 }
 
-/// Asks the control daemon of this machine to use an exit, or none.
+/// Asks the local control daemon to use an exit node, or none.
 pub async fn exit_choose(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
     let done = daemon.ask::<()>(Question::Exit(node)).await?;
-    done.context("cvlan-ctrl does not answer: start it, then try again")
+    done.context("cvlan-ctrl is not responding: start it, then try again")
 }
 
-/// What the user can do about an exit that does not work.
+/// The remedy for an exit node that does not work.
 const OTHERWISE: &str =
-    "choose another exit, which `cvlancli exit` lists, or none with `cvlancli exit off`";
+    "select another exit node (`cvlancli exit` lists them), or disable it with `cvlancli exit off`";
 
-/// Why packets for the internet do not go through the chosen exit.
+/// Returns a warning if internet traffic cannot pass through the selected exit node.
 pub(super) fn trouble(status: &Status) -> Option<Warning> {
     let exit = status.exit.as_deref()?;
     let blocked =
-        |why: &str| format!("internet traffic is blocked: the exit {exit} {why}; {OTHERWISE}");
+        |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {OTHERWISE}");
     let peer = status.peers.iter().find(|peer| peer.name == exit);
     let (code, detail) = match (status.data_plane.as_deref(), peer) {
         (None | Some(""), _) => {
-            let what = if status.data_plane.is_none() { "does not run" } else { "has no tunnel" };
+            let what = if status.data_plane.is_none() { "is not running" } else { "has no tunnel" };
             ("exit_unused", format!("cvland {what}: internet traffic does not go through {exit}"))
         }
         (_, None) => ("exit_gone", blocked("is not in this CVLAN, or access rules hide it")),
         (_, Some(peer)) if peer.internet.is_empty() => {
-            ("exit_gone", blocked("is no exit any more"))
+            ("exit_gone", blocked("is no longer an exit node"))
         }
         (_, Some(peer)) if !peer.fault.is_empty() => {
             ("exit_faulty", blocked(&format!("reports: {}", peer.fault)))
         }
         (_, Some(peer)) if [AWAY, UNREACHED].contains(&&*peer.path) => {
-            ("exit_unreached", blocked("does not answer"))
+            ("exit_unreached", blocked("is not responding"))
         }
         (_, Some(_)) if status.exit_offline => {
             let detail = format!(
-                "the exit {exit} seems to be off; if so, internet traffic is blocked until it is back: {OTHERWISE}"
+                "exit node {exit} appears to be offline; if so, internet traffic is blocked \
+                 until it returns: {OTHERWISE}"
             );
             (OFFLINE, detail)
         }

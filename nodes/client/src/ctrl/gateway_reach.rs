@@ -1,12 +1,13 @@
-//! Whether this machine reaches the gateway of its CVLAN. Packets go there by UDP alone: where the machine's network blocks
-//! that, other machines still come through a relay, and phones behind the gateway do not come at all.
+//! Checks whether this machine reaches its CVLAN's gateway. That path is UDP only: if the local
+//! network blocks UDP, other machines still connect through a relay, but devices behind the gateway
+//! cannot.
 //!
 //! ```text
 //!  the gateway is silent ─► does the controller answer by UDP? ─ no ──► is the gateway online? ─ yes ─► fault
 //!                                                              └ yes ─► it may be off: wait ─┘
 //! ```
-//! Controllers notice within half a minute that a gateway has lost its power. Until then only a silent controller
-//! proves that the fault is on this side.
+//! Controllers detect a dead gateway within half a minute. Until then, only a controller that stops
+//! responding over UDP proves that the fault is local.
 
 use super::{Shared, controller_udp, online};
 use cvlan_core::fault::gateway_unreached;
@@ -16,24 +17,25 @@ use cvlan_proto::v1;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this time controllers know of each gateway that is off.
+/// Time after which controllers have detected any offline gateway.
 const OFF_KNOWN_MS: u64 = 35_000;
-/// How often the controller is asked while the gateway is silent: at first, and afterwards.
+/// Intervals between controller queries while the gateway is unresponsive: initially, and later.
 const AGAIN: Duration = Duration::from_secs(5);
 const AGAIN_LATER: Duration = Duration::from_secs(20);
 
-/// What is known of the way to the gateway.
+/// The known state of the path to the gateway.
 #[derive(Default)]
 pub(super) struct GatewayReach {
-    /// The controller that was asked by UDP while all was well, and whether it answered.
+    /// The controller that was probed over UDP while the gateway was reachable, and whether it
+    /// responded.
     udp: Option<(String, bool)>,
-    /// When the silence was last looked into, and what came of it.
+    /// When the unresponsive gateway was last checked, and the result.
     asked: Option<Instant>,
     pub fault: Option<v1::Fault>,
 }
 
 impl GatewayReach {
-    /// What the controller is to know of it: the gateway is online, and does not answer this machine. To be called
+    /// Returns a fault if the gateway is online but does not respond to this machine. Call it
     /// often; most calls send nothing.
     pub async fn check(
         &mut self,
@@ -71,7 +73,7 @@ impl GatewayReach {
     }
 }
 
-/// The gateway, if it does not answer.
+/// Returns the gateway if it is unresponsive.
 fn silent(status: &Status) -> Option<&PeerState> {
     let gateway = status.peers.iter().find(|peer| peer.node_id == status.gateway)?;
     [AWAY, UNREACHED].contains(&gateway.path.as_str()).then_some(gateway)
@@ -80,8 +82,8 @@ fn silent(status: &Status) -> Option<&PeerState> {
 fn remedy(gateway: &PeerState) -> String {
     let to = gateway.endpoint.as_ref().map(|at| format!(" to {at}")).unwrap_or_default();
     format!(
-        "devices behind the gateway do not reach this machine, which gets no answer from the gateway: let UDP{to} \
-         out of its network"
+        "devices behind the gateway cannot reach this machine, because the gateway does not \
+         respond to it: allow outbound UDP{to} on its network"
     )
 }
 

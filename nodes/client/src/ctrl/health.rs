@@ -1,4 +1,4 @@
-//! Sums up for the controller how this machine reaches its peers.
+//! Reports this machine's faults and a summary of its peer paths to the controller.
 
 use super::Shared;
 use super::gateway_reach::GatewayReach;
@@ -15,30 +15,31 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-/// How often it is looked for faults.
+/// Interval between fault checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often the paths are summed up, in looks.
+/// Number of polls between path summaries.
 const PATHS: u32 = 20;
-/// A data daemon that restarts is back sooner.
+/// A data daemon that merely restarts is back within this time.
 const RESTART_MAX: Duration = Duration::from_secs(2);
-/// Questions in a row that a data daemon leaves unanswered before it counts as stuck. One may meet a large change.
+/// Consecutive status timeouts after which the data daemon counts as hung. A single one may be
+/// caused by a large change.
 const UNANSWERED: u32 = 2;
-/// A fault that is over is told for so long. That doubles each time it comes back: nothing moves to and fro with a loose
-/// cable.
+/// Flap damping: a cleared fault is still reported for this long. The hold time doubles on each
+/// recurrence, so a flapping link causes no repeated failover.
 const HOLD_FIRST: Duration = Duration::from_secs(3);
 const HOLD_MAX: Duration = Duration::from_secs(30);
-/// After this time without it a fault counts as new.
+/// A fault that was absent for this long counts as new.
 const FORGET: Duration = Duration::from_secs(30);
-/// Faults that are remembered.
+/// Maximum number of tracked faults.
 const KNOWN_MAX: usize = 32;
-/// Names, sentences and faults that are told.
+/// Maximum numbers of peer names, warnings and faults in a report.
 const UNREACHED_MAX: usize = 16;
 const WARNINGS_MAX: usize = 8;
 const FAULTS_MAX: usize = 8;
-/// The code of a warning that is for people at this machine.
+/// Code of a warning that is only shown locally.
 const NETWORK_IS_OWN: &str = "network_is_own";
 
-/// Keeps `health` up to date; ends where the local state cannot be read.
+/// Keeps `health` up to date. Returns only if the local state cannot be read.
 pub(crate) async fn watch(
     shared: &Shared,
     controller: &ControllerClient,
@@ -63,7 +64,7 @@ pub(crate) async fn watch(
             let found = status.warnings.iter().filter_map(fault_of).take(FAULTS_MAX);
             let found = found.chain(rules_fault(&status, own));
             let mut found: Vec<v1::Fault> = found.collect();
-            // A data daemon of an earlier version says only with all peers how the gateway is.
+            // An older data daemon reports the gateway's state only with the full peer list.
             found.extend(match looks < PATHS && status.gateway.is_empty() {
                 true => gateway.fault.clone(),
                 false => gateway.check(shared, controller, &status).await,
@@ -86,7 +87,7 @@ pub(crate) async fn watch(
             unanswered += 1;
             if unanswered >= UNANSWERED {
                 let detail =
-                    "cvland, which carries the packets, does not answer: restart it".to_owned();
+                    "cvland (the data plane) is not responding: restart it".to_owned();
                 let fault = new_fault(TUNNEL_DOWN, detail);
                 now.faults = faults.update(vec![fault], Instant::now());
             }
@@ -111,7 +112,8 @@ fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     Some(v1::Fault { networks, ..new_fault(code, detail) })
 }
 
-/// After an upgrade the data daemon was not restarted, and there are access rules.
+/// Returns a fault if access rules exist but the data daemon cannot enforce them, because it was
+/// not restarted after an upgrade.
 fn rules_fault(
     status: &local::Status,
     own: impl FnOnce() -> Option<v1::Self_>,
@@ -119,25 +121,25 @@ fn rules_fault(
     if status.keeps_rules {
         return None;
     }
-    own()?.access.map(|_| rules_unenforced("cvland is of an earlier version; restart it there"))
+    own()?.access.map(|_| rules_unenforced("cvland is running an older version; restart it on that machine"))
 }
 
-/// The faults of late.
+/// Recent faults, for flap damping.
 #[derive(Default)]
 struct Faults(Vec<KnownFault>);
 
 struct KnownFault {
     fault: v1::Fault,
-    /// It was there when that was last looked at.
+    /// Whether it was present at the last poll.
     is_there: bool,
-    /// When it was last there.
+    /// When it was last present.
     at: Instant,
-    /// How long it is told after that.
+    /// How long it is still reported after that.
     hold: Duration,
 }
 
 impl Faults {
-    /// What the controller is to know: `found`, and those that have been over for a moment only.
+    /// Returns the faults to report: `found`, plus recently cleared ones that are still held.
     fn update(&mut self, found: Vec<v1::Fault>, now: Instant) -> Vec<v1::Fault> {
         self.0.retain(|known| now - known.at < FORGET);
         for known in &mut self.0 {
@@ -164,12 +166,12 @@ impl Faults {
 fn summary(shared: &Shared, status: local::Status) -> Result<v1::Health, StoreError> {
     let local::Status { peers, mut warnings, .. } = status;
     let of = |path| peers.iter().filter(move |peer| peer.path == path);
-    // Without a session nothing is relayed: both sides are silent.
+    // Without a session nothing is relayed: both sides are idle.
     let speaks = |peer: &&PeerState| peer.path != RELAYED || peer.handshake_age_ms.is_some();
     let count = |path| u32::try_from(of(path).filter(speaks).count()).unwrap_or(u32::MAX);
     let silent = of(UNREACHED).take(UNREACHED_MAX).filter_map(|peer| peer.node_id.parse().ok());
     let silent: Vec<Uuid> = silent.collect();
-    // A machine in a network that is behind another one is no trouble.
+    // Being attached to a subnet that another machine routes is not a problem.
     warnings.retain(|warning| warning.code != NETWORK_IS_OWN);
     warnings.extend(shared.names_trouble.borrow().clone());
     warnings.extend(shared.offers_trouble.borrow().clone());
@@ -216,7 +218,7 @@ mod tests {
             (1, vec![&down], vec![&down]),
             (2, vec![], vec![&down]),
             (4, vec![], vec![]),
-            // The cable is loose.
+            // The link flaps.
             (9, vec![&down], vec![&down]),
             (14, vec![], vec![&down]),
             (15, vec![&blocked], vec![&blocked]),
@@ -224,7 +226,7 @@ mod tests {
             (27, vec![&blocked], vec![&blocked, &down]),
             (28, vec![], vec![&blocked]),
             (40, vec![], vec![]),
-            // It was well for half a minute.
+            // It was stable for half a minute.
             (90, vec![&down], vec![&down]),
             (93, vec![], vec![]),
         ] {

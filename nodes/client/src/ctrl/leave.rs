@@ -1,4 +1,4 @@
-//! Takes this machine out of its network, with or without a running control daemon.
+//! Removes this machine from its CVLAN, with or without a running control daemon.
 
 use super::Question;
 use super::cvland_client::identify;
@@ -11,16 +11,16 @@ use cvlan_link::store::Store;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the daemon may take for its end.
+/// Maximum time to wait for the daemon to exit.
 const END_MAX: Duration = Duration::from_secs(10);
 
-/// False where the machine is in no network.
+/// Returns false if the machine is not enrolled.
 pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     let socket = daemon.ctrl_socket()?;
     if let Some(left) = daemon.ask::<bool>(Question::Leave).await? {
         let until = Instant::now() + END_MAX;
         while left && Client::connect(&socket).await.is_ok() {
-            anyhow::ensure!(Instant::now() < until, "cvlan-ctrl does not end; see its log");
+            anyhow::ensure!(Instant::now() < until, "cvlan-ctrl did not exit; check its log");
             sleep(Duration::from_millis(50)).await;
         }
         return Ok(left);
@@ -28,17 +28,17 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     if Store::open_to_read(&daemon.state_dir)?.is_none() {
         return Ok(false);
     }
-    // Refused while a daemon runs that does not answer.
+    // This fails while an unresponsive daemon is still running.
     let mut store = Store::open(&daemon.state_dir)?;
     if store.identity()?.is_none() {
         return Ok(false);
     }
-    // Its tunnel would come up again when it starts.
+    // cvland must be running, or it would bring the tunnel up again at its next start.
     let cvland = daemon.cvland_socket()?;
     let (_, info) = identify(&cvland).await.context("start cvland, then try again")?;
     store.leave()?;
     written_remove(&mut store)?;
-    // The block of an earlier version, which did not remember where it wrote.
+    // Also remove the hosts block of an older version, which did not record where it wrote.
     down(&cvland, &Names::new(&HostsFile::System, &info)).await;
     Ok(true)
 }

@@ -1,4 +1,4 @@
-//! The names of a CVLAN's machines, as lines for the system's file of names. No I/O.
+//! Generates hosts file lines for a CVLAN's machines. No I/O.
 
 use cvlan_core::name::{DOMAIN, name_check};
 use cvlan_proto::v1;
@@ -6,13 +6,13 @@ use cvlan_system::name_table::entries;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Machines whose names are written: a resolver reads the whole file for each name, which takes some
-/// milliseconds for so many.
+/// Maximum number of machines in the hosts file. Resolvers read the whole file for each lookup,
+/// which takes a few milliseconds at this size.
 pub(crate) const MACHINES_MAX: usize = 20_000;
 
-/// Lines for the machine itself and its peers. `others` = what else is in the file. Where another CVLAN of
-/// the same name has its machines there, the tenant's name is added to these. Where a single name stands
-/// there for something else, it is added to that name alone.
+/// Returns the lines for this machine and its peers. `others` is the rest of the file. If another
+/// CVLAN of the same name has entries there, all names are qualified with the tenant. If a single
+/// name conflicts, only that one is qualified.
 pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> Vec<String> {
     let is_name = |name: &str| name_check("name", name).is_ok();
     if !is_name(&own.cvlan) || !is_name(&own.tenant) {
@@ -40,12 +40,12 @@ pub(crate) fn name_lines(own: &v1::Self_, peers: &[v1::Peer], others: &[u8]) -> 
     machines.into_iter().flat_map(of_machine).collect()
 }
 
-/// Names of a domain that others have written.
+/// Names in a domain that other writers already use.
 #[derive(Default)]
 struct Taken {
-    /// Another CVLAN has its machines in this domain.
+    /// Another CVLAN uses this domain.
     all: bool,
-    /// In lower case; None = an address that makes no sense.
+    /// Names are lower case; `None` is an unparsable address.
     names: BTreeMap<String, Vec<Option<IpAddr>>>,
 }
 
@@ -59,7 +59,7 @@ impl Taken {
         taken
     }
 
-    /// True where the name does not lead to a machine with these addresses.
+    /// Returns true if the name would not resolve to exactly this machine's addresses.
     fn has(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> bool {
         let is_other = |at: &Option<IpAddr>| at.is_none_or(|at| !addresses.contains(&at));
         self.all || self.names.get(name).is_some_and(|known| known.iter().any(is_other))

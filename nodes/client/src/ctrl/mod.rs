@@ -1,12 +1,12 @@
-//! The control daemon: enrols once, follows the sync stream, feeds the data daemon.
+//! The control daemon: enrols once, follows the sync stream, and configures the data daemon.
 //!
 //! ```text
 //!  follow ──Effect──► Shared (state.db, then the queue) ──► feed ──► CvlandClient ──Config──► cvland
 //!    ▲                                                       │
 //!    └────────────── Ack ◄──────── running ◄─────────────────┘
 //! ```
-//! All of it is one thread: the parts are futures that are polled together, and [`Shared`] is never
-//! borrowed across a wait.
+//! It is single-threaded: its tasks are futures that are polled together, and [`Shared`] is never
+//! borrowed across an await.
 
 pub(crate) mod controller_udp;
 mod controllers;
@@ -44,53 +44,53 @@ pub use leave::leave;
 pub use names::{HostsFile, remove_names};
 pub use run::{Exit, Settings, run};
 
-/// How long a daemon may take to answer.
+/// Timeout for a daemon's response.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// What tools ask the control daemon, as JSON.
+/// A JSON request from a local tool to the control daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// How are you? [`status::Status`].
+    /// Returns the [`status::Status`].
     Status,
-    /// What were you started with? Pairs of names and values.
+    /// Returns the startup settings as name-value pairs.
     Settings,
-    /// Take this machine out of its network, and end. False = it was in none.
+    /// Leaves the CVLAN and exits. Returns false if the machine was not enrolled.
     Leave,
-    /// Send internet traffic through this node; None = by this machine's own network.
+    /// Selects the exit node; `None` uses the local network for internet traffic.
     Exit(Option<Uuid>),
 }
 
-/// What the parts share.
+/// State shared between the daemon's tasks.
 pub(crate) struct Shared {
     store: RefCell<Store>,
     queue: Queue,
     live: watch::Receiver<Live>,
-    /// Node doors that relay packets, as a controller told them last.
+    /// The agent listeners that act as relays, as last sent by a controller.
     relays: RefCell<v1::Relays>,
     /// Addresses of the controllers.
     controllers: RefCell<Vec<String>>,
-    /// There are other relays, controllers, certificate authorities or another exit.
+    /// Signalled when the relays, controllers, certificate authorities or exit node change.
     settings_changed: Notify,
-    /// Asks the data daemon for its status.
+    /// Sends status requests to the data daemon.
     cvland: mpsc::Sender<cvland_client::Asked>,
-    /// Why the data daemon does not run what it should, and since when.
+    /// Why the data daemon is not running the desired configuration, and since when.
     cvland_trouble: RefCell<Option<(Fault, Instant)>>,
-    /// The machine itself or a peer has changed, or is gone.
+    /// Signalled when this machine or a peer changes or is removed.
     altered: watch::Sender<()>,
-    /// IPv6 is switched off on the tunnel's interface.
+    /// IPv6 is disabled on the tunnel interface.
     is_ipv6_off: Cell<bool>,
-    /// Why names are not written.
+    /// Why the hosts file cannot be updated.
     names_trouble: RefCell<Option<Warning>>,
-    /// Why no controller knows which networks this machine offers.
+    /// Why the advertised routes could not be reported to a controller.
     offers_trouble: RefCell<Option<Warning>>,
-    /// The version that an administrator wants this machine to have.
+    /// The desired version, as set by an administrator.
     upgrade: UpgradeRequest,
-    /// The machine is to leave its network.
+    /// Signalled when the machine must leave its CVLAN.
     leaving: Notify,
 }
 
 impl Shared {
-    /// How the data daemon is doing; None where it does not answer.
+    /// Returns the data daemon's status, or `None` if it does not respond.
     async fn cvland_status(&self, question: StatusQuestion) -> Option<local::Status> {
         let (asked, status) = oneshot::channel();
         let ask = async {

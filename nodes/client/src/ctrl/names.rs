@@ -1,5 +1,5 @@
-//! Keeps the names of the CVLAN's machines in the hosts file, from what the store has: they resolve
-//! while no controller answers, and go with the node.
+//! Keeps the CVLAN's machine names in the hosts file, based on the local store. They resolve while
+//! no controller is reachable, and are removed with the node.
 
 use super::Shared;
 use super::cvland_client::CvlandInfo;
@@ -17,24 +17,24 @@ use std::str::FromStr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Changes are gathered so long: each one writes the whole block.
+/// Changes are batched for this long, because each write replaces the whole block.
 const GATHER: Duration = Duration::from_millis(500);
-/// Another program has written the whole file by then.
+/// Time for another program to finish writing the file.
 const WRITTEN: Duration = Duration::from_millis(10);
-/// How often it is looked whether something has replaced the file, where the system does not tell.
+/// Interval for checking whether the file was replaced, in case the system sends no notification.
 const LOOK: Duration = Duration::from_secs(30);
-/// How often it is looked whether the tunnel is up.
+/// Interval for checking whether the tunnel is up.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 
 /// Where names are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum HostsFile {
-    /// Where programs on this machine look for them.
+    /// The system's hosts file.
     #[default]
     System,
-    /// In another file.
+    /// Another file.
     At(PathBuf),
-    /// Nowhere.
+    /// Names are not written.
     None,
 }
 
@@ -50,17 +50,17 @@ impl FromStr for HostsFile {
     }
 }
 
-/// The block of this daemon.
+/// Manages this daemon's block in the hosts file.
 pub(crate) struct Names {
     setting: HostsFile,
-    /// As the local state knows it.
+    /// The block as recorded in the local state.
     block: HostsBlock,
 }
 
 /// The outcome of an attempt to write.
 enum Written {
     Done,
-    /// The tunnel is not up, or is elsewhere: the names would lead nowhere.
+    /// The tunnel is down or in another namespace, so the names would be unreachable.
     Waits,
 }
 
@@ -74,12 +74,12 @@ impl Names {
         Self { setting: setting.clone(), block }
     }
 
-    /// Takes the names away: the machine is in no network any more.
+    /// Removes the names after the machine has left its CVLAN.
     pub fn remove(&self) {
         remove(&self.block);
     }
 
-    /// Takes away the names that this machine has written with other settings.
+    /// Removes blocks that this machine wrote with earlier settings.
     fn others_remove(&self, store: &mut Store) -> Result<(), StoreError> {
         for block in store.hosts_blocks()? {
             if block != self.block && remove(&block) {
@@ -89,8 +89,8 @@ impl Names {
         Ok(())
     }
 
-    /// Writes them whenever they change, and tells what keeps it from that. Ends with an error where a
-    /// restart helps.
+    /// Rewrites the names whenever they change, and reports failures as warnings. Returns an error
+    /// only if a restart would help.
     pub async fn update_hosts_file(&self, shared: &Shared) -> StoreError {
         if let Err(error) = self.others_remove(&mut shared.store.borrow_mut()) {
             return error;
@@ -111,8 +111,8 @@ impl Names {
                     LOOK
                 }
                 Ok(Ok(Written::Waits)) => LOOK_SOON,
-                // A service may write the file that was there at its start. Another one in its place
-                // is read-only until the service manager starts the daemon again.
+                // A service can only write the file that existed at its start. A replacement is
+                // read-only until the service manager restarts the daemon.
                 Ok(Err(source))
                     if worked
                         && source.kind() == io::ErrorKind::ReadOnlyFilesystem
@@ -127,13 +127,13 @@ impl Names {
                 }
                 Err(error) => return error,
             };
-            // Not from before: this daemon has written there itself.
+            // Start a new watch: the earlier one has seen this daemon's own write.
             let file = FileWatch::new(&self.block.path);
             tokio::select! {
                 biased;
                 () = sleep(look) => {}
-                // Kubernetes writes the hosts file anew before it starts a container of the pod. Its program needs the
-                // names at once.
+                // Kubernetes rewrites the hosts file before it starts each container of the pod,
+                // whose program needs the names immediately.
                 () = file.changed() => {
                     let is_again = replaced.is_some_and(|at| at.elapsed() < LOOK_SOON);
                     sleep(if is_again { GATHER } else { WRITTEN }).await;
@@ -163,7 +163,7 @@ impl Names {
         }
         store.hosts_block_add(&self.block)?;
         let peers = store.peers()?;
-        // Earlier versions did not remember where they wrote.
+        // Older versions did not record where they wrote.
         let is_old = |device: &str, lines: &[u8]| {
             self.setting == HostsFile::System
                 && !interface_exists(device)
@@ -174,7 +174,7 @@ impl Names {
         Ok(written.and_then(|()| match peers.len() {
             ..=MACHINES_MAX => Ok(Written::Done),
             more => {
-                let most = format!("it has {MACHINES_MAX} of the CVLAN's {more} machines");
+                let most = format!("it lists only {MACHINES_MAX} of the CVLAN's {more} machines");
                 Err(io::Error::new(io::ErrorKind::QuotaExceeded, most))
             }
         }))
@@ -184,13 +184,13 @@ impl Names {
         let file = self.block.path.display();
         let advice = match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                "give cvlan-ctrl the right to write there, or"
+                "give cvlan-ctrl write access to it, or"
             }
-            _ => "if nobody needs them,",
+            _ => "if they are not needed,",
         };
         let detail = format!(
-            "names of the CVLAN's machines are missing in {file}: {error}; {advice} switch names off with \
-             --hosts-file none"
+            "the CVLAN's machine names are missing from {file}: {error}; {advice} disable names \
+             with --hosts-file none"
         );
         let warning = Warning { code: "names_missing".to_owned(), detail, ..Warning::default() };
         let known = shared.names_trouble.replace(Some(warning.clone()));
@@ -200,7 +200,7 @@ impl Names {
     }
 }
 
-/// Takes away all names that this machine has written.
+/// Removes all names that this machine has written.
 pub(crate) fn written_remove(store: &mut Store) -> Result<(), StoreError> {
     for block in store.hosts_blocks()? {
         if remove(&block) {
@@ -212,7 +212,7 @@ pub(crate) fn written_remove(store: &mut Store) -> Result<(), StoreError> {
 
 /// Removes all blocks from /etc/hosts, and this machine's blocks from other files, before the package is removed.
 pub fn remove_names(state_dir: &Path) -> io::Result<()> {
-    // A damaged state must not keep the names in /etc/hosts.
+    // A damaged state must not prevent cleaning /etc/hosts.
     let store = Store::open_to_read(state_dir).ok().flatten();
     for block in store.and_then(|store| store.hosts_blocks().ok()).unwrap_or_default() {
         remove(&block);
@@ -224,16 +224,16 @@ fn table(block: &HostsBlock) -> NameBlock {
     NameBlock::new(block.path.clone(), &block.device)
 }
 
-/// False where the names stay.
+/// Returns false if the block could not be removed.
 fn remove(block: &HostsBlock) -> bool {
     let removed = table(block).remove();
     if let Err(error) = &removed {
-        tracing::warn!("names stay in {}: {error}", block.path.display());
+        tracing::warn!("cannot remove names from {}: {error}", block.path.display());
     }
     removed.is_ok()
 }
 
-/// True where lines of a hosts file have an address of this machine.
+/// Returns true if the hosts file lines contain an address of this machine.
 fn names_machine(lines: &[u8], own: &v1::Self_) -> bool {
     let text = String::from_utf8_lossy(lines);
     let mut addresses = text.lines().filter_map(|line| line.split_whitespace().next());

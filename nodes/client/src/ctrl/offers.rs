@@ -1,4 +1,5 @@
-//! Tells a controller which networks this machine offers. An administrator makes routes of them.
+//! Reports the subnets that this machine advertises to a controller. An administrator approves them
+//! as routes.
 
 use super::Shared;
 use cvlan_link::controller::{ControllerClient, ControllerError, ControllerUrl};
@@ -11,10 +12,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How soon a controller that refused is told again. It takes a change of the offers every 10 s.
+/// Retry delay after a rejection. A controller accepts one change of the offers every 10 s.
 const AGAIN: Duration = Duration::from_secs(12);
 
-/// Tells it once: the controllers remember it. Ends only where the store fails.
+/// Reports the offers once; the controllers persist them. Returns only if the store fails.
 pub(crate) async fn report_offers(
     shared: &Shared,
     controller: &ControllerClient,
@@ -33,13 +34,13 @@ async fn run(
 ) -> Result<Infallible, StoreError> {
     let before = shared.store.borrow().offers()?;
     let kept: Vec<IpNet> = before.iter().filter(|net| offers.contains(net)).copied().collect();
-    // By itself: where a new offer is refused, an old one ends all the same.
+    // Withdraw in a separate request, so that it takes effect even if a new offer is rejected.
     if kept.len() < before.len() {
         report_until_known(shared, controller, &kept).await;
         shared.store.borrow_mut().offers_set(&kept)?;
     }
     if !offers.is_empty() {
-        // First: a controller may know them though its answer is lost.
+        // Save first: a controller may accept the offers even if its response is lost.
         shared.store.borrow_mut().offers_set(offers)?;
         report_until_known(shared, controller, offers).await;
     }
@@ -62,13 +63,13 @@ async fn report_until_known(shared: &Shared, controller: &ControllerClient, offe
                 shared.offers_trouble.replace(None);
                 tracing::info!(
                     offers = offers.prefixes.join(", "),
-                    "the controllers know the offers"
+                    "reported advertised routes to the controller"
                 );
                 return;
             }
             Err(error) => {
                 let detail =
-                    format!("the networks that this machine offers are not known: {error}");
+                    format!("cannot report this machine's advertised routes: {error}");
                 tracing::warn!("{detail}");
                 let code = "offers_refused".to_owned();
                 shared.offers_trouble.replace(Some(Warning { code, detail, ..Warning::default() }));

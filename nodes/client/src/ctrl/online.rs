@@ -1,5 +1,5 @@
-//! Asks a controller which peers are online, and what keeps packets from passing through them: one that does not answer
-//! is then out of reach, and not just switched off.
+//! Asks a controller which peers are online and which faults they report. This distinguishes an
+//! unreachable peer from an offline one.
 
 use super::status::Status;
 use cvlan_core::fault::{Severity, severity_of};
@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the controller may take.
+/// Timeout for the controller's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently: a newer controller may send more fields.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Online {
     node_ids: Vec<String>,
-    /// Earlier controllers do not say it.
+    /// Older controllers omit this.
     faults: Vec<NodeFaults>,
 }
 
@@ -37,7 +37,7 @@ struct Fault {
 }
 
 impl Online {
-    /// True if the node is connected, and packets pass through it.
+    /// Returns true if the node is connected and forwards traffic.
     pub fn is_well(&self, node_id: &str) -> bool {
         let is_down = |node: &NodeFaults| {
             node.node_id == node_id
@@ -51,7 +51,7 @@ impl Online {
 
     fn add(self, status: &mut Status, asked: &BTreeSet<String>) {
         let online: BTreeSet<String> = self.node_ids.into_iter().collect();
-        // A machine that is off may have had a fault before.
+        // An offline machine's faults may be stale.
         for NodeFaults { node_id, faults } in &self.faults {
             for fault in faults.iter().filter(|_| online.contains(node_id)) {
                 status.fault_add(node_id, &fault.detail, &fault.networks);
@@ -61,7 +61,7 @@ impl Online {
     }
 }
 
-/// `None` where the controller does not answer, or does not know the question.
+/// Returns `None` if the controller does not respond or does not support the request.
 pub(super) async fn ask(
     controller: &ControllerClient,
     url: &ControllerUrl,
@@ -71,13 +71,13 @@ pub(super) async fn ask(
     let path = format!("/client/online?{}", nodes.join("&"));
     match timeout(ANSWER_MAX, controller.get::<Online>(url, &path)).await {
         Ok(Ok(online)) => return Some(online),
-        Ok(Err(error)) => tracing::debug!(%url, "which peers are online is not known: {error}"),
-        Err(_) => tracing::debug!(%url, "which peers are online is not known: no answer in time"),
+        Ok(Err(error)) => tracing::debug!(%url, "cannot query peer presence: {error}"),
+        Err(_) => tracing::debug!(%url, "cannot query peer presence: timed out"),
     }
     None
 }
 
-/// Adds the answer to the status.
+/// Queries peer presence and adds it to the status.
 pub(crate) async fn add(status: &mut Status, controller: &ControllerClient) {
     let asked: BTreeSet<String> = status.uncertain().take(ONLINE_MAX).map(str::to_owned).collect();
     let Ok(url) = status.controller.parse() else { return };
@@ -134,7 +134,7 @@ mod tests {
         ] {
             let mut status = status.clone();
             serde_json::from_str::<Online>(answer).unwrap().add(&mut status, &asked);
-            // Of another machine.
+            // A fault of another machine.
             assert_eq!(status.peers[2].fault, "");
             assert!(status.peers[0].reason.contains(db), "{:?}", status.peers[0]);
             assert_eq!(status.peers[0].path == UNREACHED, db != "may be off");

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// A status is reused for this time, because collecting it may take a request to a controller.
+/// A status is cached for this long, because collecting it may require a request to a controller.
 const CACHE_LIFETIME: Duration = Duration::from_millis(500);
 /// A client that does not read is disconnected after this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,6 +74,6 @@ pub(super) async fn read<T: DeserializeOwned>(ctrl_socket: &Path) -> anyhow::Res
         serde_json::from_slice::<T>(&json).ok()
     };
     timeout(READ_TIMEOUT, read).await.ok().flatten().context(
-        "cvlan-ctrl does not answer, and only root may read its saved state; put sudo before the command",
+        "cvlan-ctrl is not responding, and only root may read its saved state; run the command with sudo",
     )
 }

@@ -1,4 +1,4 @@
-//! The control daemon from start to end.
+//! The control daemon's lifecycle: startup, enrolment, sync and shutdown.
 
 use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
 use super::names::{HostsFile, Names};
@@ -34,46 +34,46 @@ use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
-/// How long the data daemon may take to end the tunnel.
+/// Timeout for the data daemon to bring the tunnel down.
 const DOWN_MAX: Duration = Duration::from_secs(5);
 
-/// How long the service manager waits for the registration.
+/// Maximum time that the service manager is kept waiting for enrolment.
 const READY_MAX: Duration = Duration::from_secs(10);
-/// The data daemon answers within this at a usual start.
+/// On a normal start, the data daemon responds within this time.
 const CVLAND_LATE: Duration = Duration::from_secs(1);
-const CVLAND_AWAITED: &str = "cvlan-ctrl waits for cvland, which does not answer; see its log";
-const DELETED_REMEDY: &str = "to join again, run a new install command (`cvlanctl token create --install`), or \
-    start cvlan-ctrl with a new token";
-/// A stream that lasts so long shows that the controller knows the node.
+const CVLAND_AWAITED: &str = "cvlan-ctrl is waiting for cvland, which is not responding; check its log";
+const DELETED_REMEDY: &str = "to enrol again, run a new install command (`cvlanctl token create --install`), or start \
+     cvlan-ctrl with a new token";
+/// A stream that stays open for this long proves that the controller knows the node.
 const KNOWN_AFTER: Duration = Duration::from_secs(10);
 
-/// What it is started with.
+/// The control daemon's startup settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Registration token; only needed once. A later one says where the controllers are now.
+    /// Registration token; only needed once. A later one updates the controller addresses.
     pub token: Option<String>,
     /// File with the registration token.
     pub token_file: Option<PathBuf>,
-    /// Remove that file after the registration. The service's token file is removed in any case.
+    /// Remove that file after enrolment. The service's token file is always removed.
     pub remove_token_file: bool,
-    /// Folder of state.db.
+    /// Directory of state.db.
     pub state_dir: PathBuf,
-    /// Where the data daemon listens.
+    /// The data daemon's socket.
     pub cvland_socket: PathBuf,
-    /// Where to answer tools.
+    /// The socket on which to serve local tools.
     pub ctrl_socket: PathBuf,
-    /// The machine's name, from which the node's is made.
+    /// The machine's hostname, from which the node name is derived.
     pub hostname: Option<String>,
-    /// Where this machine can be reached, beside what its interfaces show.
+    /// Endpoints to advertise in addition to the interface addresses.
     pub endpoints: Vec<SocketAddr>,
     /// Where the names of the CVLAN's machines are written.
     pub hosts_file: HostsFile,
-    /// Networks that this machine offers routes to.
+    /// Subnets that this machine advertises routes to.
     pub offers: Vec<IpNet>,
 }
 
 impl Settings {
-    /// Names and values, without secrets.
+    /// Returns the settings as name-value pairs, without secrets.
     fn shown(&self) -> Vec<(String, String)> {
         let path = |path: &Path| path.display().to_string();
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
@@ -97,33 +97,33 @@ impl Settings {
     }
 }
 
-/// Why it ended.
+/// Why the daemon exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Asked to.
+    /// A shutdown was requested.
     Asked,
-    /// A controller refused the registration.
+    /// A controller rejected the enrolment.
     Refused,
-    /// The node was deleted, or the machine has left its network.
+    /// The node was deleted, or the machine left its CVLAN.
     Deleted,
 }
 
-/// How following ended.
+/// Why the sync loop ended.
 enum FollowEnd {
     /// The controller has deleted the node.
     Deleted,
-    /// People have asked for it here.
+    /// A local user requested to leave.
     Left,
 }
 
-/// Runs until it is asked to end, is refused, or its node is deleted.
+/// Runs until shutdown is requested, enrolment is rejected, or the node is deleted.
 pub async fn run(settings: &Settings) -> Result<Exit> {
     let mut store = Store::open(&settings.state_dir)?;
     let token = match token_read(settings) {
-        // An empty file is the remainder of a removed token.
+        // An empty file is left over from a removed token.
         Ok(Some(token)) if token.is_empty() && store.identity()?.is_some() => None,
         Ok(token) => token,
-        // A registered machine needs none, and the file of the first one may be gone.
+        // An enrolled machine needs no token, and the original token file may be gone.
         Err(_) if store.identity()?.is_some() || store.has_left()? => None,
         Err(error) => return Err(error),
     };
@@ -143,7 +143,8 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         }
         (None, Some(_)) => {}
         (None, None) => bail!(
-            "this machine is not enrolled: give --token or --token-file once (`cvlanctl token create` makes one)"
+            "this machine is not enrolled: pass --token or --token-file once (create a token \
+             with `cvlanctl token create`)"
         ),
     }
     store.daemon_started(&std::path::absolute(&settings.ctrl_socket)?.to_string_lossy())?;
@@ -165,8 +166,8 @@ fn is_new(store: &Store, token: Option<&str>) -> Result<bool, StoreError> {
     Ok(token.map(|token| enrol::new_token(store, token)).transpose()?.flatten().is_some())
 }
 
-/// Tells the service manager that the daemon is ready when the machine is registered. While no
-/// controller answers it does not keep the start of the system waiting.
+/// Notifies the service manager of readiness once the machine is enrolled. The timeout keeps an
+/// unreachable controller from delaying boot.
 async fn ready(enrolled: &Notify) -> Infallible {
     let _ = timeout(READY_MAX, enrolled.notified()).await;
     daemon::ready();
@@ -181,7 +182,8 @@ fn token_read(settings: &Settings) -> Result<Option<String>> {
     }
 }
 
-/// Removes the token file if this machine has used its token. A new token stays: a deleted node may need it.
+/// Removes the token file if this machine has used its token. A new token is kept: a deleted node
+/// may need it.
 fn discard_used_token(
     store: &Store,
     settings: &Settings,
@@ -196,8 +198,8 @@ fn discard_used_token(
     Ok(())
 }
 
-/// Registers where that is needed, and follows. A deleted node joins again if the machine was
-/// started with a token that its node did not know.
+/// Enrols if necessary, then follows the sync stream. A deleted node enrols again if the machine
+/// was started with a token it has not used.
 async fn work(
     mut store: Store,
     token: Option<String>,
@@ -226,16 +228,17 @@ async fn work(
         store = Store::open(&settings.state_dir)?;
         if new_token(&store)?.is_none() {
             tracing::error!("this node was deleted; {DELETED_REMEDY}");
-            // For people who ask after the end.
+            // Saved for status queries after the daemon has exited.
             store.refusal_set(Some(DELETED_REMEDY))?;
             return Ok(Exit::Deleted);
         }
-        tracing::warn!("this node was deleted; the machine joins again with its new token");
+        tracing::warn!("this node was deleted; enrolling again with the new token");
         store.forget()?;
     }
 }
 
-/// Makes the machine a node, and answers tools meanwhile. Returns why the daemon ends, if it does.
+/// Enrols the machine, serving local tools meanwhile. Returns the exit reason if the daemon must
+/// stop.
 async fn register(
     store: &mut Store,
     token: &str,
@@ -275,13 +278,13 @@ fn registering(live: &Live) -> Result<Status> {
     Ok(status)
 }
 
-/// Tells tools that this daemon runs, and waits for the data daemon.
+/// Serves local tools while waiting for the data daemon.
 async fn answer_without_cvland(
     store: &Store,
     settings: &Settings,
     listener: &UnixListener,
 ) -> Infallible {
-    // At a usual start their questions wait, and get a whole answer.
+    // On a normal start, requests wait and then get a complete response.
     tokio::time::sleep(CVLAND_LATE).await;
     let status = || -> Result<Status> {
         Ok(Status { running: true, error: CVLAND_AWAITED.to_owned(), ..status::of_store(store)? })
@@ -300,7 +303,7 @@ async fn answer_without_cvland(
     local::answer(listener, reply).await
 }
 
-/// Follows until the machine is in no network any more.
+/// Follows the sync stream until the machine is no longer in a CVLAN.
 async fn follow_until_gone(
     store: Store,
     settings: &Settings,
@@ -313,11 +316,11 @@ async fn follow_until_gone(
         never = answer_without_cvland(&store, settings, listener) => match never {},
     };
     let names = Names::new(&settings.hosts_file, &info);
-    let identity = store.identity()?.context("enrolled, and yet without an identity")?;
+    let identity = store.identity()?.context("enrolled, but the identity is missing")?;
     let (live_tx, live) = watch::channel(Live::default());
     let (running_tx, running) = watch::channel(None);
     let (endpoints_tx, endpoints) = watch::channel(endpoints_read(settings, &info));
-    // Known from the first report on, so that a restart does not bring the IPv6 address back for a moment.
+    // Set from the first report on, so that a restart does not briefly restore the IPv6 address.
     let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
     let (info_tx, infos) = watch::channel(info);
     let (health_tx, health) = watch::channel(v1::Health { ipv6_off, ..v1::Health::default() });
@@ -398,17 +401,17 @@ async fn follow_until_gone(
     }
 }
 
-/// Takes away what this machine has of its network.
+/// Removes the hosts entries and brings the tunnel down.
 pub(crate) async fn down(socket: &Path, names: &Names) {
     names.remove();
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
     if let Err(error) = timeout(DOWN_MAX, down).await.unwrap_or(Err(LocalError::Timeout)) {
-        tracing::warn!("cvland could not be told: {error}");
+        tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");
     }
 }
 
-/// Remembers a new token when its controllers know the node. From then on the token does not bring
-/// the node back: a deletion counts.
+/// Marks a new token as used once its controllers accept the node. After that, the token cannot
+/// undo a deletion.
 async fn remember_token(shared: &Shared, settings: &Settings, token: Option<&str>) -> StoreError {
     let new = token.map(|token| enrol::new_token(&shared.store.borrow(), token));
     let id = match new {
@@ -420,7 +423,7 @@ async fn remember_token(shared: &Shared, settings: &Settings, token: Option<&str
     loop {
         let _ = live.wait_for(|live| live.connected).await;
         let left = live.wait_for(|live| !live.connected);
-        // A controller that is behind may accept a deleted node for a moment.
+        // A lagging controller may briefly accept a deleted node.
         if timeout(KNOWN_AFTER, left).await.is_err() {
             break;
         }
@@ -446,7 +449,7 @@ impl Prover for KeyHolder<'_> {
         {
             return Ok((key, proof));
         }
-        Err(LocalError::Malformed(format!("{reply:?} where a proof was asked for")))
+        Err(LocalError::Malformed(format!("expected a proof, got {reply:?}")))
     }
 }
 
@@ -466,8 +469,8 @@ fn host(settings: &Settings) -> Host {
     Host { name, os: format!("{sysname} {release}") }
 }
 
-/// What was said on the command line first: no interface shows a forwarded port, nor a cloud's
-/// public address.
+/// Collects the endpoints, configured ones first: interfaces show neither forwarded ports nor a
+/// cloud's public address.
 fn endpoints_read(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
     let interfaces = Interfaces::read()
         .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
@@ -476,7 +479,7 @@ fn endpoints_read(settings: &Settings, cvland: &CvlandInfo) -> Vec<String> {
     settings.endpoints.iter().chain(found).take(ENDPOINTS_MAX).map(ToString::to_string).collect()
 }
 
-/// Says where this machine can be reached, again whenever that changes.
+/// Publishes this machine's endpoints whenever they change.
 async fn endpoints_watch(
     settings: &Settings,
     endpoints: &watch::Sender<Vec<String>>,
@@ -497,14 +500,14 @@ async fn endpoints_watch(
     }
 }
 
-/// The rest of a status is asked there, and choices of the machine's user go there.
+/// The sources of the live status, and the target of local user requests.
 #[derive(Clone, Copy)]
 struct StatusSources<'a> {
     controller: &'a ControllerClient,
     shared: &'a Shared,
 }
 
-/// Answers a tool.
+/// Handles a request from a local tool.
 async fn answer(
     request: Request,
     settings: &Settings,
@@ -519,7 +522,7 @@ async fn answer(
         },
         Ok(Question::Settings) => Reply::answer(&settings.shown()),
         Ok(Question::Leave) => {
-            // The answer is written before this thread does anything else.
+            // The response is written before this thread does anything else.
             if let Some(StatusSources { shared, .. }) = sources {
                 shared.leaving.notify_one();
             }
@@ -529,7 +532,7 @@ async fn answer(
             Some(StatusSources { shared, .. }) => {
                 exit::choose(shared, node).unwrap_or_else(|error| Reply::error(error.code(), error))
             }
-            None => Reply::error("not_enrolled", "this machine is in no CVLAN yet"),
+            None => Reply::error("not_enrolled", "this machine is not enrolled yet"),
         },
         Err(_) => Reply::unknown(),
     }

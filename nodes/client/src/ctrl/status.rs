@@ -1,4 +1,4 @@
-//! What a running, or stopped, control daemon says about itself. The JSON form is stable.
+//! The status of a running or stopped control daemon. The JSON form is stable.
 
 use super::{ANSWER_MAX, Question, exit, public_status};
 use anyhow::{anyhow, bail};
@@ -22,18 +22,18 @@ use tokio::time::timeout;
 
 pub use cvlan_link::local::{AWAY, UNREACHED};
 
-/// The path of a plain device that is reached through the gateway of the CVLAN.
+/// The path of a device that is reached through the CVLAN's gateway.
 pub const GATEWAY: &str = "gateway";
 
-/// The status of a machine whose node is gone.
+/// The status of a machine whose node was deleted.
 pub(crate) const DELETED: &str = "deleted";
 
-/// Maximum number of blocked routes in the text of a status. Its JSON has all.
+/// Maximum number of blocked routes in the text output. The JSON has all of them.
 const BLOCKED_SHOWN_MAX: usize = 8;
 
-/// A peer may take so long to answer after the start.
+/// Time that a peer may take to respond after startup.
 const NEW_MS: u64 = 5_000;
-/// The usual name of the data daemon's socket.
+/// The default file name of the data daemon's socket.
 const CVLAND_SOCKET: &str = "cvland.sock";
 /// The state directory and the control socket of the service.
 const SERVICE_STATE_DIR: &str = "/var/lib/cvlan";
@@ -41,123 +41,118 @@ const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
 
 /// The user may not connect to the control socket.
 #[derive(Debug, thiserror::Error)]
-#[error("only root may change this machine or read its settings; put sudo before the command")]
+#[error("only root may change this machine or read its settings; run the command with sudo")]
 struct NotPermitted;
 
 fn is_denied(error: &StoreError) -> bool {
     matches!(error, StoreError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied)
 }
 
-/// Everything there is to say.
+/// The complete status of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Which node; empty = not enrolled.
+    /// Empty if the machine is not enrolled.
     pub node_id: String,
-    /// Its name.
     pub name: String,
     /// Slug of its tenant.
     pub tenant: String,
-    /// Name of its network.
+    /// Name of its CVLAN.
     pub cvlan: String,
-    /// active, disabled; deleted, if a controller said so last.
+    /// `active` or `disabled`; `deleted` if a controller last reported that.
     pub status: String,
-    /// Its addresses in the network, CIDR notation.
+    /// Its CVLAN addresses, in CIDR notation.
     pub addresses: Vec<String>,
-    /// Networks that it forwards packets into, CIDR notation.
+    /// Subnets that it routes, in CIDR notation.
     #[serde(default)]
     pub networks: Vec<String>,
     /// Prefixes of the CVLAN without a visible router: access rules block them, or all their routers are disabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_routes: Vec<String>,
-    /// Until when its certificate is good, RFC 3339; it is renewed long before.
+    /// Expiry of its certificate, in RFC 3339 format. It is renewed well before then.
     #[serde(default)]
     pub certificate_until: String,
-    /// Up to where it has everything; empty = nothing yet.
+    /// The log position it is synced to; empty before the first sync.
     pub checkpoint: String,
-    /// Full maps taken since the daemon started.
+    /// Full maps received since the daemon started.
     pub full_maps: u64,
-    /// Deltas taken since the daemon started.
+    /// Deltas received since the daemon started.
     pub deltas: u64,
-    /// Full maps taken, ever.
+    /// Total full maps received.
     pub full_maps_total: u64,
-    /// Deltas taken, ever.
+    /// Total deltas received.
     pub deltas_total: u64,
-    /// The control daemon runs.
+    /// The control daemon is running.
     pub running: bool,
     /// Its sync stream is open.
     pub connected: bool,
-    /// The controller it talks to, or tried last.
+    /// The controller it is connected to, or last tried.
     pub controller: String,
-    /// Why the stream is not open; if the daemon has ended, why no controller lets the machine in.
+    /// Why the stream is closed; if the daemon has exited, why the controllers reject the machine.
     pub error: String,
-    /// The checkpoint that the data daemon runs; None = it does not answer.
+    /// The checkpoint that the data daemon has applied; `None` if it does not respond.
     pub data_plane: Option<String>,
-    /// The relay that the data plane is connected to; empty = none.
+    /// The relay that the data plane is connected to; empty if none.
     #[serde(default)]
     pub relay: String,
-    /// Where programs of this machine reach the CVLAN by SOCKS5 and HTTP; empty = by the kernel.
+    /// Address of the local SOCKS5 and HTTP proxy into the CVLAN; empty if the kernel routes the
+    /// traffic.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub proxy: String,
-    /// The machine that internet traffic goes through; None = it leaves by this machine's own network.
+    /// The selected exit node; `None` if internet traffic uses the local network.
     #[serde(default)]
     pub exit: Option<String>,
-    /// No controller has been connected to that machine for some seconds: most likely it is off.
+    /// The exit node has been disconnected from all controllers for a few seconds, so it is
+    /// probably offline.
     #[serde(default)]
     pub exit_offline: bool,
-    /// What does not work as it should.
     #[serde(default)]
     pub warnings: Vec<Warning>,
-    /// The other machines.
     pub peers: Vec<PeerStatus>,
-    /// Packets that access rules held back here, the latest first.
+    /// Packets that access rules dropped on this machine, newest first.
     #[serde(default)]
     pub dropped: Vec<Dropped>,
-    /// The access rules about this machine, and how often each decided.
+    /// The access rules that apply to this machine, with their hit counts.
     #[serde(default)]
     pub rules: Vec<RuleCount>,
-    /// Packets that the tunnel has discarded since it came up, by reason.
+    /// Packets that the tunnel has dropped since it came up, by reason.
     #[serde(default)]
     pub drop_counters: Vec<DropCounter>,
-    /// The connection table; absent if the data daemon does not report it.
+    /// Connection tracking counts; absent if the data daemon does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<ConnectionCounts>,
 }
 
-/// Another machine.
+/// The status of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// Which node.
     pub node_id: String,
-    /// Its name.
     pub name: String,
-    /// Its address in the network.
     pub ipv4: String,
-    /// Its address in the network.
     pub ipv6: String,
-    /// Where it may be reached.
+    /// Its candidate endpoints.
     pub endpoints: Vec<String>,
-    /// Where packets to it go now.
+    /// The endpoint currently in use.
     pub endpoint: Option<String>,
-    /// Age of the session in milliseconds; None where there is none.
+    /// Age of the session in milliseconds; `None` if there is no session.
     pub handshake_age_ms: Option<u64>,
     /// Bytes received from it.
     pub rx_bytes: u64,
     /// Bytes sent to it.
     pub tx_bytes: u64,
-    /// How it is reached: direct, relayed; unreached = not at all, though it is online; away = not
-    /// at all, and nothing says that it is on; gateway = through the gateway of the CVLAN.
+    /// One of `direct`, `relayed`, `unreached` (online but unreachable), `away` (unreachable and
+    /// not known to be online) or `gateway` (through the CVLAN's gateway).
     #[serde(default)]
     pub path: String,
-    /// For how long that has been so, in milliseconds.
+    /// Time since the path last changed, in milliseconds.
     #[serde(default)]
     pub path_for_ms: u64,
-    /// The parts of the internet that it is an exit to: 0.0.0.0/0, ::/0.
+    /// The default routes for which it is an exit node: 0.0.0.0/0, ::/0.
     #[serde(default)]
     pub internet: Vec<String>,
-    /// Why it is not reached, or not at one of its addresses; empty = it is.
+    /// Why it, or one of its addresses, is unreachable; empty if it is reachable.
     #[serde(default)]
     pub reason: String,
-    /// What keeps packets from passing through it, as the machine reports itself; empty = nothing that is known.
+    /// The forwarding fault that the peer reports; empty if none is known.
     #[serde(default)]
     pub fault: String,
     /// The severity of `fault`: critical or major. Empty without a fault.
@@ -166,13 +161,13 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// Nothing went through the relay to it for so long that the session is over.
+    /// Returns true if the relayed peer has been idle for so long that its session expired.
     fn rests(&self) -> bool {
         self.path == RELAYED && self.handshake_age_ms.is_none()
     }
 }
 
-/// What the store knows; the rest is for a running daemon to fill in.
+/// Builds the status from the store. A running daemon fills in the rest.
 pub fn of_store(store: &Store) -> Result<Status, StoreError> {
     let (position, daemon) = (store.position()?, store.daemon()?);
     let is_in_network = position.own.is_some();
@@ -231,8 +226,8 @@ pub fn of_store(store: &Store) -> Result<Status, StoreError> {
 }
 
 impl Status {
-    /// True where changes come and packets go, to each peer that is online, through the exit, and into the networks
-    /// behind this machine.
+    /// Returns true if sync works and traffic passes to every online peer, the exit node, and the
+    /// subnets behind this machine.
     pub fn is_well(&self) -> bool {
         self.connected
             && exit::trouble(self).is_none_or(|trouble| trouble.code == exit::OFFLINE)
@@ -254,12 +249,12 @@ impl Status {
             count => format!(" and {count} more"),
         };
         Some(format!(
-            "{}{more}: access rules allow nothing there, or all routers are disabled",
+            "{}{more}: access rules deny all traffic to them, or all routers are disabled",
             shown.join(", ")
         ))
     }
 
-    /// Adds how the stream is doing.
+    /// Adds the state of the sync stream.
     pub fn live_add(&mut self, live: &Live) {
         self.running = true;
         self.connected = live.connected;
@@ -271,14 +266,15 @@ impl Status {
         self.exit.as_ref() == Some(&peer.name)
     }
 
-    /// Adds why packets do not go through the exit. To be called last: it asks how that is reached.
+    /// Adds a warning if the exit node does not work. Call it last, because it depends on the peer
+    /// paths.
     pub fn exit_check(&mut self) {
         self.warnings.extend(exit::trouble(self));
     }
 
-    /// Peers of which only a controller knows whether they are online: they do not answer, or were
-    /// asked nothing for a while. Exits come first: the tunnel takes a minute to notice that one is
-    /// off, and never notices that one has lost the internet.
+    /// Returns the peers whose presence only a controller knows: unresponsive or idle ones. Exit
+    /// nodes come first: the tunnel takes a minute to notice that one is offline, and never notices
+    /// that it has lost internet access.
     pub fn uncertain(&self) -> impl Iterator<Item = &str> {
         let is_exit = move |peer: &&PeerStatus| self.is_exit(peer) || !peer.internet.is_empty();
         let is_silent = |peer: &&PeerStatus| peer.path == AWAY || peer.rests();
@@ -286,7 +282,8 @@ impl Status {
         self.peers.iter().filter(is_exit).chain(silent).map(|peer| peer.node_id.as_str())
     }
 
-    /// Adds a fault that a peer reports. Of an exit only those count that keep packets from the internet.
+    /// Adds a fault that a peer reports, if it affects all traffic or the peer's role as an exit
+    /// node.
     pub fn fault_add(&mut self, node_id: &str, detail: &str, networks: &[String]) {
         let severity = severity_of(networks);
         for peer in self.peers.iter_mut().filter(|peer| peer.node_id == node_id) {
@@ -298,7 +295,7 @@ impl Status {
         }
     }
 
-    /// Adds which of the peers in `asked` a controller says are online.
+    /// Adds the controller's presence data for the peers in `queried`.
     pub fn online_add(&mut self, asked: &BTreeSet<String>, online: &BTreeSet<String>) {
         for peer in self.peers.iter_mut().filter(|peer| asked.contains(&peer.node_id)) {
             match (peer.path.as_str(), online.contains(&peer.node_id)) {
@@ -313,7 +310,7 @@ impl Status {
         self.reasons_add();
     }
 
-    /// Adds what the data daemon says; None = it does not answer.
+    /// Adds the data daemon's status; `None` if it did not respond.
     pub fn data_plane_add(&mut self, plane: Option<local::Status>) {
         let Some(plane) = plane else { return };
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
@@ -333,7 +330,7 @@ impl Status {
         self.reasons_add();
     }
 
-    /// The machine that has an address, or the address of another one.
+    /// Returns the name of the machine with this address, or the address itself if it is unknown.
     pub fn name_of<'a>(&'a self, address: &'a str) -> &'a str {
         let is_own = |own: &String| own.split('/').next() == Some(address);
         if self.addresses.iter().any(is_own) {
@@ -343,7 +340,7 @@ impl Status {
         peer.map_or(address, |peer| peer.name.as_str())
     }
 
-    /// Says of each peer why it is not reached.
+    /// Sets the reason for each unreachable peer.
     fn reasons_add(&mut self) {
         let relay = !self.relay.is_empty();
         let is_clock_late = self.warnings.iter().any(|warning| warning.code == CLOCK_LATE);
@@ -352,7 +349,7 @@ impl Status {
             let taken =
                 self.warnings.iter().find(|warning| warning.unreached.as_ref().is_some_and(has));
             if let Some(warning) = taken {
-                // However good the path is, packets for this address go elsewhere.
+                // Packets for this address are routed elsewhere, regardless of the path.
                 if peer.ipv4.is_empty() || peer.ipv6.is_empty() {
                     peer.path = UNREACHED.to_owned();
                 }
@@ -360,38 +357,38 @@ impl Status {
                 continue;
             }
             let place = match (peer.endpoints.is_empty(), relay) {
-                (false, true) => "neither at its addresses nor at the relay",
-                (false, false) => "not at its addresses, and this machine has no relay",
-                (true, true) => "not at the relay, and no address of it is known",
-                (true, false) => "no address of it is known, and this machine has no relay",
+                (false, true) => "tried its endpoints and the relay",
+                (false, false) => "tried its endpoints, and this machine has no relay",
+                (true, true) => "tried the relay, and it has no known endpoints",
+                (true, false) => "it has no known endpoints, and this machine has no relay",
             };
             peer.reason = match peer.path.as_str() {
                 UNREACHED if !peer.fault.is_empty() => {
-                    format!("it is online, but does not answer; it reports: {}", peer.fault)
+                    format!("online, but not responding; it reports: {}", peer.fault)
                 }
                 UNREACHED if is_clock_late => {
-                    "it is online, but refuses this machine, whose clock is late".to_owned()
+                    "online, but it rejects this machine, whose clock is behind".to_owned()
                 }
-                UNREACHED => format!("it is online, but does not answer: {place}"),
-                AWAY if peer.path_for_ms < NEW_MS => "it has not answered yet".to_owned(),
-                AWAY => format!("it does not answer, and may be off: {place}"),
+                UNREACHED => format!("online, but not responding: {place}"),
+                AWAY if peer.path_for_ms < NEW_MS => "no response yet".to_owned(),
+                AWAY => format!("not responding, possibly offline: {place}"),
                 _ => String::new(),
             };
         }
     }
 }
 
-/// Where to find the control daemon of a machine.
+/// Locates a machine's control daemon.
 #[derive(Clone, Debug)]
 pub struct DaemonLocation {
-    /// Folder of state.db.
+    /// Directory of state.db.
     pub state_dir: PathBuf,
-    /// Where it answers, in place of where it said that it does.
+    /// Overrides the socket path that the daemon recorded.
     pub socket: Option<PathBuf>,
 }
 
 impl DaemonLocation {
-    /// Where it answers.
+    /// Returns the path of the control socket.
     pub fn ctrl_socket(&self) -> Result<PathBuf, StoreError> {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
@@ -406,12 +403,13 @@ impl DaemonLocation {
         Ok(daemon.ctrl_socket.into())
     }
 
-    /// Where the data daemon answers: beside it.
+    /// Returns the data daemon's socket, which is in the same directory.
     pub fn cvland_socket(&self) -> Result<PathBuf, StoreError> {
         Ok(self.ctrl_socket()?.with_file_name(CVLAND_SOCKET))
     }
 
-    /// None where it does not answer; an error where it refuses, or is of another version.
+    /// Sends a request. Returns `None` if the daemon does not respond, and an error if it rejects
+    /// the request or has an incompatible version.
     pub async fn ask<T: DeserializeOwned>(&self, question: Question) -> anyhow::Result<Option<T>> {
         let socket = self.ctrl_socket()?;
         let ask = async { Client::connect(&socket).await?.ask(&question).await };
@@ -430,7 +428,7 @@ impl DaemonLocation {
         }
     }
 
-    /// Asks the daemon; where it does not answer, reads its store.
+    /// Queries the daemon, or reads its store if it does not respond.
     pub async fn status(&self) -> anyhow::Result<Status> {
         let asked = self.ask::<Status>(Question::Status).await;
         if let Ok(Some(status)) = asked {
@@ -440,7 +438,7 @@ impl DaemonLocation {
             Err(error) if is_denied(&error) => match self.ctrl_socket() {
                 Ok(socket) => return public_status::read(&socket).await,
                 Err(_) => bail!(
-                    "{error}; name the daemon with --ctrl-socket, or put sudo before the command"
+                    "{error}; specify the daemon with --ctrl-socket, or run the command with sudo"
                 ),
             },
             Ok(None) if asked.as_ref().is_err_and(|error| error.is::<NotPermitted>()) => {
@@ -454,7 +452,7 @@ impl DaemonLocation {
             let (code, detail) = ("ctrl_refuses".to_owned(), error.to_string());
             status.warnings.push(Warning { code, detail, ..Warning::default() });
         }
-        // Traffic goes on without the control daemon.
+        // Traffic continues without the control daemon.
         let cvland = self.cvland_socket()?;
         let plane = async { Client::connect(&cvland).await?.status().await };
         status.data_plane_add(timeout(ANSWER_MAX, plane).await.ok().and_then(Result::ok));
@@ -463,7 +461,7 @@ impl DaemonLocation {
     }
 }
 
-/// The least width of each of a peer's columns: name, IPv4, IPv6, path, endpoint.
+/// Minimum width of each of a peer's columns: name, IPv4, IPv6, path, endpoint.
 const PEER_COLUMNS: [usize; 5] = [24, 15, 24, 22, 22];
 
 fn peer_cells(peer: &PeerStatus) -> [String; PEER_COLUMNS.len()] {
@@ -491,7 +489,7 @@ impl fmt::Display for Status {
             return writeln!(f, "deleted: {}", self.error);
         }
         let stream = match (self.running, self.connected) {
-            (false, _) => "cvlan-ctrl does not run".to_owned(),
+            (false, _) => "cvlan-ctrl is not running".to_owned(),
             (true, true) => format!("connected to {}", self.controller),
             (true, false) if self.error.is_empty() => "connecting".to_owned(),
             (true, false) => format!("not connected: {}", self.error),
@@ -499,7 +497,7 @@ impl fmt::Display for Status {
         if self.name.is_empty() {
             writeln!(
                 f,
-                "node         {}, in no network: disabled, deleted, or not told yet",
+                "node         {}, not in a CVLAN: disabled, deleted, or not yet synced",
                 self.node_id
             )?;
         } else {
@@ -517,20 +515,20 @@ impl fmt::Display for Status {
             writeln!(f, "internet     through {exit}")?;
         }
         writeln!(f, "controller   {stream}")?;
-        writeln!(f, "certificate  good until {}", self.certificate_until)?;
+        writeln!(f, "certificate  valid until {}", self.certificate_until)?;
         writeln!(f, "checkpoint   {}", self.checkpoint)?;
         let runs = self
             .data_plane
             .as_deref()
-            .map(|runs| if runs.is_empty() { "runs nothing: see the log of cvland" } else { runs });
-        writeln!(f, "data plane   {}", runs.unwrap_or("does not answer"))?;
+            .map(|runs| if runs.is_empty() { "not configured: check the cvland log" } else { runs });
+        writeln!(f, "data plane   {}", runs.unwrap_or("not responding"))?;
         let relay = if self.relay.is_empty() { "not connected" } else { &self.relay };
         writeln!(f, "relay        {relay}")?;
         if !self.proxy.is_empty() {
             writeln!(f, "proxy        {}, SOCKS5 and HTTP", self.proxy)?;
         }
-        writeln!(f, "full maps    {} ({} ever)", self.full_maps, self.full_maps_total)?;
-        writeln!(f, "deltas       {} ({} ever)", self.deltas, self.deltas_total)?;
+        writeln!(f, "full maps    {} ({} total)", self.full_maps, self.full_maps_total)?;
+        writeln!(f, "deltas       {} ({} total)", self.deltas, self.deltas_total)?;
         for warning in &self.warnings {
             writeln!(f, "warning      {}", warning.detail)?;
         }
@@ -556,8 +554,8 @@ impl Status {
             }
             let age = match (peer.handshake_age_ms, peer.path.as_str()) {
                 (Some(ms), _) => format!("{} s ago", ms / 1_000),
-                (None, DIRECT | RELAYED) => "with the next packet".to_owned(),
-                (None, GATEWAY) => "of the gateway".to_owned(),
+                (None, DIRECT | RELAYED) => "on the next packet".to_owned(),
+                (None, GATEWAY) => "via the gateway".to_owned(),
                 (None, _) => "never".to_owned(),
             };
             let reason = if peer.reason.is_empty() { "" } else { "  " };

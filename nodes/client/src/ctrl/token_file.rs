@@ -1,6 +1,6 @@
-//! Reads the file with the registration token, and removes it after the registration.
+//! Reads the registration token file, and removes it after enrolment.
 //!
-//! A multi-use token that stays on the disk lets a stolen machine register again as a new node.
+//! A multi-use token left on disk would let a stolen machine enrol again as a new node.
 
 use anyhow::{Context, Result};
 use cvlan_core::name::secret_pasted;
@@ -21,7 +21,7 @@ fn is_stdin(path: &Path) -> bool {
 /// Returns the token without the line breaks and spaces that pasting adds.
 pub(super) fn read(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
-    // Behind ssh, standard input is a socket, which cannot be opened by its path.
+    // Under ssh, standard input is a socket, which cannot be opened by path.
     let file: io::Result<Box<dyn Read>> = match is_stdin(path) {
         true => Ok(Box::new(io::stdin())),
         false => File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
@@ -40,7 +40,7 @@ pub(super) fn discard(path: &Path, token: &str, is_requested: bool) {
     }
     let file = path.display();
     if !is_requested && path != Path::new(SERVICE_FILE) {
-        tracing::info!("this machine does not need {file} again; delete that file");
+        tracing::info!("this machine no longer needs {file}; delete that file");
         return;
     }
     match fs::remove_file(path).or_else(|_| truncate(path)) {

@@ -1,4 +1,4 @@
-//! What the data daemon runs and saves, made of what it was told.
+//! The configuration that the data daemon runs and saves, derived from the network map.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,47 +8,46 @@ use uuid::Uuid;
 /// This machine and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Config {
-    /// Names this configuration; compared, not understood.
+    /// Opaque identifier of this configuration; only compared for equality.
     pub checkpoint: String,
     /// The machine's own addresses, with the network's prefix length.
     pub addresses: Vec<IpNet>,
-    /// The other machines.
     pub peers: Vec<Peer>,
 }
 
-/// Another machine.
+/// Another node in the CVLAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub node_id: Uuid,
     /// X25519.
     pub public_key: [u8; 32],
-    /// Its addresses in the network.
+    /// Its addresses in the CVLAN.
     pub addresses: Vec<IpAddr>,
-    /// Where its WireGuard socket may be, best first.
+    /// Candidate WireGuard endpoints, best first.
     pub endpoints: Vec<SocketAddr>,
 }
 
-/// A change of a [`Config`].
+/// A delta to a [`Config`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Patch {
-    /// The configuration it leads to.
+    /// Checkpoint of the resulting configuration.
     pub checkpoint: String,
-    /// Present where they changed.
+    /// Present only if they changed.
     pub addresses: Option<Vec<IpNet>>,
-    /// New peers, and all of a changed one.
+    /// New and changed peers, each in full.
     pub upserts: Vec<Peer>,
-    /// Peers that are gone.
+    /// Removed peers.
     pub removed: Vec<Uuid>,
 }
 
-/// Networks behind machines of the CVLAN.
+/// Subnet routes and the exit node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Routes {
-    /// Networks behind other machines; at most one router of each.
+    /// Subnets routed through other machines, with at most one router each.
     pub behind: Vec<Behind>,
-    /// Networks that this machine forwards packets into.
+    /// Subnets for which this machine is the router.
     pub forwarded: Vec<Forwarded>,
-    /// The exit that this machine uses.
+    /// The exit node that this machine uses.
     #[serde(default)]
     pub exit: Option<Exit>,
     /// Prefixes without a visible router.
@@ -62,30 +61,31 @@ pub(crate) struct Routes {
     pub excluded: Vec<IpNet>,
 }
 
-/// The machine that this one sends its internet traffic through, or nowhere.
+/// The selected exit node. Internet traffic goes through it or is blocked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exit {
     pub router: Uuid,
-    /// The parts of the internet that it forwards packets into: 0.0.0.0/0, ::/0. Packets for the rest
-    /// are refused.
+    /// The default routes that it forwards: 0.0.0.0/0, ::/0. Traffic of the other address family is
+    /// rejected.
     pub internet: Vec<IpNet>,
 }
 
-/// A network behind another machine.
+/// A subnet routed through another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Behind {
     pub network: IpNet,
-    /// The node that forwards packets into it.
+    /// The subnet router.
     pub router: Uuid,
 }
 
-/// A network that this machine forwards packets into.
+/// A subnet for which this machine is the router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
     pub network: IpNet,
-    /// Packets get this machine's own address there, so that the network needs no route back.
+    /// Source-NAT packets to this machine's address in the subnet, so that the subnet needs no
+    /// return route.
     pub masquerade: bool,
-    /// Hosts there may open connections to machines of the CVLAN. Otherwise they only answer.
+    /// Hosts in the subnet may initiate connections to the CVLAN. Otherwise only replies pass.
     #[serde(default)]
     pub inbound: bool,
 }

@@ -1,12 +1,12 @@
-//! Devices behind the gateway of the CVLAN. The tunnel knows them as more addresses of the gateway:
-//! so a device still sends from its own addresses alone, and is reached whatever networks the machine
-//! is on.
+//! Maps the devices behind the CVLAN's gateway to extra addresses of the gateway peer. A device can
+//! therefore send only from its own addresses, and is reachable whatever the machine's local
+//! networks are.
 
 use super::config::Peer;
 use cvlan_link::network_map::{MapDiff, MapPeer, NetworkMap, PeerKind};
 use uuid::Uuid;
 
-/// All peers, as the tunnel is to have them.
+/// Replaces the whole state. Returns the peers to configure on the tunnel.
 pub(super) fn tunnel_peers(map: &NetworkMap) -> Vec<Peer> {
     let direct = map.peers().filter(|peer| peer.kind == PeerKind::Direct);
     gateway_peer(map).into_iter().chain(direct.map(peer_of)).collect()
@@ -18,7 +18,7 @@ pub(super) fn tunnel_upserts(map: &NetworkMap, diff: &MapDiff) -> Vec<Peer> {
     let affects_gateway = touched.any(|peer| peer.kind != PeerKind::Direct);
     let gateway = if affects_gateway { gateway_peer(map) } else { None };
     let direct = diff.upserts().filter(|peer| peer.kind == PeerKind::Direct);
-    // First: an address that it had may be another peer's now.
+    // The gateway comes first, because one of its former addresses may now belong to another peer.
     gateway.into_iter().chain(direct.map(peer_of)).collect()
 }
 
@@ -73,7 +73,7 @@ mod tests {
         v1::Peer { routes: Some(vec!["10.0.0.0/24".to_owned()].into()), ..peer(1) }
     }
 
-    /// Last bytes of the keys and addresses.
+    /// Returns the last byte of each key and address.
     fn shown(peers: &[Peer]) -> Vec<(u8, Vec<u8>)> {
         let last = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.octets()[3],
@@ -97,15 +97,15 @@ mod tests {
             assert_eq!(tunnel_removals(&diff), out.iter().copied().map(id).collect::<Vec<_>>());
         };
         check(&[peer(6)], &[], &[(6, vec![6])], &[]);
-        // A machine's peer becomes a device behind the gateway, and the other way round.
+        // A direct peer moves behind the gateway, and vice versa.
         check(&[phone(6)], &[], &[(1, vec![1, 6, 7, 8])], &[6]);
         check(&[peer(7)], &[], &[(1, vec![1, 6, 8]), (7, vec![7])], &[]);
         check(&[], &[8], &[(1, vec![1, 6])], &[8]);
         check(&[], &[5], &[], &[5]);
-        // A machine with a network behind it is no gateway.
+        // A subnet router is not a gateway.
         let router = v1::Peer { routes: Some(vec!["10.1.0.0/24".to_owned()].into()), ..peer(5) };
         check(&[router], &[], &[(5, vec![5])], &[]);
-        // Without a gateway nothing leads to them.
+        // Without a gateway, the devices are unreachable.
         check(&[], &[1], &[], &[1]);
         check(&[phone(9)], &[], &[], &[9]);
         check(&[gateway()], &[], &[(1, vec![1, 6, 9])], &[]);

@@ -22,15 +22,15 @@ const CONFIG: &str = "config.json";
 pub(crate) struct SavedState {
     /// The last configuration.
     pub config: Option<Config>,
-    /// Where the controllers are.
+    /// Addresses of the controllers.
     pub controllers: Vec<IpAddr>,
-    /// Networks behind machines.
+    /// Subnet routes and the exit node.
     pub routes: Routes,
-    /// An [`AccessTable`]; empty while there are no access rules.
+    /// A serialised [`AccessTable`]; empty if there are no access rules.
     pub access: Vec<u8>,
 }
 
-/// The last configuration.
+/// The file that holds the last configuration.
 pub(crate) struct ConfigFile {
     path: PathBuf,
 }
@@ -72,18 +72,18 @@ impl ConfigFile {
         for SavedPeer { node_id, public_key, addresses, endpoints } in saved.peers {
             let key =
                 BASE64.decode(&public_key).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-            let public_key = key.ok_or_else(|| damaged(format!("the key of {node_id}")))?;
+            let public_key = key.ok_or_else(|| damaged(format!("invalid key for {node_id}")))?;
             peers.push(Peer { node_id, public_key, addresses, endpoints });
         }
         let config = Config { checkpoint: saved.checkpoint, addresses: saved.addresses, peers };
         let (controllers, routes) = (saved.controllers, saved.routes);
         let access = BASE64.decode(&saved.access).ok();
         let access = access.filter(|access| AccessTable::from_bytes(access).is_some());
-        let access = access.ok_or_else(|| damaged("the access rules".to_owned()))?;
+        let access = access.ok_or_else(|| damaged("invalid access rules".to_owned()))?;
         Ok(Some(SavedState { config: Some(config), controllers, routes, access }))
     }
 
-    /// Without a configuration there is nothing to save.
+    /// Does nothing if there is no configuration.
     pub fn save(&self, kept: &SavedState) -> Result<(), FileError> {
         let Some(config) = &kept.config else { return Ok(()) };
         let peers = config.peers.iter().map(|peer| SavedPeer {
@@ -103,13 +103,13 @@ impl ConfigFile {
         replace(&self.path, &text)
     }
 
-    /// Keeps a damaged file for whoever wants to look at it.
+    /// Renames a corrupt file, keeping it for inspection.
     pub fn set_aside(&self) -> Result<(), FileError> {
         let aside = fs::rename(&self.path, self.path.with_extension("damaged"));
         match aside
             .map_err(|source| FileError::Io { path: self.path.display().to_string(), source })
         {
-            // It cannot be written to either: the file is there at the next start, too.
+            // The file cannot be overwritten either, so it is still there at the next start.
             Err(FileError::Io { source, .. })
                 if source.kind() == io::ErrorKind::ReadOnlyFilesystem =>
             {
@@ -156,7 +156,7 @@ mod tests {
         let [rejected, standby, excluded] = ["10.1.0.0/16", "10.2.0.0/16", "192.168.1.0/25"]
             .map(|text| vec![text.parse().unwrap()]);
         let routes = Routes { behind, forwarded, exit, rejected, standby, excluded };
-        // A field of a map.
+        // A field of a network map.
         let access = vec![10, 1, b'a'];
         let kept = SavedState { config: Some(config), controllers, routes, access };
         file.save(&kept).unwrap();

@@ -1,5 +1,5 @@
-//! The data daemon: owns the WireGuard key and the tunnel, and keeps the last configuration it was
-//! given.
+//! The data daemon: owns the WireGuard key and the tunnel, and persists the last configuration it
+//! received.
 //!
 //! ```text
 //!  socket ─► Request ─► Daemon::handle ─► saved (atomic file) ─► Tunnel ─► Reply
@@ -46,10 +46,10 @@ use forward::{CounterRequests, Forwarding};
 use relay::Relays;
 use routes::{ByRouter, by_router, prefix_table};
 
-/// How soon a tunnel that did not come up is tried again.
+/// Delay before retrying a tunnel that failed to come up.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Addresses of controllers that are kept.
+/// Maximum number of controller addresses.
 const CONTROLLERS_MAX: usize = 256;
 
 /// The daemon, without its socket.
@@ -59,35 +59,35 @@ pub struct Daemon<T> {
     listen_port: u16,
     config_file: ConfigFile,
     config: Option<Running>,
-    /// Since when the file has older places of peers, and an older checkpoint.
+    /// Since when the file's peer endpoints and checkpoint have been stale.
     unsaved: Option<Instant>,
-    /// The file lacks more than that: a save failed, or access rules have changed.
+    /// The file lacks more than endpoints: a save failed, or the access rules have changed.
     behind: bool,
     up: bool,
-    /// A whole configuration came since the start.
+    /// A full configuration has been received since startup.
     was_configured: bool,
-    /// It did not come up, and is not tried again before.
+    /// The tunnel failed to come up, and is not retried before this time.
     again: Option<Instant>,
-    /// For the connection to a relay.
+    /// Configuration for the relay connection.
     relays: watch::Sender<Option<Relays>>,
-    /// The relay that it goes to; empty = none.
+    /// The connected relay; empty if there is none.
     relay: watch::Receiver<String>,
-    /// Networks behind machines.
+    /// Subnet routes and the exit node.
     routes: Routes,
     /// Until the first configuration since the start, it has only what the filter needs.
     map: SharedMap,
     access: AccessTable,
     connections: ConnectionFile,
-    /// Networks behind this machine, for the [`Forwarder`].
+    /// The subnets that the [`Forwarder`] must forward to.
     forwarding: watch::Sender<Forwarding>,
-    /// Problems of the [`Forwarder`].
+    /// Warnings from the [`Forwarder`].
     troubles: watch::Receiver<Vec<Warning>>,
-    /// Lets a status wait until the [`Forwarder`] has looked for them.
+    /// Lets a status request wait until the [`Forwarder`] has refreshed its warnings.
     counters: Option<CounterRequests>,
-    /// The machine's network, but for the controllers.
+    /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
     controllers: Vec<IpAddr>,
-    /// In the place of a TUN device.
+    /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
     tunnel: T,
@@ -99,14 +99,14 @@ struct Running {
     peers: BTreeMap<Uuid, Peer>,
 }
 
-/// True where a peer is what it was, wherever it is.
+/// Returns true if the peers are equal apart from their endpoints.
 fn is_same_peer(a: &Peer, b: &Peer) -> bool {
     a.public_key == b.public_key && a.addresses == b.addresses
 }
 
 impl<T: Tunnel> Daemon<T> {
-    /// A daemon on `state_dir`, whose tunnel is made by `tunnel` from the key; it has read its last
-    /// configuration, but runs nothing yet: [`Daemon::tick`] brings it up.
+    /// Creates a daemon on `state_dir` and loads its last configuration. `tunnel` builds the tunnel
+    /// from the key. Nothing runs until [`Daemon::tick`] brings it up.
     pub fn new(
         state_dir: &Path,
         ifname: &str,
@@ -115,12 +115,12 @@ impl<T: Tunnel> Daemon<T> {
     ) -> Result<Self, FileError> {
         let key = key_load(state_dir)?;
         let config_file = ConfigFile::new(state_dir);
-        // The controller's word comes again; the tunnel may be the way in to a machine whose disk
-        // fails.
+        // Start anyway: the controller resends the configuration, and the tunnel may be the only
+        // access to a machine with a failing disk.
         let loaded = config_file.load().or_else(|error| match error {
             FileError::Config { .. } => {
                 let aside = config_file.set_aside();
-                aside.map(|()| tracing::error!("{error}: set aside")).map(|()| None)
+                aside.map(|()| tracing::error!("{error}; moved the file aside")).map(|()| None)
             }
             error => Err(error),
         })?;
@@ -134,7 +134,7 @@ impl<T: Tunnel> Daemon<T> {
         };
         let mut tunnel = tunnel(device);
         tunnel.prefixes_set(prefix_table(&routes));
-        // It was read before, or the file would be damaged.
+        // Cannot fail: loading the file has already validated it.
         let mut access = AccessTable::from_bytes(&access).unwrap_or_default();
         let connections = ConnectionFile::load(state_dir, access.memory());
         let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
@@ -168,18 +168,20 @@ impl<T: Tunnel> Daemon<T> {
         })
     }
 
-    /// What connects the tunnel's `port` to the relays that this daemon is told of.
+    /// Returns the task that connects the tunnel's `port` to the configured relays.
     pub fn connector(&mut self, port: tunnel::RelayPort) -> Connector {
         let (connected, relay) = watch::channel(String::new());
         self.relay = relay;
         Connector { port, key: self.key.clone(), relays: self.relays.subscribe(), connected }
     }
 
-    /// The task that forwards packets into the networks behind this machine. It ends after the daemon.
+    /// Returns the task that forwards packets to this machine's subnets. It exits after the daemon
+    /// is dropped.
     pub fn forwarder(&mut self) -> Forwarder {
         let (troubles_tx, troubles) = watch::channel(Vec::new());
         self.troubles = troubles;
-        // First: without networks it would remove the rules of the process before.
+        // Must come first: without subnets, the forwarder would remove the previous process's
+        // rules.
         self.update_forwarding();
         let wanted = self.forwarding.subscribe();
         let forwarder = Forwarder::new(&self.ifname, self.listen_port, wanted, troubles_tx);
@@ -187,7 +189,7 @@ impl<T: Tunnel> Daemon<T> {
         forwarder
     }
 
-    /// The same on a machine without a TUN device, which forwards nothing.
+    /// Returns the forwarder's replacement for userspace mode, which forwards nothing.
     pub fn forwarding_refusal(&mut self) -> ForwardingRefusal {
         let (troubles_tx, troubles) = watch::channel(Vec::new());
         self.troubles = troubles;
@@ -204,7 +206,8 @@ impl<T: Tunnel> Daemon<T> {
         (self.proxy, self.stack) = (Some(address), Some(stack));
     }
 
-    /// Answers a request. [`Reply::Done`] means running, and durable but for where peers are.
+    /// Handles a request. [`Reply::Done`] means that the change is applied and, except for peer
+    /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
         match request {
             Request::Status(question) => Reply::Status(Box::new(self.status(question).await)),
@@ -215,11 +218,12 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// Runs a configuration, or a change of the one that runs.
+    /// Applies a full configuration, or a delta to the running one.
     async fn run(&mut self, config: local::Config, now: Instant) -> Result<(), Refusal> {
         let local::Config { base, checkpoint, own, peers, removed, exit, relays, controllers } =
             config;
-        // The first one since the start is whole: what is saved says less of the peers.
+        // The first configuration after startup must be a full one, because the saved state lacks
+        // some peer data.
         if base.as_ref().is_some_and(|base| !self.was_configured || !self.runs(base)) {
             return Err(Refusal::OutOfStep);
         }
@@ -239,7 +243,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
-            // Whatever fails here, the whole configuration mends.
+            // The full configuration below repairs any failure here.
             let _ = self.routes_set(routes, now).await;
             let peers = devices::tunnel_peers(&self.map.read());
             self.configure(Config { checkpoint, addresses, peers }, now).await?;
@@ -254,7 +258,7 @@ impl<T: Tunnel> Daemon<T> {
         Ok(known?)
     }
 
-    /// In userspace mode, ends the connections of peers and routes that are gone.
+    /// In userspace mode, closes the connections of removed peers and routes.
     fn update_stack(&self, diff: &MapDiff, routes: &Routes) {
         if let Some(stack) = &self.stack {
             let networks = by_router(routes).into_values().flatten().collect();
@@ -262,8 +266,8 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// Has packets judged by the rules of this moment; before the tunnel has new peers, so that none of their packets
-    /// slips through. Returns after how long to call again.
+    /// Installs a filter with the current rules. Call it before adding peers, so that none of their
+    /// packets goes unfiltered. Returns the delay until the next call.
     fn update_filter(&mut self) -> Duration {
         self.access.update_filter(|filter| self.tunnel.filter_set(filter))
     }
@@ -273,7 +277,7 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     fn relays_set(&mut self, relays: &local::Relays) {
-        // A later controller may name more than this version knows.
+        // A newer controller may name offloads that this version does not support.
         let names = relays.offloads_off.iter().map(String::as_str);
         let known = names.filter(|name| tunnel::Offloads::NAMES.contains(name));
         if let Ok(offloads) = tunnel::Offloads::without(known) {
@@ -292,8 +296,8 @@ impl<T: Tunnel> Daemon<T> {
         });
     }
 
-    /// The machine's network may have changed. Where the machine is decides which endpoint of a peer
-    /// is tried first, so this is to be called before the first tick.
+    /// Updates the host's network. Call it before the first tick, because it determines which
+    /// endpoint of a peer is tried first.
     pub fn host_network_set(&mut self, host_network: HostNetwork) {
         self.host_network = host_network;
         match cvlan_system::interfaces::host_addresses() {
@@ -303,7 +307,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_host_network();
     }
 
-    /// Tells the tunnel about the machine's network, and what the machine needs there.
+    /// Passes the host's network to the tunnel, with the addresses that must stay reachable on it.
     fn update_host_network(&mut self) {
         let mut host_network = self.host_network.clone();
         host_network.required.extend(&self.controllers);
@@ -311,7 +315,7 @@ impl<T: Tunnel> Daemon<T> {
         self.tunnel.host_network_set(host_network);
     }
 
-    /// Where none is told, those before still count.
+    /// An empty list keeps the previous addresses.
     fn controllers_set(&mut self, addresses: &[String]) -> Result<(), FileError> {
         let addresses = addresses.iter().filter_map(|address| address.parse().ok());
         let addresses: Vec<IpAddr> = addresses.take(CONTROLLERS_MAX).collect();
@@ -323,15 +327,15 @@ impl<T: Tunnel> Daemon<T> {
         Ok(())
     }
 
-    /// To be called before the first tick. Without a configuration no tunnel comes up that would remove
-    /// the rules of a process that was killed.
+    /// Call before the first tick. Cleans up the rules of a killed process if there is no
+    /// configuration, since no tunnel would come up to do so.
     pub async fn begin(&mut self) {
         if self.config.is_none() {
             self.tunnel.down().await;
         }
     }
 
-    /// Looks after the tunnel. Returns when to call again.
+    /// Runs the tunnel's periodic work. Returns the delay until the next call.
     pub async fn tick(&mut self, now: Instant) -> Duration {
         self.update_forwarding();
         self.save_old_endpoints(now);
@@ -350,7 +354,7 @@ impl<T: Tunnel> Daemon<T> {
                     tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "up");
                 }
                 Err(error) => {
-                    tracing::error!("{error}; trying again in {} s", RETRY.as_secs());
+                    tracing::error!("{error}; retrying in {} s", RETRY.as_secs());
                     self.again = Some(now + RETRY);
                     return RETRY;
                 }
@@ -360,17 +364,17 @@ impl<T: Tunnel> Daemon<T> {
         self.tunnel.tick(now).await.min(rule_ends)
     }
 
-    /// The machine has slept.
+    /// Handles a resume from suspend.
     pub fn slept(&mut self) {
         self.tunnel.slept();
     }
 
-    /// The machine's clock was put ahead.
+    /// Handles a forward jump of the system clock.
     pub async fn clock_jumped(&mut self) {
         self.tunnel.restart().await;
     }
 
-    /// Takes the tunnel down; what is saved stays for the next start.
+    /// Takes the tunnel down, keeping the saved state for the next start.
     pub async fn stop(&mut self) {
         self.stop_prepare().await;
         self.tunnel.down().await;
@@ -380,7 +384,7 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// The same before a restart: internet traffic does not leave beside the exit meanwhile.
+    /// Stops for a restart, without letting internet traffic bypass the exit node in the meantime.
     pub async fn hand_over(&mut self) {
         self.stop_prepare().await;
         self.tunnel.hand_over().await;
@@ -445,7 +449,8 @@ impl<T: Tunnel> Daemon<T> {
             removed = change.removed.len(),
             "patched"
         );
-        // From here on an error means: not up, not this checkpoint; a whole configuration mends it.
+        // From here on, an error leaves the tunnel marked down and not at this checkpoint. A full
+        // configuration repairs that.
         self.up = false;
         let saved = self.save_change(is_of_endpoints, now);
         self.tunnel.patch(&change, now).await?;
@@ -464,7 +469,7 @@ impl<T: Tunnel> Daemon<T> {
         let removed = self.config_file.remove();
         (self.config, self.unsaved, self.behind) = (None, None, false);
         self.stop().await;
-        // Not before: packets would pass until then.
+        // Clear the rules only after the tunnel is down; otherwise packets would pass unfiltered.
         let diff = self.map.apply_full(None, &[]);
         self.access.invalidate(&diff);
         self.update_filter();
@@ -501,8 +506,8 @@ impl Running {
     }
 }
 
-/// Own key among the peers would be a tunnel to oneself; of two peers with one key the later
-/// counts.
+/// Excludes a peer with our own key, which would be a tunnel to ourselves. If two peers share a
+/// key, the later one wins.
 fn tunnel_config(key: &StaticSecret, config: &Running, routes: &Routes) -> tunnel::Config {
     let (own, networks) = (PublicKey::from(key).to_bytes(), by_router(routes));
     let peers = config.peers.values().map(|peer| tunnel_peer(peer, &networks));
@@ -525,7 +530,7 @@ enum Refusal {
     File(#[from] FileError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
-    #[error("this change is not for the configuration that runs; send all of it")]
+    #[error("this delta does not match the running configuration; send the full configuration")]
     OutOfStep,
 }
 

@@ -1,4 +1,4 @@
-//! Which networks are behind which machine.
+//! Tracks which subnets are routed through which machine.
 
 use super::config::{Behind, Exit, Forwarded, Routes};
 use cvlan_link::network_map::NetworkMap;
@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// All of them, for a machine whose user has chosen the exit `chosen`. A network that this machine
-/// is the router of is behind no other one for it.
+/// Computes the routes, given the selected exit node `chosen`. A subnet that this machine routes
+/// itself is never routed through a peer.
 pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
     let unknown = v1::Self_::default();
     let own = map.own().unwrap_or(&unknown);
@@ -24,7 +24,8 @@ pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
         }
     }
     let behind = routers.into_iter().map(|(network, router)| Behind { network, router });
-    // A machine that is no longer an exit stays chosen: the user decides where packets go then.
+    // The selection persists if the machine stops being an exit node, so that traffic is never
+    // rerouted without the user's decision.
     let internet = |id| map.peer(&id).map(|peer| peer.default_routes.clone()).unwrap_or_default();
     Routes {
         behind: behind.collect(),
@@ -47,7 +48,8 @@ fn forwarded(own: &v1::Self_) -> Vec<Forwarded> {
     all
 }
 
-/// An older controller sends no prefixes. The routes of visible peers, `routed`, count then.
+/// Older controllers send no prefixes. In that case only `routed`, the routes of visible peers, is
+/// used.
 fn excluded(own: &v1::Self_, forwarded: &[Forwarded], mut routed: BTreeSet<IpNet>) -> Vec<IpNet> {
     routed.extend(parse(own.prefixes.as_ref()));
     forwarded.iter().for_each(|own| _ = routed.remove(&own.network));
@@ -69,7 +71,8 @@ mod tests {
         v1::Peer { node_id, routes: list(routes), ..v1::Peer::default() }
     }
 
-    /// Networks with the last byte of their routers; those of this machine come last, without one.
+    /// Lists the subnets with the last byte of their routers. This machine's subnets come last,
+    /// without a router.
     fn shown(networks: &SharedMap) -> String {
         let routes = routes(&networks.read(), None);
         let behind =
@@ -125,7 +128,7 @@ mod tests {
     #[test]
     fn an_exit_is_used_where_it_is_chosen() {
         let (networks, id) = (SharedMap::default(), |n| Uuid::from_bytes([n; 16]));
-        // This machine is an exit itself, and yet reaches networks through others.
+        // This machine is an exit node, but still reaches subnets through other routers.
         let own = v1::Self_ { networks: list("0.0.0.0/0"), ..v1::Self_::default() };
         networks
             .apply_full(Some(&own), &[peer(1, "0.0.0.0/0 10.1.0.0/24"), peer(2, "0.0.0.0/0 ::/0")]);

@@ -1,4 +1,5 @@
-//! Proves to a controller that this machine has its WireGuard key, which never leaves the daemon.
+//! Proves to a controller that this machine holds its WireGuard private key, which never leaves the
+//! daemon.
 
 use super::Daemon;
 use cvlan_core::id::{TenantId, TokenId};
@@ -18,11 +19,11 @@ impl<T: Tunnel> Daemon<T> {
             csr_sha256.as_slice().try_into(),
             nonce.as_slice().try_into(),
         ) else {
-            return Reply::error("challenge_invalid", "a part of the challenge has a wrong length");
+            return Reply::error("challenge_invalid", "a field of the challenge has the wrong length");
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(key));
         if !shared.was_contributory() {
-            let detail = "the controller's challenge key is no X25519 key";
+            let detail = "the controller's challenge key is not a valid X25519 key";
             return Reply::error("challenge_invalid", detail);
         }
         let public_key = self.public_key();

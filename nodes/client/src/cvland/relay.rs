@@ -5,8 +5,9 @@
 //!                          ▲                                            │ broken, leaving, another network
 //!                          └────────── wait ◄───────────────────────────┘
 //! ```
-//! All machines of a network know the relays in one order and meet at the first that answers. On a
-//! later one this machine looks from time to time whether an earlier one is back.
+//! All machines of a CVLAN have the same ordered relay list and meet at the first relay that
+//! responds. While on a later relay, this machine periodically tries to fail back to an earlier
+//! one.
 
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
@@ -25,63 +26,64 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// How long a relay may take for its part of the admission.
+/// Timeout for the relay's side of the handshake.
 const WELCOME_MAX: Duration = Duration::from_secs(5);
-/// How long bytes may take to leave.
+/// Timeout for writing a batch.
 const WRITE_MAX: Duration = Duration::from_secs(10);
-/// Between two attempts, with a random half. A relay that restarts is back within seconds, and peers
-/// wait for it. Once it was away for [`RESTART_MAX`], each wait is twice as long as the one before.
+/// Initial reconnect delay, before jitter. It stays short at first, because a restarting relay is
+/// back within seconds and peers are waiting. After [`RESTART_MAX`] without a relay, the delay
+/// doubles with each attempt.
 const WAIT_FIRST: Duration = Duration::from_millis(500);
 const WAIT_MOST: Duration = Duration::from_secs(5);
 const RESTART_MAX: Duration = Duration::from_secs(10);
-/// How often it is looked whether an earlier relay is back.
+/// Interval between attempts to fail back to an earlier relay.
 const BETTER: Duration = Duration::from_secs(30);
-/// Bytes that are written at a time, and room for those that are read.
+/// Size of a write batch and of the read buffer, in bytes.
 const BATCH: usize = 32 << 10;
 
-/// Where packets go while a peer has no direct path.
+/// The relays that carry packets while a peer has no direct path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relays {
-    /// Which node this machine is.
+    /// This machine's node id.
     pub node_id: Uuid,
-    /// SHA-256 of the key of the CA that the relays' certificates are of.
+    /// SHA-256 of the key of the CA that issued the relays' certificates.
     pub ca_pin: [u8; 32],
-    /// Node doors; the first that answers counts.
+    /// URLs of agent listeners, in order of preference.
     pub urls: Vec<String>,
 }
 
-/// What the connection needs.
+/// Maintains the relay connection.
 pub struct Connector {
-    /// Where the tunnel's packets come out.
+    /// The tunnel's side of the relay: its inbox and outgoing packets.
     pub port: RelayPort,
     /// The WireGuard key.
     pub key: StaticSecret,
-    /// The relays, as they are told.
+    /// The current relay list from the control daemon.
     pub relays: watch::Receiver<Option<Relays>>,
-    /// Tells which relay there is a connection to; empty = none.
+    /// Publishes the URL of the connected relay; empty if there is none.
     pub connected: watch::Sender<String>,
 }
 
 struct Connection {
-    /// Place of its URL.
+    /// Index of its URL in the relay list.
     at: usize,
     stream: Stream,
     ends: Ends,
     buffer: BytesMut,
 }
 
-/// Why packets stopped.
+/// Why a connection ended.
 enum Ended {
-    /// The relay said when to come back, or it broke.
+    /// The connection broke, or the relay asked to reconnect after a delay.
     Broken { why: String, after: Duration },
-    /// An earlier relay is back.
+    /// An earlier relay is reachable again.
     Better(Connection),
-    /// There are other relays.
+    /// The relay list changed.
     OtherRelays,
 }
 
 impl Connector {
-    /// Keeps a connection as long as relays are known.
+    /// Keeps a connection open for as long as any relay is configured.
     pub async fn run(mut self) -> Infallible {
         let (mut wait, mut lost) = (WAIT_FIRST, Instant::now());
         loop {
@@ -93,7 +95,7 @@ impl Connector {
                 continue;
             };
             let Some(dialler) = Dialler::new(&relays, self.key.clone()) else {
-                // No URL of them is one; a later list may be.
+                // No URL in the list is valid; wait for the next list.
                 let _ = self.relays.changed().await;
                 continue;
             };
@@ -117,7 +119,7 @@ impl Connector {
         }
     }
 
-    /// Carries packets until the connection ends.
+    /// Forwards packets until the connection ends.
     async fn carry(&mut self, connection: Connection, dialler: &Dialler) -> Ended {
         let Connection { at, stream, ends, buffer } = connection;
         let url = dialler.urls.get(at).map(ToString::to_string).unwrap_or_default();
@@ -132,7 +134,7 @@ impl Connector {
             why = write(writer, outgoing) => Ended::Broken { why, after: Duration::ZERO },
             better = dialler.better(at) => Ended::Better(better),
             () = moved(ends.own) => {
-                let why = "this machine is on another network".to_owned();
+                let why = "this machine moved to another network".to_owned();
                 Ended::Broken { why, after: Duration::ZERO }
             }
             never = update_stun_servers(inbox, dialler, ends.controller) => match never {},
@@ -155,7 +157,7 @@ struct Dialler {
 }
 
 impl Dialler {
-    /// None where no URL of the list is one.
+    /// Returns `None` if the list has no valid URL.
     fn new(relays: &Relays, key: StaticSecret) -> Option<Self> {
         let urls: Vec<ControllerUrl> =
             relays.urls.iter().filter_map(|url| url.parse().ok()).collect();
@@ -166,7 +168,7 @@ impl Dialler {
         Some(Self { client: client.ok()?, urls, node: NodeId(relays.node_id), key })
     }
 
-    /// The first of the first `count` relays that lets this machine in.
+    /// Connects to the first of the first `count` relays that admits this machine.
     async fn first(&self, count: usize) -> Option<Connection> {
         for (at, url) in self.urls.iter().enumerate().take(count) {
             match self.connect(at, url).await {
@@ -177,7 +179,7 @@ impl Dialler {
         None
     }
 
-    /// Returns once a relay is back that comes before the one at `at`.
+    /// Returns a connection once a relay before index `index` is reachable again.
     async fn better(&self, at: usize) -> Connection {
         loop {
             sleep(spread(BETTER)).await;
@@ -192,17 +194,17 @@ impl Dialler {
         let (stream, ends) = upgraded.map_err(|error| error.to_string())?;
         let mut connection = Connection { at, stream, ends, buffer: BytesMut::new() };
         let welcomed = timeout(WELCOME_MAX, self.prove(&mut connection)).await;
-        welcomed.map_err(|_| "no answer in time".to_owned())??;
+        welcomed.map_err(|_| "the handshake timed out".to_owned())??;
         Ok(connection)
     }
 
     async fn prove(&self, connection: &mut Connection) -> Result<(), String> {
         let Frame::Challenge(challenge) = next(connection).await? else {
-            return Err("it does not begin with a challenge".to_owned());
+            return Err("it did not start with a challenge".to_owned());
         };
         let shared = self.key.diffie_hellman(&PublicKey::from(challenge));
         if !shared.was_contributory() {
-            return Err("its challenge is no X25519 key".to_owned());
+            return Err("its challenge is not a valid X25519 key".to_owned());
         }
         let mac = proof_make(shared.as_bytes(), self.node, &challenge);
         let mut proof = BytesMut::new();
@@ -214,9 +216,9 @@ impl Dialler {
         written.await.map_err(|error| error.to_string())?;
         match next(connection).await {
             Ok(Frame::Welcome) => Ok(()),
-            Ok(_) => Err("it does not answer the proof".to_owned()),
-            // It does not say more to a machine that has proven nothing.
-            Err(_) => Err("it does not let this machine in; its log may be behind".to_owned()),
+            Ok(_) => Err("unexpected response to the proof".to_owned()),
+            // The relay gives no reason to an unauthenticated machine.
+            Err(_) => Err("it rejected this machine; its log may be lagging".to_owned()),
         }
     }
 }
@@ -239,7 +241,7 @@ async fn read(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: &RelayI
     loop {
         loop {
             match Frame::decode(&mut buffer) {
-                // The relay did not know this peer when a packet was for it, and knows it now.
+                // An empty packet means that a previously absent peer has connected to the relay.
                 Ok(Some(Frame::Got { from, packet })) if packet.is_empty() => {
                     inbox.mark_present(&from)
                 }
@@ -247,10 +249,10 @@ async fn read(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: &RelayI
                 Ok(Some(Frame::Gone(key))) => inbox.mark_absent(&key),
                 Ok(Some(Frame::Leaving(after_ms))) => {
                     let after = Duration::from_millis(after_ms.into()).min(WAIT_MOST);
-                    return Ended::Broken { why: "the relay stops".to_owned(), after };
+                    return Ended::Broken { why: "the relay is shutting down".to_owned(), after };
                 }
                 Ok(Some(Frame::Alive)) => {}
-                Ok(Some(_)) => return broken("a frame that a relay does not send".to_owned()),
+                Ok(Some(_)) => return broken("received an unexpected frame".to_owned()),
                 Ok(None) => break,
                 Err(error) => return broken(error.to_string()),
             }
@@ -264,7 +266,7 @@ async fn read(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: &RelayI
     }
 }
 
-/// Writes packets as they come, and a sign of life where none do; returns why it stopped.
+/// Writes outgoing packets, and keepalives while idle. Returns the reason it stopped.
 async fn write(
     mut writer: WriteHalf<Stream>,
     outgoing: &mut mpsc::Receiver<(WgKey, Bytes)>,
@@ -291,16 +293,16 @@ async fn write(
         match timeout(WRITE_MAX, written).await {
             Ok(Ok(())) => out.clear(),
             Ok(Err(error)) => return error.to_string(),
-            Err(_) => return "the relay reads too slowly".to_owned(),
+            Err(_) => return "write timed out".to_owned(),
         }
     }
 }
 
-/// Returns once this machine no longer has the address that the connection leaves from: what is sent on it
-/// goes nowhere then, and nothing says so. Other networks may come and go, as those of containers do.
+/// Returns once this machine loses the connection's source address, after which the connection
+/// would silently drop everything. Other networks, such as those of containers, may come and go.
 async fn moved(own: Option<IpAddr>) {
     let has = |ip: IpAddr| Interfaces::read().is_ok_and(|interfaces| interfaces.has(ip));
-    // A controller on this machine is reached by a loopback address, which no network takes away.
+    // A local controller is reached over loopback, which no network change removes.
     let Some(own) = own.filter(|own| has(*own)) else { return std::future::pending().await };
     let mut watch = Watch::new();
     loop {
@@ -311,8 +313,8 @@ async fn moved(own: Option<IpAddr>) {
     }
 }
 
-/// Tells the tunnel which controllers to ask under which addresses they see this machine: on UDP of the
-/// same port they say so. The relay is reached by IPv4 or by IPv6, and a peer may have only the other.
+/// Tells the tunnel which controllers to use as STUN servers, on the same port over UDP. It selects
+/// one per address family, because a peer may lack the family that the relay connection uses.
 async fn update_stun_servers(
     inbox: &RelayInbox,
     dialler: &Dialler,
@@ -333,7 +335,7 @@ async fn update_stun_servers(
     }
 }
 
-/// The first address of each family that this machine has a way to.
+/// Returns the first address of each family to which this machine has a route.
 fn one_of_each_family(
     known: &[SocketAddr],
     has_way: impl Fn(SocketAddr) -> bool,
@@ -347,19 +349,19 @@ fn one_of_each_family(
     servers
 }
 
-/// True where the kernel knows a way to this address. No packet is sent.
+/// Returns true if the kernel has a route to this address. No packet is sent.
 fn has_way(to: SocketAddr) -> bool {
     let any: IpAddr =
         if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(to)).is_ok()
 }
 
-/// The wait after this one, where there has been no relay for so long.
+/// Returns the next reconnect delay, given how long no relay has been connected.
 fn wait_after(wait: Duration, away: Duration) -> Duration {
     if away < RESTART_MAX { WAIT_FIRST } else { (wait * 2).min(WAIT_MOST) }
 }
 
-/// Half of it to all of it: machines do not come back at once.
+/// Returns a random 50 to 100% of the delay, so that machines do not all reconnect at once.
 fn spread(wait: Duration) -> Duration {
     let drawn = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
     wait.mul_f64(0.5 + drawn / 2.0)

@@ -1,5 +1,5 @@
-//! Networks behind machines: those of peers go into the tunnel, and this machine forwards packets
-//! into its own.
+//! Subnet routes: sends traffic for peers' subnets into the tunnel, and forwards packets to this
+//! machine's own subnets.
 
 use super::config::Routes;
 use super::forward::Forwarding;
@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::Instant;
 use uuid::Uuid;
 
-/// Networks by the node that is their router.
+/// Subnets, keyed by their router's node id.
 pub(super) type ByRouter = BTreeMap<Uuid, Vec<IpNet>>;
 
 pub(super) fn by_router(routes: &Routes) -> ByRouter {
@@ -26,7 +26,7 @@ pub(super) fn by_router(routes: &Routes) -> ByRouter {
     all
 }
 
-/// A standby router sends through the active one, if it sees that.
+/// A standby router sends through the active one, if that is visible to it.
 pub(super) fn prefix_table(routes: &Routes) -> PrefixTable {
     let active = routes.forwarded.iter().map(|own| own.network).filter(|own| !is_internet(own));
     let local = active.chain(routes.standby.iter().copied()).map(|it| (it, PrefixAction::Local));
@@ -45,7 +45,7 @@ impl<T: Tunnel> Daemon<T> {
             forwarded = routes.forwarded.len(),
             rejected = routes.rejected.len(),
             exit = ?routes.exit,
-            "networks behind machines"
+            "subnet routes changed"
         );
         let (before, after) = (by_router(&self.routes), by_router(&routes));
         self.tunnel.prefixes_set(prefix_table(&routes));
@@ -61,14 +61,14 @@ impl<T: Tunnel> Daemon<T> {
             .map(|peer| tunnel_peer(peer, &after))
             .filter(|peer| peer.public_key != own);
         let patch = tunnel::Patch { upserts: upserts.collect(), ..tunnel::Patch::default() };
-        // After an error a whole configuration mends it.
+        // After an error, a full configuration restores the tunnel.
         self.up = false;
         self.tunnel.patch(&patch, now).await?;
         self.up = true;
         Ok(saved?)
     }
 
-    /// Peers in networks where packets keep their source address, by their addresses there.
+    /// Returns the local addresses of peers that are inside subnets forwarded without masquerading.
     fn members(&self, config: &Running) -> BTreeSet<IpAddr> {
         let plain = self.routes.forwarded.iter().filter(|forwarded| !forwarded.masquerade);
         let plain = plain.map(|forwarded| &forwarded.network);
@@ -81,7 +81,7 @@ impl<T: Tunnel> Daemon<T> {
         addresses.filter(|address| plain.iter().any(|network| network.contains(address))).collect()
     }
 
-    /// Tells what this machine is to forward now.
+    /// Publishes the desired forwarding configuration.
     pub(super) fn update_forwarding(&self) {
         let wanted = self.config.as_ref().map(|config| Forwarding {
             addresses: config.addresses.clone(),

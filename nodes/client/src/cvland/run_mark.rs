@@ -1,5 +1,6 @@
-//! Until when this machine ran, by its own clock: the time of its key's file. Handshakes carry the time, and peers take none
-//! from before the last one. So a clock that is behind that time keeps the machine away from them.
+//! Records when this machine last ran, as the modification time of its key file. Peers reject
+//! handshakes with a timestamp older than the last one, so a clock behind that time makes them
+//! unreachable.
 
 use cvlan_dataplane::files::KEY;
 use cvlan_link::https::utc;
@@ -9,32 +10,32 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// How far the mark may be behind.
+/// Maximum age of the mark before it is refreshed.
 const AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The mark in the state folder.
+/// The last-run mark in the state directory.
 pub struct RunMark {
     file: PathBuf,
-    /// When an earlier process last ran; `None` for the first one.
+    /// When an earlier process last ran; `None` on the first run.
     last_run: Option<SystemTime>,
     marked: Option<SystemTime>,
 }
 
 impl RunMark {
-    /// To be called before this process writes into the folder.
+    /// Must be called before this process writes to the directory.
     pub fn read(state_dir: &Path) -> Self {
         let files = std::fs::read_dir(state_dir).into_iter().flatten().filter_map(Result::ok);
         let last_run = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
         Self { file: state_dir.join(KEY), last_run, marked: last_run }
     }
 
-    /// Moves the mark on where it is old. It never goes back.
+    /// Advances the mark if it is stale. It never moves backwards.
     pub(super) fn update(&mut self, now: SystemTime) {
         if self.marked.is_some_and(|marked| now < marked + AGE_MAX) {
             return;
         }
         if let Err(error) = self.write(now) {
-            tracing::debug!("the time of {} stays: {error}", self.file.display());
+            tracing::debug!("cannot update the modification time of {}: {error}", self.file.display());
         }
         self.marked = Some(now);
     }
@@ -43,8 +44,8 @@ impl RunMark {
         File::open(&self.file)?.set_modified(now)
     }
 
-    /// A machine without a battery starts with a clock of the past. Its handshakes are then older than those of its
-    /// last run, and peers take none of them.
+    /// Returns a warning if the clock is behind the last run, as on a machine without an RTC
+    /// battery. Peers then reject its handshakes as replays.
     pub(super) fn clock_late(&self, now: SystemTime, peers: &[PeerState]) -> Option<Warning> {
         let last_run = self.last_run.filter(|last_run| *last_run > now)?;
         if !peers.iter().any(|peer| [AWAY, UNREACHED].contains(&&*peer.path)) {
@@ -54,8 +55,9 @@ impl RunMark {
             utc(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
         };
         let detail = format!(
-            "this machine's clock says {}, but cvland ran at {} already: other machines refuse its handshakes until \
-             the clock has passed that time. Set the clock; `timedatectl` says whether it is synchronised",
+            "this machine's clock shows {}, but cvland already ran at {}: peers reject its \
+             handshakes until the clock passes that time. Set the clock; `timedatectl` shows \
+             whether it is synchronised",
             shown(now),
             shown(last_run)
         );
@@ -99,7 +101,7 @@ mod tests {
         for (now, marked) in [
             (began + AGE_MAX / 2, began),
             (began + 30 * day, began + 30 * day),
-            // The next start, with a clock of the past.
+            // The next start, with a clock that is behind.
             (began + day, began + 30 * day),
         ] {
             RunMark::read(folder.path()).update(now);

@@ -1,4 +1,4 @@
-//! When the daemon saves its configuration, and what it remembers of where peers are.
+//! Decides when the daemon saves its configuration, and persists peer endpoints.
 
 use super::files::SavedState;
 use super::{Daemon, Running};
@@ -7,12 +7,12 @@ use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Where peers are changes all the time; that alone is saved no sooner: each save writes all peers.
-/// Who starts from an older place is soon told, and finds most of them before.
+/// Minimum delay before saving changes that only affect endpoints. These are frequent, and each
+/// save writes all peers. Stale endpoints after a restart mostly still work and are soon updated.
 pub(super) const ENDPOINTS_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
 impl<T: Tunnel> Daemon<T> {
-    /// Saves where peers are, if the file is too old.
+    /// Saves peer endpoints if they have been unsaved for too long.
     pub(super) fn save_old_endpoints(&mut self, now: Instant) {
         let is_old = |since| now.saturating_duration_since(since) >= ENDPOINTS_AGE_MAX;
         if self.unsaved.is_some_and(is_old) {
@@ -24,13 +24,13 @@ impl<T: Tunnel> Daemon<T> {
         if self.unsaved.is_some()
             && let Err(error) = self.save()
         {
-            tracing::warn!("where peers are is not saved: {error}");
+            tracing::warn!("cannot save peer endpoints: {error}");
             self.unsaved = Some(now);
         }
     }
 
-    /// Saves, unless only endpoints of peers have changed. Where that fails, the new configuration
-    /// runs all the same: a peer that is deleted keeps no access because a disk is full.
+    /// Saves, unless only peer endpoints changed. The new configuration takes effect even if saving
+    /// fails: a full disk must not let a deleted peer keep its access.
     pub(super) fn save_change(
         &mut self,
         is_of_endpoints: bool,
@@ -53,8 +53,8 @@ impl<T: Tunnel> Daemon<T> {
         Ok(())
     }
 
-    /// Where a peer behind an address translator was heard from, nobody else knows: from there it
-    /// can be called after the next start.
+    /// Records the endpoint from which each peer was last seen. For a peer behind NAT only this
+    /// machine knows it, and needs it to reconnect after a restart.
     pub(super) async fn remember_endpoints(&mut self) {
         let Some(config) = &mut self.config else { return };
         let heard: BTreeMap<_, _> = self
@@ -74,8 +74,7 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// The controller's first word since the start does not know that place: it comes first once
-    /// more.
+    /// The controller's first map after a restart lacks those endpoints, so put them first again.
     pub(super) fn restore_endpoints(&self, config: &mut Running) {
         for peer in config.peers.values_mut() {
             let before = self.config.as_ref().and_then(|config| config.peers.get(&peer.node_id));

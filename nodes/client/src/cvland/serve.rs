@@ -1,4 +1,4 @@
-//! The data daemon's loop: its socket, its clock, its interfaces.
+//! The data daemon's event loop: local socket, timers and interface changes.
 
 use super::Daemon;
 use super::forward::CounterRequests;
@@ -14,28 +14,28 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 
-/// Connections at a time.
+/// Maximum number of concurrent local connections.
 const CONNECTIONS_MAX: usize = 8;
 
-/// A wall clock that has gained this much since the sessions began was set. Less does no harm: a
-/// machine takes longer to start, and its handshakes are then later than those from before.
+/// A wall clock that gained this much since the sessions began has been stepped. A smaller gain is
+/// harmless: a reboot takes longer, so later handshakes still have newer timestamps.
 const JUMP: Duration = Duration::from_secs(5);
-/// A step that comes so much later than it was due: the machine has slept meanwhile, or this process was stopped.
+/// A tick that is this late means that the machine was suspended or the process was stopped.
 const SLEPT: Duration = Duration::from_secs(20);
 
 type Ask = (Request, oneshot::Sender<Reply>);
 
-/// Why the daemon ends.
+/// Why the daemon exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// The machine is to do without its CVLAN.
+    /// The machine disconnects from its CVLAN.
     Stop,
-    /// Another process follows.
+    /// Another process takes over.
     Restart,
 }
 
-/// Serves `daemon` on `listener` until `ended`; then the tunnel is down. `run_mark` was read before this process wrote into
-/// its state folder.
+/// Serves `daemon` on `listener` until `shutdown` resolves; the tunnel is then down. `run_mark`
+/// must be read before this process writes to its state directory.
 pub async fn serve<T: Tunnel>(
     mut daemon: Daemon<T>,
     listener: UnixListener,
@@ -48,7 +48,7 @@ pub async fn serve<T: Tunnel>(
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut watch = Watch::with_routes();
     let mut clock = Clock::read();
-    // Before any request: the tunnel then knows where this machine is.
+    // Before any request, so that the tunnel knows the host's networks.
     daemon.host_network_set(read_host_network(ifname));
     daemon.begin().await;
     let after = daemon.tick(std::time::Instant::now()).await;
@@ -60,7 +60,7 @@ pub async fn serve<T: Tunnel>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => connection_start(stream, &free, &asks_tx, &counters),
                 Err(error) => {
-                    // Out of descriptors, most likely: that passes.
+                    // Most likely out of file descriptors, which is transient.
                     tracing::warn!("accept: {error}");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -71,7 +71,7 @@ pub async fn serve<T: Tunnel>(
                     let late = run_mark.clock_late(SystemTime::now(), &status.peers);
                     status.warnings.extend(late);
                 }
-                // Nobody waits any more: it is done all the same.
+                // The client may be gone; the request has taken effect anyway.
                 let _ = answer.send(reply);
                 due = Instant::now();
             }
@@ -81,17 +81,17 @@ pub async fn serve<T: Tunnel>(
             }
             () = sleep_until(due) => {
                 if let Some(gained) = clock.gained(Clock::read()) {
-                    tracing::info!("the clock was put ahead by {} s: sessions begin anew", gained.as_secs());
+                    tracing::info!("the clock jumped forward by {} s; restarting sessions", gained.as_secs());
                     daemon.clock_jumped().await;
                 }
                 let begun = since_boot();
                 if begun > awake_until {
-                    tracing::info!("this machine has slept: peers are asked whether they are still there");
+                    tracing::info!("resumed from suspend; probing peers");
                     daemon.slept();
                 }
                 run_mark.update(SystemTime::now());
                 let after = daemon.tick(std::time::Instant::now()).await;
-                // The machine may sleep during the step, too.
+                // The machine may also be suspended during the tick.
                 (due, awake_until) = (Instant::now() + after, begun + after + SLEPT);
             }
         }
@@ -102,25 +102,25 @@ pub async fn serve<T: Tunnel>(
     }
 }
 
-/// The time since the start of the system, also while it slept. Zero where the kernel does not say it.
+/// Returns the time since boot, including suspend. Zero if the kernel does not report it.
 fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
 }
 
-/// How far the wall clock is ahead of one that is never set and counts while the machine sleeps,
-/// ms. Handshakes count on with that one from what the wall clock said when their session began.
+/// Offset of the wall clock from the boot clock, in milliseconds. Handshake timestamps are the wall
+/// clock at session start plus elapsed boot time.
 #[derive(Clone, Copy)]
 struct Clock(i64);
 
 impl Clock {
     fn read() -> Self {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        // Where the kernel has no such clock nothing is seen to jump.
+        // Without a boot clock, no jump is ever detected.
         let steady = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(wall, Duration::from);
         Self(wall.as_millis() as i64 - steady.as_millis() as i64)
     }
 
-    /// How much it was put ahead, if it was, since that was last asked or it was put back.
+    /// Returns the size of a forward jump since the last detected jump or backward step.
     fn gained(&mut self, now: Self) -> Option<Duration> {
         let gained = Duration::from_millis((now.0 - self.0).max(0).unsigned_abs());
         if now.0 < self.0 || gained >= JUMP {
@@ -150,16 +150,16 @@ fn connection_start(
     counters: &Option<CounterRequests>,
 ) {
     if !local::allowed(&stream) {
-        tracing::warn!("refused a local connection of another user");
+        tracing::warn!("rejected a local connection from another user");
         return;
     }
     let Ok(permit) = free.clone().try_acquire_owned() else {
-        tracing::warn!("refused a local connection: {CONNECTIONS_MAX} are open");
+        tracing::warn!("rejected a local connection: the limit of {CONNECTIONS_MAX} is reached");
         return;
     };
     let (asks, counters) = (asks.clone(), counters.clone());
     tokio::spawn(async move {
-        // A control daemon says nothing as long as nothing changes.
+        // No idle timeout: the control daemon is silent while nothing changes.
         let served = local::serve(stream, Duration::MAX, |request| {
             ask(request, asks.clone(), counters.clone())
         });
@@ -175,14 +175,15 @@ async fn ask(
     asks: mpsc::Sender<Ask>,
     counters: Option<CounterRequests>,
 ) -> Reply {
-    // cvlan-ctrl asks without the peers every second. All other answers are for people, and have to be current.
+    // cvlan-ctrl polls without peers every second. All other status requests come from users and
+    // need current counters.
     let is_for_people = matches!(&request, Request::Status(question) if !question.without_peers);
     if let Some(counters) = counters.filter(|_| is_for_people) {
         counters.wait_for_reading().await;
     }
     let (answer, reply) = oneshot::channel();
     let _ = asks.send((request, answer)).await;
-    reply.await.unwrap_or_else(|_| Reply::error("ending", "cvland is about to end"))
+    reply.await.unwrap_or_else(|_| Reply::error("ending", "cvland is shutting down"))
 }
 
 #[cfg(test)]
@@ -197,7 +198,7 @@ mod tests {
             (4_000, None),
             (5_000, Some(5)),
             (5_000, None),
-            // An hour too late, and put right.
+            // The clock is an hour behind, and is then corrected.
             (-3_600_000, None),
             (-3_600_000, None),
             (5_000, Some(3_605)),

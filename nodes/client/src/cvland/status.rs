@@ -1,4 +1,4 @@
-//! What the daemon says about itself and its peers.
+//! Builds the status of the data daemon and its peers.
 
 use super::Daemon;
 use super::config::Peer;
@@ -60,8 +60,8 @@ impl<T: Tunnel> Daemon<T> {
         is_ipv6_off(&self.ifname).then(|| Warning {
             code: IPV6_OFF.to_owned(),
             detail: format!(
-                "IPv6 is switched off on this machine, so others do not reach it at {address}; \
-                 switch IPv6 on (sysctl net.ipv6.conf.all.disable_ipv6=0), or let them use its IPv4 address"
+                "IPv6 is disabled on this machine, so peers cannot reach it at {address}; enable \
+                 IPv6 (sysctl net.ipv6.conf.all.disable_ipv6=0), or use its IPv4 address"
             ),
             ..Warning::default()
         })
@@ -77,12 +77,12 @@ impl<T: Tunnel> Daemon<T> {
         Some(peer_state(gateway, &self.tunnel.peer_stats(&gateway.public_key).await?))
     }
 
-    /// The configuration that runs, and its peers.
+    /// Returns the checkpoint of the running configuration, and its peers.
     async fn running(&self) -> Option<(String, Vec<PeerState>)> {
         let config = self.config.as_ref().filter(|_| self.up)?;
         let stats = self.tunnel.stats().await;
         if stats.is_empty() && !config.peers.is_empty() {
-            // The device was taken away, and is being made again.
+            // The device was removed and is being recreated.
             return None;
         }
         let by_key: BTreeMap<_, _> = stats.iter().map(|stats| (stats.public_key, stats)).collect();

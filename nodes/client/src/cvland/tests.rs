@@ -1,4 +1,4 @@
-//! The daemon with a tunnel that only keeps what it was told.
+//! Tests the daemon against a fake tunnel that only records its configuration.
 
 mod deltas;
 
@@ -13,7 +13,7 @@ use cvlan_tunnel::Conflict;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-/// Keeps what a real tunnel would run.
+/// Records the configuration that a real tunnel would run.
 #[derive(Clone, Default)]
 struct Fake {
     runs: Arc<Mutex<Option<tunnel::Config>>>,
@@ -146,7 +146,7 @@ fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
         ),
         (patch("a.0", "a.2", vec![], &[1]), "out_of_step", vec![11, 12]),
         (patch("a.1", "a.2", vec![peer(3, 13, "10.0.0.5")], &[1]), "done", vec![12, 13]),
-        // A peer with a new key; an address that goes from one peer to another.
+        // A peer with a new key, and an address that moves from one peer to another.
         (patch("a.2", "a.3", vec![peer(2, 22, "10.0.0.4")], &[]), "done", vec![13, 22]),
         (patch("a.3", "a.4", vec![peer(4, 14, "10.0.0.5")], &[3, 9]), "done", vec![14, 22]),
     ];
@@ -161,14 +161,14 @@ fn configurations_and_patches_are_run_kept_and_come_back_after_a_restart() {
             );
         }
         let key = daemon.public_key();
-        // kill -9: nothing said, another process.
+        // kill -9: no orderly shutdown, then a new process.
         drop(daemon);
         let fake = Fake::default();
         let mut daemon = self::daemon(folder.path(), &fake);
         assert_eq!(daemon.public_key(), key);
         daemon.tick(Instant::now()).await;
         assert_eq!(fake.peers().iter().map(|(key, _)| *key).collect::<Vec<_>>(), [22, 14]);
-        // It does not know yet which of them are exits, say.
+        // For example, it does not know yet which peers are exit nodes.
         let reply = daemon.handle(patch("a.4", "a.5", vec![], &[2]), Instant::now()).await;
         assert_eq!(code(&reply), "out_of_step");
         assert_eq!(code(&daemon.handle(Request::Down(()), Instant::now()).await), "done");
@@ -232,7 +232,7 @@ fn where_peers_are_is_saved_now_and_then_and_all_else_at_once() {
         daemon.stop().await;
         assert!(text().contains("a.5"), "{}", text());
     });
-    // What cannot be read is no reason to stay down.
+    // An unreadable file must not keep the tunnel down.
     std::fs::write(&path, "{").unwrap();
     assert!(self::daemon(folder.path(), &fake).config.is_none());
     assert!(folder.path().join("config.damaged").exists() && !path.exists());
@@ -327,7 +327,7 @@ fn where_a_peer_was_heard_from_is_known_after_a_restart() {
     run(async {
         let peers = vec![peer(1, 11, "10.0.0.3"), peer(2, 12, "10.0.0.4")];
         daemon.handle(config("a.1", peers), Instant::now()).await;
-        // The second one never answered there.
+        // The second peer never responded at that endpoint.
         *fake.heard.lock().unwrap() =
             vec![heard(11, "192.0.2.7:4000", Some(Duration::ZERO)), heard(12, "192.0.2.8:1", None)];
         daemon.stop().await;
@@ -397,7 +397,7 @@ fn where_the_controllers_are_is_known_after_a_restart() {
     run(async {
         let first =
             local::Config { controllers: vec!["10.0.0.250".into()], ..whole("a.1", vec![]) };
-        // Where none is told, that one counts.
+        // If no addresses are sent, the saved one applies.
         for request in [Request::Configure(Box::new(first)), patch("a.1", "a.2", vec![], &[])] {
             assert_eq!(code(&daemon.handle(request, Instant::now()).await), "done");
         }

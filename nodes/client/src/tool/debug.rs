@@ -1,5 +1,5 @@
-//! `cvlancli debug` and `cvlancli support-bundle`: all that helps to find a fault, as one text or as an archive. It has
-//! names and addresses, and no keys or tokens.
+//! `cvlancli debug` and `cvlancli support-bundle`: collect diagnostics as text or as an archive.
+//! The output has names and addresses, but no keys or tokens.
 
 use super::print;
 use crate::ctrl::Question;
@@ -10,7 +10,7 @@ use cvlan_link::support_bundle::{CONTENT, SupportBundle, without_secrets};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Programs that know more, where they are installed.
+/// Commands that provide further diagnostics, if they are installed.
 const COMMANDS: [(&str, &str); 11] = [
     ("system", "uname -srm"),
     ("distribution", "cat /etc/os-release"),
@@ -27,10 +27,10 @@ const COMMANDS: [(&str, &str); 11] = [
         "journalctl --no-pager --lines 100 --unit cvlan-update --unit cvlan-upgrade --unit cvlan-update-trial",
     ),
 ];
-/// Lines of each that are shown: the last ones.
+/// Maximum number of lines per command; the last ones are kept.
 const LINES_MAX: usize = 400;
 
-/// Prints it.
+/// Prints the diagnostics.
 pub async fn show(daemon: &DaemonLocation) -> anyhow::Result<()> {
     for (name, text) in sections(daemon).await? {
         print(&format!("=== {name}\n{}\n\n", without_secrets(text.trim_end())));
@@ -38,14 +38,14 @@ pub async fn show(daemon: &DaemonLocation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes it into a new archive, and prints the path of that.
+/// Writes the diagnostics to a new archive, and prints its path.
 pub async fn pack(daemon: &DaemonLocation, to: Option<&Path>) -> anyhow::Result<()> {
     let about = format!("cvlancli {}", cvlan_core::version::get());
     let mut bundle = SupportBundle::new(&about);
     for (name, text) in sections(daemon).await? {
         bundle.add(&format!("{name}.txt"), &text);
     }
-    let named = to.unwrap_or(Path::new("the current folder")).display().to_string();
+    let named = to.unwrap_or(Path::new("the current directory")).display().to_string();
     let path = bundle.write(to).context(named)?;
     eprintln!("{CONTENT}");
     print(&format!("{}\n", path.display()));
@@ -56,7 +56,7 @@ fn counter_line(DropCounter { reason, packets, meaning }: &DropCounter) -> Strin
     format!("{packets:>10}  {reason:<18}  {meaning}\n")
 }
 
-/// Names and texts.
+/// Returns the name and text of each section.
 async fn sections(daemon: &DaemonLocation) -> anyhow::Result<Vec<(&'static str, String)>> {
     let status = daemon.status().await?;
     let mut all = vec![

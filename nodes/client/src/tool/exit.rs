@@ -1,4 +1,4 @@
-//! `cvlancli exit`: the machine that internet traffic goes through.
+//! `cvlancli exit`: lists and selects exit nodes.
 
 use super::{Format, peers, print, print_json, table};
 use crate::ctrl::exit_choose;
@@ -8,22 +8,22 @@ use serde::Serialize;
 use std::io::Write;
 use uuid::Uuid;
 
-/// The word for no exit.
+/// The argument that disables the exit node.
 const OFF: &str = "off";
 
-/// A machine that may be used.
+/// An available exit node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Exit<'a> {
     name: &'a str,
-    /// 0.0.0.0/0, ::/0.
+    /// Its default routes: 0.0.0.0/0, ::/0.
     internet: &'a [String],
     path: &'a str,
     used: bool,
-    /// Why packets do not pass through it; empty = they do, as far as that is known.
+    /// Why it does not forward traffic; empty if no problem is known.
     problem: &'a str,
 }
 
-/// Uses the named machine, or none; without a name, lists those that may be used.
+/// Selects the named exit node, or none. Without a name, lists the available ones.
 pub async fn run(
     daemon: &DaemonLocation,
     name: Option<&str>,
@@ -35,7 +35,7 @@ pub async fn run(
     let status = daemon.status().await?;
     let Some(name) = name else { return show(&status, format) };
     let peer = peers::find(&status, name)?;
-    let node = Uuid::parse_str(&peer.node_id).context("the status has no id of that machine")?;
+    let node = Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
     exit_choose(daemon, Some(node)).await
 }
 
@@ -45,9 +45,9 @@ fn show(status: &Status, format: Format) -> anyhow::Result<()> {
         return print_json(&exits);
     }
     if exits.is_empty() {
-        let say = "This machine sees no exit node. An administrator makes gw one, and lets machines use it:\n  \
-                   cvlanctl route add 0.0.0.0/0 --via gw\n  \
-                   cvlanctl policy allow any internet all\n";
+        let say = "No exit node is available to this machine. An administrator can make gw an exit \
+             node and allow its use:\n  cvlanctl route add 0.0.0.0/0 --via gw\n  cvlanctl policy \
+             allow any internet all\n";
         let _ = std::io::stderr().write_all(say.as_bytes());
     } else {
         print(&text(&exits));

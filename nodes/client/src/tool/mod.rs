@@ -1,5 +1,4 @@
-//! What people ask a machine with `cvlancli`: each file is a command. Data goes to stdout, everything
-//! else to stderr.
+//! The `cvlancli` commands, one per file. Data goes to stdout, everything else to stderr.
 
 pub mod debug;
 pub mod exit;
@@ -14,7 +13,7 @@ pub mod update;
 
 pub use cvlan_link::output::{Format, print, print_json};
 
-/// Rows as wide as their longest cells, with two spaces between. The last column ends with its text.
+/// Aligns columns to their widest cells, two spaces apart, without trailing spaces.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -32,7 +31,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A time in its largest unit.
+/// Formats a duration in its largest unit.
 pub(crate) fn span(ms: u64) -> String {
     match ms / 1_000 {
         s @ ..120 => format!("{s} s"),
@@ -42,7 +41,7 @@ pub(crate) fn span(ms: u64) -> String {
     }
 }
 
-/// Bytes in their largest unit.
+/// Formats a byte count in its largest unit.
 pub(crate) fn bytes(count: u64) -> String {
     match count {
         ..10_000 => format!("{count} B"),

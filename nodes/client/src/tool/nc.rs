@@ -1,4 +1,4 @@
-//! `cvlancli nc`: standard input and output as a connection with a port in the CVLAN.
+//! `cvlancli nc`: connects stdin and stdout to a TCP port in the CVLAN.
 
 use super::peers;
 use crate::ctrl::status::{DaemonLocation, Status, of_store};
@@ -13,13 +13,13 @@ use std::thread;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long cvland may take to say where its proxy is.
+/// Timeout for asking cvland for its proxy address.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// How long an address may take to answer. The proxy gives up before.
+/// Connect timeout per address. The proxy's own timeout is shorter.
 const CONNECT_MAX: Duration = Duration::from_secs(25);
 const BUFFER_BYTES: usize = 1 << 16;
 
-/// Carries bytes until the other side has sent its last one.
+/// Copies bytes in both directions until the remote side closes.
 pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
     let (status, proxy) = match Store::open_to_read(&daemon.state_dir) {
         Ok(store) => (store.and_then(|store| of_store(&store).ok()), proxy(daemon).await),
@@ -46,7 +46,7 @@ fn machine(status: &Status, name: &str) -> Option<(String, Vec<IpAddr>)> {
     Some((format!("{}.{}.internal", peer.name, status.cvlan), addresses.collect()))
 }
 
-/// Where cvland has a proxy in the place of a TUN device.
+/// Returns the address of cvland's proxy, if it runs in userspace mode.
 async fn proxy(daemon: &DaemonLocation) -> Option<SocketAddr> {
     let socket = daemon.cvland_socket().ok()?;
     let question = Request::Status(StatusQuestion { without_peers: true });
@@ -73,7 +73,7 @@ fn connect(host: &str, known: &[IpAddr], port: u16) -> Result<TcpStream> {
     Err(failed.into())
 }
 
-/// By SOCKS5 (RFC 1928). The proxy resolves the name.
+/// Connects through SOCKS5 (RFC 1928). The proxy resolves the name.
 fn connect_by(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&proxy, CONNECT_MAX)
         .with_context(|| format!("cvland's proxy at {proxy}"))?;
@@ -82,37 +82,38 @@ fn connect_by(proxy: SocketAddr, host: &str, port: u16) -> Result<TcpStream> {
     let request = [&[5, 1, 0, 5, 1, 0, 3, length], host.as_bytes(), &port.to_be_bytes()].concat();
     stream.write_all(&request)?;
     let mut answer = [0; 12];
-    stream.read_exact(&mut answer).context("cvland's proxy does not answer")?;
+    stream.read_exact(&mut answer).context("cvland's proxy is not responding")?;
     let [_, _, _, code, ..] = answer;
     match code {
         0 => {}
-        3 => bail!("no way leads there"),
-        4 => bail!("there is no such machine, or it does not answer"),
+        3 => bail!("network unreachable"),
+        4 => bail!("the machine does not exist or is not responding"),
         5 => bail!("connection refused"),
-        code => bail!("cvland's proxy has failed with code {code}: see the log of cvland"),
+        code => bail!("cvland's proxy failed with code {code}; check the cvland log"),
     }
     stream.set_read_timeout(None)?;
     Ok(stream)
 }
 
 fn carry(stream: TcpStream) -> Result<()> {
-    // A terminal or ssh waits for each byte.
+    // Interactive use, such as ssh, needs each byte immediately.
     stream.set_nodelay(true)?;
     let input = stream.try_clone()?;
     thread::spawn(move || {
         let _ = copy(io::stdin().lock(), &input);
         let _ = input.shutdown(Shutdown::Write);
     });
-    // Rust's own standard output would wait for the end of a line.
+    // Rust's own stdout is line-buffered.
     let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     match copy(&stream, &mut output) {
-        // A reader that has seen enough is no error.
+        // A closed pipe is not an error.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-/// Passes each byte on at once. [`io::copy`] lets the kernel do it, which waits for more between a pipe and a socket.
+/// Forwards each byte immediately. [`io::copy`] delegates to the kernel, which waits for more data
+/// between a pipe and a socket.
 fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {

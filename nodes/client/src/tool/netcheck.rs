@@ -1,4 +1,4 @@
-//! `cvlancli netcheck`: what the network around this machine lets through.
+//! `cvlancli netcheck`: tests TCP and UDP connectivity to the relays, and detects the NAT type.
 //!
 //! ```text
 //!  one UDP socket ─► STUN of each controller ─► the address that each one saw ─► kind of NAT
@@ -17,41 +17,41 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-/// How long a controller may take for each answer.
+/// Timeout for each lookup and connection attempt.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What was found.
+/// The result of the checks.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
-    /// The kind of address translation, as far as it is known.
+    /// The NAT type, as far as it is known.
     nat: &'static str,
-    /// The HTTP proxy that connections take; none = they go straight to the relays.
+    /// The HTTP proxy for relay connections; `none` if they are direct.
     proxy: String,
     relays: Vec<Relay>,
 }
 
-/// A controller.
+/// The results for one controller's relay.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Relay {
     url: String,
-    /// This machine's packets go through it now.
+    /// This machine currently uses this relay.
     in_use: bool,
-    /// Time to open a connection; None = it cannot be reached.
+    /// TCP connect time; `None` if it is unreachable.
     tcp_ms: Option<u64>,
-    /// Time of an answer by UDP; None = UDP is blocked, or the controller's port is closed.
+    /// UDP round-trip time; `None` if UDP is blocked or the controller's port is closed.
     udp_ms: Option<u64>,
-    /// This machine's address, as the controller sees it.
+    /// This machine's address as seen by the controller.
     seen: Option<SocketAddr>,
 }
 
-/// Asks all controllers that the machine knows, and prints the result.
+/// Probes all known controllers, and prints the result.
 pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> {
     let proxy = proxy_of(daemon).await?;
     let store = Store::open_to_read(&daemon.state_dir)?;
     let urls = store.as_ref().map(Store::urls).transpose()?.unwrap_or_default();
-    anyhow::ensure!(!urls.is_empty(), "this machine knows no controller: it is not enrolled");
+    anyhow::ensure!(!urls.is_empty(), "no controller is known: this machine is not enrolled");
     let in_use = daemon.status().await?.relay;
     let socket = controller_udp::socket().await?;
     let mut relays = Vec::new();
@@ -84,28 +84,29 @@ async fn look_up(url: &str) -> Option<SocketAddr> {
     timeout(ANSWER_MAX, lookup_host(url.host())).await.ok()?.ok()?.next()
 }
 
-/// True where this machine has the address itself: a socket can be bound to it.
+/// Returns true if the address is local, that is, a socket can bind to it.
 fn is_own(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// What the addresses say that different controllers saw of one socket.
+/// Classifies the NAT from the addresses that different controllers observed for one socket.
 fn nat(seen: &[SocketAddr], is_own: impl Fn(IpAddr) -> bool) -> &'static str {
     let [first, others @ ..] = seen else {
-        return "unknown: no controller answers by UDP, so packets go through a relay";
+        return "unknown: no controller responds over UDP, so packets go through a relay";
     };
     if is_own(first.ip()) {
-        return "none: others see this machine's own address";
+        return "none: peers see this machine's own address";
     }
-    // Of one family: IPv4 and IPv6 are seen as two addresses in any case.
+    // Compare within one family: IPv4 and IPv6 addresses always differ.
     let mut alike = others.iter().filter(|other| other.is_ipv4() == first.is_ipv4()).peekable();
     if alike.peek().is_none() {
-        return "yes; its kind shows only where two controllers answer";
+        return "yes; detecting its type requires two responding controllers";
     }
     if alike.all(|other| other == first) {
-        "yes, with one port for all destinations: direct paths are likely"
+        "yes, with the same port for all destinations: direct paths are likely"
     } else {
-        "yes, with another port for each destination: direct paths only to machines without NAT"
+        "yes, with a different port for each destination: direct paths only to machines without \
+         NAT"
     }
 }
 
@@ -141,7 +142,7 @@ impl Report {
         }
         let proxy = match self.proxy.as_str() {
             "none" => String::new(),
-            proxy => format!("Proxy: {proxy}; the table shows the way without it\n"),
+            proxy => format!("Proxy: {proxy}; the table shows direct connections, without the proxy\n"),
         };
         format!("NAT: {}\n{proxy}\n{}", self.nat, table(&rows))
     }

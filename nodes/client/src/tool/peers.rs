@@ -1,4 +1,4 @@
-//! `cvlancli peers`: which machines are reached, by which path, and why the others are not.
+//! `cvlancli peers`: lists each peer with its path, or the reason why it is unreachable.
 
 use super::{Format, bytes, print, print_json, span, table};
 use crate::ctrl::status::{GATEWAY, PeerStatus, Status};
@@ -19,7 +19,7 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
     }
 }
 
-/// A peer by its name, with or without the CVLAN's, by an address or by its id.
+/// Finds a peer by short or fully qualified name, by address, or by id.
 pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a PeerStatus> {
     let short = name.strip_suffix(&format!(".{}.internal", status.cvlan)).unwrap_or(name);
     let address = name.parse::<IpAddr>().map(|address| address.to_string()).unwrap_or_default();
@@ -29,8 +29,8 @@ pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a Pee
     };
     status.peers.iter().find(is_it).ok_or_else(|| {
         anyhow::anyhow!(
-            "this machine knows no machine {name:?} in its CVLAN; `cvlancli peers` lists those that it knows. Access \
-             rules hide the others"
+            "peer {name:?} not found in this CVLAN; `cvlancli peers` lists the visible peers, \
+             and access rules hide the others"
         )
     })
 }

@@ -1,4 +1,4 @@
-//! `cvlancli ping`: pings a machine of the CVLAN, and says which way the packets took.
+//! `cvlancli ping`: pings a machine of the CVLAN, and reports the path that the packets took.
 
 use super::{Format, peers, print, print_json};
 use crate::ctrl::status::{DaemonLocation, GATEWAY, PeerStatus, Status};
@@ -14,27 +14,27 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// How long an answer is waited for, and the time between two pings.
+/// Reply timeout, and also the interval between pings.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Each ping carries as many random bytes: an answer is known by them.
+/// Number of random payload bytes that identify a ping's reply.
 const TOKEN_BYTES: usize = 16;
-/// Of an ICMP message, before its data.
+/// Size of the ICMP header.
 const HEAD_BYTES: usize = 8;
 
-/// One ping.
+/// The result of one ping.
 #[derive(Debug, Serialize)]
 struct Answer {
     address: IpAddr,
-    /// None = there was no answer.
+    /// `None` if there was no reply.
     ms: Option<f64>,
     /// As in `cvlancli peers`.
     path: String,
-    /// Where the packets went first: an endpoint, or a relay.
+    /// The first hop: an endpoint or a relay.
     via: String,
     reason: String,
 }
 
-/// Pings `count` times; false where the last one was not answered.
+/// Pings `count` times. Returns false if the last ping got no reply.
 pub async fn run(
     daemon: &DaemonLocation,
     name: &str,
@@ -44,8 +44,8 @@ pub async fn run(
     let status = daemon.status().await?;
     if !status.proxy.is_empty() {
         anyhow::bail!(
-            "cvland runs with --userspace here, which carries no pings from this machine; to see whether a port answers: \
-             cvlancli nc {name} PORT"
+            "cvland runs with --userspace, which does not support pings from this machine; to \
+             test a port instead: cvlancli nc {name} PORT"
         );
     }
     let address = address_of(peers::find(&status, name)?)?;
@@ -55,7 +55,7 @@ pub async fn run(
             sleep(ANSWER_MAX).await;
         }
         let took = ping(address)?;
-        // After the answer: the first packet may have changed the path.
+        // Read the status after the reply: the first packet may have changed the path.
         let status = daemon.status().await?;
         let answer = Answer::new(&status, peers::find(&status, name)?, address, took);
         if format == Format::Table {
@@ -87,26 +87,26 @@ impl Answer {
         let Self { address, ms, path, via, reason } = self;
         let way = match path.as_str() {
             "direct" => format!("directly, at {via}"),
-            "relayed" => format!("through the relay {via}, which cannot read the packets"),
+            "relayed" => format!("through relay {via}, which cannot read the packets"),
             GATEWAY => "through the gateway".to_owned(),
             _ => reason.clone(),
         };
         match ms {
-            Some(ms) => format!("{name} ({address}) answers after {ms} ms {way}"),
-            None if way.is_empty() => format!("{name} ({address}) does not answer"),
+            Some(ms) => format!("{name} ({address}) replied in {ms} ms {way}"),
+            None if way.is_empty() => format!("{name} ({address}) did not reply"),
             None if ["direct", "relayed", GATEWAY].contains(&path.as_str()) => format!(
-                "{name} ({address}) does not answer; packets go {way}. An access rule may keep them out, which \
-                 `cvlanctl why` names, or a firewall there"
+                "{name} ({address}) did not reply; packets go {way}. A firewall on that machine \
+                 or an access rule may be dropping them; `cvlanctl why` names the rule"
             ),
-            None => format!("{name} ({address}) does not answer: {way}"),
+            None => format!("{name} ({address}) did not reply: {way}"),
         }
     }
 }
 
-/// How long an answer took; None where none came in time.
+/// Returns the round-trip time, or `None` on timeout.
 fn ping(to: IpAddr) -> anyhow::Result<Option<Duration>> {
     let mut token = [0; TOKEN_BYTES];
-    getrandom::fill(&mut token).map_err(|error| anyhow::anyhow!("no randomness: {error}"))?;
+    getrandom::fill(&mut token).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
     let socket = open(to)?;
     set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
     connect(&socket, &SocketAddr::new(to, 0))?;
@@ -122,14 +122,15 @@ fn ping(to: IpAddr) -> anyhow::Result<Option<Duration>> {
             }
             Ok(_) => {}
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {}
-            // The kernel knows no way there, say.
+            // For example, the kernel has no route.
             Err(_) => return Ok(None),
         }
     }
     Ok(None)
 }
 
-/// Raw sockets take a right that others may lack; some systems let everybody ping.
+/// Tries a raw socket, which needs a privilege, then the ping socket that some systems allow for
+/// all users.
 fn open(to: IpAddr) -> anyhow::Result<OwnedFd> {
     let (family, protocol) = match to {
         IpAddr::V4(_) => (AddressFamily::INET, ipproto::ICMP),
@@ -137,7 +138,7 @@ fn open(to: IpAddr) -> anyhow::Result<OwnedFd> {
     };
     let open = |kind| socket_with(family, kind, SocketFlags::CLOEXEC, Some(protocol));
     open(SocketType::RAW).or_else(|_| open(SocketType::DGRAM)).map_err(|error| {
-        anyhow::anyhow!("pings take root here, or CAP_NET_RAW: {}", io::Error::from(error))
+        anyhow::anyhow!("ping requires root or CAP_NET_RAW on this system: {}", io::Error::from(error))
     })
 }
 
@@ -146,7 +147,7 @@ fn request(to: IpAddr, token: &[u8; TOKEN_BYTES]) -> Vec<u8> {
     let kind = if to.is_ipv4() { 8 } else { 128 };
     let mut packet = vec![kind, 0, 0, 0, 0, 1, 0, 1];
     packet.extend_from_slice(token);
-    // The kernel does this for ICMPv6.
+    // For ICMPv6 the kernel computes the checksum.
     let (pairs, _) = packet.as_chunks::<2>();
     let sum: u32 = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
     let folded = (sum & 0xffff) + (sum >> 16);
@@ -157,8 +158,8 @@ fn request(to: IpAddr, token: &[u8; TOKEN_BYTES]) -> Vec<u8> {
     packet
 }
 
-/// Of the kinds of sockets, one has the IPv4 header before the message. The request itself comes back
-/// where the machine pings itself: its kind is another.
+/// Returns true if the packet is the echo reply. A raw socket also delivers the IPv4 header, and
+/// the request itself if the machine pings itself.
 fn is_answer(packet: &[u8], token: &[u8]) -> bool {
     let Some(data) = packet.len().checked_sub(token.len()) else { return false };
     let head = data.checked_sub(HEAD_BYTES).and_then(|at| packet.get(at));
@@ -173,7 +174,7 @@ mod tests {
     fn an_answer_is_told_from_other_packets() {
         let token = [7; TOKEN_BYTES];
         let request = request("10.0.0.1".parse().unwrap(), &token);
-        // RFC 1071: with its checksum, a message sums up to all ones.
+        // RFC 1071: with its checksum, a message sums to all ones.
         let pairs = request.as_chunks::<2>().0;
         let sum: u32 = pairs.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
         assert_eq!((sum & 0xffff) + (sum >> 16), 0xffff);

@@ -1,5 +1,5 @@
-//! The key that signs releases. A signed package puts its public half on the machine, and from then on a controller
-//! cannot have the machine install anything that this key has not signed.
+//! The release signing key. A signed package installs its public key, after which a controller can
+//! only make the machine install packages signed with that key.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -9,17 +9,16 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Where the package puts it.
+/// Where the package installs the key.
 const FILE: &str = "/usr/share/cvlan/release.pub";
-/// What stands before the 32 bytes of an Ed25519 key in a PEM file (RFC 8410).
+/// The DER prefix before the 32 bytes of an Ed25519 key in a PEM file (RFC 8410).
 const HEADER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
-/// A public key.
 #[derive(Debug)]
 pub struct ReleaseKey(VerifyingKey);
 
 impl ReleaseKey {
-    /// That of the installed package, if it was signed.
+    /// Returns the key of the installed package, if that was signed.
     pub fn installed() -> Result<Option<Self>> {
         match fs::read_to_string(Path::new(FILE)) {
             Ok(pem) => Self::parse(&pem).context(FILE).map(Some),
@@ -32,7 +31,7 @@ impl ReleaseKey {
         let lines = pem.lines().map(str::trim).filter(|line| !line.starts_with("-----"));
         let key = STANDARD.decode(lines.collect::<String>()).ok();
         let key = key.as_deref().and_then(|key| key.strip_prefix(HEADER)?.try_into().ok());
-        let key = key.context("this is no public Ed25519 key in PEM format")?;
+        let key = key.context("not a valid Ed25519 public key in PEM format")?;
         Ok(Self(VerifyingKey::from_bytes(key)?))
     }
 
@@ -42,7 +41,8 @@ impl ReleaseKey {
         let is_signed = signature.is_some_and(|s| self.0.verify_strict(package, &s).is_ok());
         ensure!(
             is_signed,
-            "the package is not signed with the key of the installed release, {FILE}. If you trust it, install it by hand"
+            "the package is not signed with the key of the installed release, {FILE}. If you \
+             trust it, install it manually"
         );
         Ok(())
     }
@@ -52,7 +52,7 @@ impl ReleaseKey {
 mod tests {
     use super::*;
 
-    /// Made with: openssl genpkey -algorithm ed25519 -out k; openssl pkey -in k -pubout;
+    /// Generated with: openssl genpkey -algorithm ed25519 -out k; openssl pkey -in k -pubout;
     /// printf package >p; openssl pkeyutl -sign -inkey k -rawin -in p | base64
     const PEM: &str = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEAp+Z5BaKhzc1cmycyDH4ivET09Az1ZGHES+tCZ9enH5g=\n-----END PUBLIC KEY-----\n";
     const SIGNATURE: &str =
@@ -66,7 +66,7 @@ mod tests {
         assert!(key.check(b"another", &signature).is_err());
         assert!(key.check(b"package", &signature[1..]).is_err());
         assert!(key.check(b"package", b"").is_err());
-        // A text file of Windows.
+        // Windows line endings.
         ReleaseKey::parse(&PEM.replace('\n', "\r\n")).unwrap();
         for pem in ["", "release.pub", &PEM.replace("MC", "MD")] {
             assert!(ReleaseKey::parse(pem).is_err(), "{pem:?}");

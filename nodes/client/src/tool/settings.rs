@@ -1,4 +1,4 @@
-//! `cvlancli config`: what the daemons run with.
+//! `cvlancli config`: shows the daemons' settings.
 
 use super::{Format, print, print_json, table};
 use crate::ctrl::Question;
@@ -14,7 +14,7 @@ pub async fn show(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()>
     let mut all = Vec::new();
     match daemon.ask::<Vec<(String, String)>>(Question::Settings).await? {
         Some(settings) => all.extend(settings),
-        None => eprintln!("cvlan-ctrl does not answer: its settings are missing"),
+        None => eprintln!("cvlan-ctrl is not responding; its settings are not shown"),
     }
     let socket = daemon.cvland_socket()?;
     match async { Client::connect(&socket).await?.status().await }.await {
@@ -23,7 +23,7 @@ pub async fn show(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()>
             all.push(("listen-port".to_owned(), cvland.listen_port.to_string()));
             all.push(("wireguard-key".to_owned(), BASE64.encode(cvland.public_key)));
         }
-        Err(error) => eprintln!("cvland: {error}; its settings are missing"),
+        Err(error) => eprintln!("cvland: {error}; its settings are not shown"),
     }
     if let Some(store) = Store::open_to_read(&daemon.state_dir)? {
         all.push(("controllers".to_owned(), store.urls()?.join(",")));

@@ -1,4 +1,4 @@
-//! `cvlancli status`: the machine in a few lines.
+//! `cvlancli status`: prints a short summary of the machine's state.
 
 use super::{Format, print, print_json};
 use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
@@ -18,7 +18,7 @@ pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()
 
 fn text(status: &Status, verbose: bool) -> String {
     if status.name.is_empty() || (status.status == DELETED && !status.running) {
-        // Not registered, disabled or deleted: that daemon's words say what to do.
+        // Not enrolled, disabled or deleted: the control daemon's own text gives the remedy.
         return status.to_string();
     }
     let mut text = String::new();
@@ -31,7 +31,7 @@ fn text(status: &Status, verbose: bool) -> String {
         line("router for", &status.networks.join(", "));
     }
     let controller = match (status.running, status.connected) {
-        (false, _) => "cvlan-ctrl does not run: changes do not arrive".to_owned(),
+        (false, _) => "cvlan-ctrl is not running: no updates are received".to_owned(),
         (true, true) => format!("connected to {}", status.controller),
         (true, false) if status.error.is_empty() => "connecting".to_owned(),
         (true, false) => format!("not connected: {}", status.error),
@@ -40,13 +40,13 @@ fn text(status: &Status, verbose: bool) -> String {
     line("certificate", &format!("valid until {}", status.certificate_until));
     if verbose {
         line("checkpoint", &status.checkpoint);
-        line("data plane", status.data_plane.as_deref().unwrap_or("does not answer"));
+        line("data plane", status.data_plane.as_deref().unwrap_or("not responding"));
         line("full maps", &format!("{} ({} ever)", status.full_maps, status.full_maps_total));
         line("deltas", &format!("{} ({} ever)", status.deltas, status.deltas_total));
     }
     let tunnel = match status.data_plane.as_deref() {
-        None => "cvland does not run: no packets pass",
-        Some("") => "cvland runs nothing: see its log",
+        None => "cvland is not running: no traffic passes",
+        Some("") => "cvland is not configured: check its log",
         Some(_) => "up",
     };
     line("tunnel", tunnel);
@@ -60,7 +60,7 @@ fn text(status: &Status, verbose: bool) -> String {
     if !status.proxy.is_empty() {
         line(
             "proxy",
-            &format!("{}, SOCKS5 and HTTP: programs use it in place of a device", status.proxy),
+            &format!("{}, SOCKS5 and HTTP: programs use it instead of a TUN device", status.proxy),
         );
     }
     let count = |path: &str| status.peers.iter().filter(|peer| peer.path == path).count();
@@ -68,7 +68,7 @@ fn text(status: &Status, verbose: bool) -> String {
     let (unreached, away) = (count(UNREACHED), count(AWAY));
     line(
         "peers",
-        &format!("{direct} direct, {relayed} relayed, {unreached} not reached, {away} off"),
+        &format!("{direct} direct, {relayed} relayed, {unreached} unreachable, {away} offline"),
     );
     for warning in &status.warnings {
         line("warning", &warning.detail);

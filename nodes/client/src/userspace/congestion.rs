@@ -8,10 +8,10 @@ const ALPHA: f64 = 3.0 * (1.0 - BETA) / (1.0 + BETA);
 /// In segments (RFC 6928).
 const INITIAL_WINDOW: f64 = 10.0;
 const RTO_INITIAL: Span = Span::from_secs(1);
-/// The least that the RTO exceeds the round-trip time by, as in Linux.
+/// Minimum margin of the RTO over the round-trip time, as in Linux.
 const RTO_MARGIN: Span = Span::from_millis(200);
 
-/// All windows count segments.
+/// All windows are in segments.
 pub(super) struct Cubic {
     cwnd: f64,
     ssthresh: f64,
@@ -50,7 +50,7 @@ impl Cubic {
         self.cwnd = self.w_est.max(self.cwnd + (target - self.cwnd) * acked / self.cwnd);
     }
 
-    /// To be called once for all losses of one window.
+    /// Call once per window, regardless of the number of losses.
     pub fn on_loss(&mut self) {
         let convergence = if self.cwnd < self.w_max { (1.0 + BETA) / 2.0 } else { 1.0 };
         self.w_max = self.cwnd * convergence;
@@ -63,7 +63,7 @@ impl Cubic {
         (self.cwnd, self.epoch) = (1.0, None);
     }
 
-    /// After a pause the window says nothing about the path (RFC 5681, 4.1).
+    /// After an idle period the window no longer reflects the path (RFC 5681, 4.1).
     pub fn on_idle(&mut self) {
         self.ssthresh = self.ssthresh.max(0.75 * self.cwnd);
         (self.cwnd, self.epoch) = (self.cwnd.min(INITIAL_WINDOW), None);

@@ -1,4 +1,5 @@
-//! What the proxy joins: connections of the kernel, and those of [`Stack`](super::Stack).
+//! Joins the connections that the proxy handles: kernel sockets, and those of
+//! [`Stack`](super::Stack).
 
 use super::pages::mapped_buffer;
 use super::stream::TcpStream;
@@ -9,18 +10,18 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 
-/// Bytes that are on their way between two connections, in each direction: the longest piece that leaves at once.
+/// Buffer size per direction, in bytes: the largest chunk that is sent at once.
 const COPY_BYTES: usize = 1 << 16;
 
-/// How long a connection may take to open, with all addresses of a name.
+/// Timeout for opening a connection, across all addresses of a name.
 pub(super) const DIAL_MAX: Duration = Duration::from_secs(20);
 
-/// A TCP connection, whoever has it.
+/// A TCP connection of the kernel or of the userspace stack.
 pub(super) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Ends the connection with an error for the other side.
+    /// Aborts the connection with a reset.
     fn reset(&self);
 
-    /// Notified when the stack gives the connection up; `None` for a connection of the kernel.
+    /// Notified when the stack aborts the connection; `None` for a kernel connection.
     fn abort_signal(&self) -> Option<Arc<Notify>> {
         None
     }
@@ -38,13 +39,13 @@ impl Connection for TcpStream {
 
 impl Connection for tokio::net::TcpStream {
     fn reset(&self) {
-        // The kernel sends a reset at the close that follows.
+        // The kernel sends a reset on the subsequent close.
         let _ = SockRef::from(self).set_linger(Some(Duration::ZERO));
     }
 }
 
-/// Carries bytes both ways until both sides have sent their last one. If one side breaks, the other one gets a reset, so
-/// that it does not take its data for complete.
+/// Copies bytes in both directions until both sides have closed. If one side fails, the other is
+/// reset, so that it does not mistake truncated data for complete.
 pub(super) async fn join(a: &mut impl Connection, mut b: Box<dyn Connection>) -> io::Result<()> {
     // A copy that waits for `a` would not notice that `b` has ended.
     let aborted = b.abort_signal().unwrap_or_default();
@@ -77,7 +78,7 @@ async fn copy(
             0 => return to.shutdown().await,
             read => to.write_all(buffer.get(..read).unwrap_or_default()).await?,
         }
-        // The stack's streams never yield by themselves while data flows.
+        // The stack's streams never yield on their own while data flows.
         tokio::task::coop::consume_budget().await;
     }
 }

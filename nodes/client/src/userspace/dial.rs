@@ -1,4 +1,5 @@
-//! Opens connections for the proxy: by the tunnel into the CVLAN, by the kernel elsewhere.
+//! Opens connections for the proxy: through the tunnel for the CVLAN, through the kernel for
+//! everything else.
 
 use super::connection::{Connection, DIAL_MAX};
 use super::machine_names::MachineNames;
@@ -13,14 +14,14 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
-/// Knows the way to every address and name.
+/// Resolves names and routes connections.
 pub struct Dialer {
     pub(super) stack: Arc<Stack>,
     names: MachineNames,
     published: Vec<Publish>,
 }
 
-/// A client of the proxy. It counts as long as a clone is there.
+/// A client of the proxy. It counts against the limit while any clone exists.
 #[derive(Clone)]
 pub(super) struct Client {
     pub dialer: Arc<Dialer>,
@@ -28,19 +29,19 @@ pub(super) struct Client {
 }
 
 impl Dialer {
-    /// `published` are services of this machine, which it reaches at its own address in the CVLAN, too.
+    /// `published` are this machine's services, which it can also reach at its own CVLAN address.
     pub fn new(stack: Arc<Stack>, names: MachineNames, published: Vec<Publish>) -> Self {
         Self { stack, names, published }
     }
 
-    /// Connects with the first address of `host` that answers. The error is that of the last one.
+    /// Connects to the first address of `host` that responds. On failure, returns the last error.
     pub(super) async fn dial(&self, host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
         let began = Instant::now();
-        let silent = || io::Error::new(ErrorKind::TimedOut, format!("{host}:{port} is silent"));
+        let silent = || io::Error::new(ErrorKind::TimedOut, format!("connection to {host}:{port} timed out"));
         let found = timeout(DIAL_MAX, self.addresses(host)).await.map_err(|_| silent())??;
         let mut failed = io::Error::new(ErrorKind::HostUnreachable, "the name has no address");
         for (n, address) in found.iter().enumerate() {
-            // A silent address leaves time for the others.
+            // Split the remaining time, so that an unresponsive address leaves some for the others.
             let left = (found.len() - n) as u32;
             let share = DIAL_MAX.saturating_sub(began.elapsed()) / left;
             let connected = timeout(share, self.connect(SocketAddr::new(*address, port))).await;
@@ -85,7 +86,7 @@ impl Dialer {
             }
             RouteTarget::Nowhere => Err(io::Error::new(
                 ErrorKind::NetworkUnreachable,
-                "the exit that this machine uses does not lead there: see `cvlancli exit`",
+                "the selected exit node has no route to this address: see `cvlancli exit`",
             )),
         }
     }

@@ -25,11 +25,11 @@ use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Limit for the head of a request, and for the pause between two requests.
+/// Timeout for reading a request head, and for the idle time between requests.
 const HEAD_MAX: Duration = Duration::from_secs(60);
 /// How long the rest of a request is read after the last response (RFC 9112, 9.6).
 const LINGER: Duration = Duration::from_secs(5);
-/// Only a keepalive distinguishes a client that has gone from a client that has closed its sending half.
+/// Only a TCP keepalive distinguishes a client that has disconnected from one that has half-closed.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Maximum number of header fields in a message.
 const FIELDS_MAX: usize = 500;
@@ -40,7 +40,7 @@ const USAGE: &str = "This is a proxy into a CVLAN. Use it as http_proxy, https_p
 
 type Body = Either<Incoming, Full<Bytes>>;
 
-/// The server that a request names.
+/// The target server of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct Target {
     /// Without the brackets of an IPv6 address.
@@ -75,7 +75,8 @@ pub(super) async fn serve(stream: TcpStream, from: Client) -> io::Result<()> {
         _ = socket.ready(Interest::ERROR) => return Err(ErrorKind::ConnectionReset.into()),
     };
     if served.as_ref().is_err_and(hyper::Error::is_user) {
-        // The server's response broke off. After an orderly close an HTTP/1.0 client would take it for complete.
+        // The server's response was truncated. Send a reset, because an HTTP/1.0 client would treat
+        // an orderly close as a complete response.
         SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
     } else if !is_tunnel.load(Relaxed) {
         // A close with unread bytes sends a reset, which can destroy the response.
@@ -126,13 +127,13 @@ fn check_host(request: &Request<Incoming>) -> Result<(), String> {
     }
 }
 
-/// CONNECT takes the authority form, and all other methods take the absolute form (RFC 9112, 3.2).
+/// CONNECT uses the authority form, and all other methods use the absolute form (RFC 9112, 3.2).
 fn target(method: &Method, uri: &Uri) -> Result<Target, String> {
     let Some(authority) = uri.authority() else { return Err(USAGE.to_owned()) };
     let default_port = match (method == Method::CONNECT, uri.scheme_str()) {
         (true, None) => None,
         (false, Some("http")) => Some(80),
-        (true, Some(_)) => return Err(format!("CONNECT takes HOST:PORT, not {uri}")),
+        (true, Some(_)) => return Err(format!("CONNECT requires HOST:PORT, not {uri}")),
         (false, _) => return Err(format!("{uri} is not an http:// URI; use CONNECT for it")),
     };
     let host = authority.host();
@@ -151,7 +152,8 @@ fn target(method: &Method, uri: &Uri) -> Result<Target, String> {
     Ok(Target { host: bare.unwrap_or(host).to_owned(), port, authority })
 }
 
-/// Counts `Max-Forwards` down. Returns true if the request is for the proxy itself (RFC 9110, 7.6.2).
+/// Decrements `Max-Forwards`. Returns true if the request is for the proxy itself (RFC 9110,
+/// 7.6.2).
 fn is_last_hop(request: &mut Request<Incoming>) -> bool {
     let counts = [Method::OPTIONS, Method::TRACE].contains(request.method());
     let Some(value) = request.headers_mut().get_mut(MAX_FORWARDS).filter(|_| counts) else {
@@ -164,32 +166,32 @@ fn is_last_hop(request: &mut Request<Incoming>) -> bool {
     hops == Some(0)
 }
 
-/// Hands the connection over once the target has accepted.
+/// Upgrades the connection to a tunnel once the target has accepted.
 async fn connect(
     request: Request<Incoming>,
     Target { host, port, .. }: Target,
     from: &Client,
 ) -> io::Result<Response<Body>> {
     let mut target = from.dialer.dial(&host, port).await?;
-    // The client counts as long as its connection is open.
+    // Hold the client's permit for as long as the connection is open.
     let from = from.clone();
     tokio::spawn(async move {
         let joined = async {
             let upgraded = hyper::upgrade::on(request).await.map_err(io::Error::other)?;
             let parts = upgraded.downcast::<TokioIo<TcpStream>>();
-            let parts = parts.map_err(|_| io::Error::other("another kind of connection"))?;
+            let parts = parts.map_err(|_| io::Error::other("unexpected connection type after upgrade"))?;
             // The client may have sent more than the request.
             target.write_all(&parts.read_buf).await?;
             join(&mut parts.io.into_inner(), target).await
         };
         let joined = joined.await;
-        tracing::debug!(host, port, "the connection has ended: {joined:?}");
+        tracing::debug!(host, port, "connection closed: {joined:?}");
         drop(from);
     });
     Ok(Response::new(Either::Right(Full::default())))
 }
 
-/// Forwards a request on a connection of its own, and returns the response.
+/// Forwards a request on a new connection, and returns the response.
 async fn forward(
     mut request: Request<Incoming>,
     target: Target,
@@ -211,7 +213,7 @@ async fn forward(
     let server = from.dialer.dial(&target.host, target.port).await?;
     let mut builder = client::Builder::new();
     builder.preserve_header_case(true).max_headers(FIELDS_MAX);
-    // A proxy repairs both (RFC 9112, 5.1 and 5.2).
+    // A proxy must repair both (RFC 9112, 5.1 and 5.2).
     builder.allow_spaces_after_header_name_in_responses(true);
     builder.allow_obsolete_multiline_headers_in_responses(true);
     let (mut sender, connection) =
@@ -225,14 +227,14 @@ async fn forward(
     let headers = response.headers_mut();
     adapt_headers(headers, server_version);
     if has_length {
-        // hyper writes the length once, also if the server has repeated it.
+        // hyper writes the length once, even if the server repeated it.
         headers.remove(CONTENT_LENGTH);
     }
     // hyper has decoded the chunks. Other transfer codings remain in the body.
     if elements(headers, TRANSFER_ENCODING).all(|coding| coding == "chunked") {
         headers.remove(TRANSFER_ENCODING);
     } else if client_version == Version::HTTP_10 {
-        return Err(io::Error::other("the response has a transfer coding; ask with HTTP/1.1"));
+        return Err(io::Error::other("the response has a transfer coding; use HTTP/1.1"));
     }
     Ok(response.map(Either::Left))
 }
@@ -244,7 +246,8 @@ fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = Strin
     elements.filter(|element| !element.is_empty()).map(str::to_ascii_lowercase)
 }
 
-/// Removes the hop-by-hop fields and adds `Via`. The fields that frame the body stay, whatever `Connection` names.
+/// Removes the hop-by-hop fields and adds `Via`. Framing fields are kept even if `Connection` lists
+/// them.
 fn adapt_headers(headers: &mut HeaderMap, received: Version) {
     let named = elements(headers, CONNECTION).filter_map(|name| name.parse().ok());
     let named: Vec<HeaderName> =

@@ -1,4 +1,4 @@
-//! smoltcp's path into the tunnel. The segments of each connection pass through its [`Sender`].
+//! Connects smoltcp to the tunnel. The segments of each connection pass through its [`Sender`].
 
 use super::segment::Segment;
 use super::sender::Sender;
@@ -15,18 +15,18 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The longest packet that smoltcp may write.
+/// Maximum size of a packet that smoltcp may write.
 const GSO_PACKET_BYTES: usize = 65_535;
 
-/// This machine's end of a connection, and the peer's.
+/// The local and remote address of a connection.
 pub(super) type Ends = (SocketAddr, SocketAddr);
 
-/// Takes IP packets: the tunnel, or a simulated link.
+/// A sink for IP packets: the tunnel, or a simulated link.
 pub(super) trait PacketSink: Send {
-    /// As [`PacketPort::send`].
+    /// See [`PacketPort::send`].
     fn send_packet(&mut self, length: usize, each: Option<u16>, write: &mut dyn FnMut(&mut [u8]));
 
-    /// As [`PacketPort::flush`].
+    /// See [`PacketPort::flush`].
     fn flush_packets(&mut self) {}
 }
 
@@ -40,21 +40,21 @@ impl PacketSink for PacketPort {
     }
 }
 
-/// The state of a connection that smoltcp does not keep.
+/// Per-connection state that smoltcp does not track.
 pub(super) struct Flow {
     pub handle: SocketHandle,
     pub sender: Sender,
-    /// Notified when the stack gives the connection up.
+    /// Notified when the stack aborts the connection.
     pub aborted: Arc<Notify>,
     /// When the peer last sent anything but a reset.
     pub last_seen: Time,
     pub is_reset: bool,
-    /// The number that acknowledges the peer's FIN.
+    /// The ACK number for the peer's FIN.
     pub fin_ack: Option<TcpSeqNumber>,
 }
 
 impl Flow {
-    /// Reads a segment of the peer, before smoltcp does.
+    /// Inspects a segment from the peer before smoltcp processes it.
     pub fn observe(&mut self, now: Time, tcp: &TcpRepr<'_>) {
         if tcp.control == TcpControl::Rst {
             self.is_reset = true;
@@ -73,7 +73,7 @@ impl Flow {
     }
 }
 
-/// Everything between smoltcp and the tunnel.
+/// The transmit path from smoltcp to the tunnel.
 #[derive(Default)]
 pub(super) struct Egress {
     /// `None` before the tunnel is up.
@@ -91,7 +91,7 @@ impl Egress {
         }
     }
 
-    /// Sends what the senders of the open sockets have ready. Returns their next timer.
+    /// Sends the pending segments of all open sockets. Returns the earliest sender timer.
     pub fn transmit(&mut self, now: Time, is_open: impl Fn(SocketHandle) -> bool) -> Option<Time> {
         let sink = self.sink.as_mut()?;
         let mut due = None;
@@ -114,7 +114,7 @@ impl Egress {
         due
     }
 
-    /// Takes a packet that smoltcp has written.
+    /// Handles a packet that smoltcp has written.
     fn forward(&mut self, now: Time, packet: &[u8]) {
         if let Some(mut segment) = Segment::parse(packet)
             && let Some(flow) = self.flows.get_mut(&(segment.from, segment.to))
@@ -131,7 +131,7 @@ impl Egress {
 
 /// The device that smoltcp polls.
 pub(super) struct Link<'a> {
-    /// A packet of a peer, to be received.
+    /// An inbound packet for smoltcp to receive.
     pub received: Option<&'a [u8]>,
     pub egress: &'a mut Egress,
 }
@@ -162,12 +162,12 @@ impl Device for Link<'_> {
     fn capabilities(&self) -> DeviceCapabilities {
         let mut capabilities = DeviceCapabilities::default();
         capabilities.medium = Medium::Ip;
-        // smoltcp has no path MTU discovery. Every path carries this size.
+        // smoltcp has no path MTU discovery, so use the size that every path supports.
         capabilities.max_transmission_unit = usize::from(MTU_MIN);
-        // The tunnel makes the checksums that leave.
+        // The tunnel computes the checksums of outgoing packets.
         capabilities.checksum.tcp = Checksum::Rx;
         let mut segmentation = SegmentationCapabilities::default();
-        // smoltcp 0.14 drops GSO packets of IPv6.
+        // smoltcp 0.14 drops IPv6 GSO packets.
         segmentation.tcpv4 = NonZeroUsize::new(GSO_PACKET_BYTES);
         capabilities.segmentation = segmentation;
         capabilities

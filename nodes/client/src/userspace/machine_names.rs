@@ -1,4 +1,5 @@
-//! Names of the CVLAN's machines, as `cvlan-ctrl` tells them: other machines have them in `/etc/hosts`.
+//! Resolves the names of the CVLAN's machines, as sent by `cvlan-ctrl`. Outside userspace mode they
+//! are in `/etc/hosts`.
 
 use cvlan_core::name::DOMAIN;
 use cvlan_link::network_map::SharedMap;
@@ -6,10 +7,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a name waits for `cvlan-ctrl`, which may start later.
+/// Maximum time that a lookup waits for `cvlan-ctrl`, which may start later.
 const KNOWN_MAX: Duration = Duration::from_secs(10);
 
-/// The names of this moment. Clones share them.
+/// The current names, shared between clones.
 #[derive(Clone, Default)]
 pub struct MachineNames(SharedMap);
 
@@ -18,7 +19,8 @@ impl MachineNames {
         Self(map)
     }
 
-    /// The addresses of `db.office.internal`; `None` if that is no machine of the CVLAN.
+    /// Resolves a name such as `db.office.internal`. Returns `None` if it is not a machine in the
+    /// CVLAN.
     pub(super) async fn find(&self, host: &str) -> Option<Vec<IpAddr>> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let is_internal =
@@ -65,7 +67,7 @@ mod tests {
         {
             check(other, "").await;
         }
-        // Both machines change their names in one step.
+        // The two machines swap names in one step.
         names.0.apply_delta(None, &[peer(1, "log", "10.0.0.3"), peer(2, "db", "10.0.0.4")], &[]);
         check("db.office.internal", "10.0.0.4").await;
         check("log.office.internal", "10.0.0.3").await;

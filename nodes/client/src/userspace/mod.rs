@@ -1,17 +1,19 @@
-//! A machine without rights: its connections with the CVLAN go through a proxy of this process, and need neither a TUN
-//! device nor the kernel's routes.
+//! Userspace mode: an unprivileged machine connects to the CVLAN through a proxy in this process,
+//! without a TUN device or kernel routes.
 //!
 //! ```text
 //!  program ─► proxy.rs ─► socks.rs, http.rs ─► Dialer ─┬─► TcpStream ─► Stack ◄─► tunnel ◄─► peers
 //!                                                      └─► outside of the CVLAN: the kernel
 //!  local service ◄────────────── publish.rs ◄───────────── TcpStream ◄─ Stack
 //! ```
-//! - [`Stack`] decides by the same plan as the kernel of other machines which addresses are in the CVLAN.
-//! - smoltcp has the state of each connection. `sender.rs` adds congestion control and loss recovery.
-//! - Access rules hold, as the tunnel judges packets before the stack has them.
-//! - Names of the CVLAN's machines resolve here: [`MachineNames`].
+//! - [`Stack`] uses the same routing plan as the kernel on other machines to decide which addresses
+//!   are in the CVLAN.
+//! - smoltcp holds the state of each connection. `sender.rs` adds congestion control and loss
+//!   recovery.
+//! - Access rules are enforced, because the tunnel filters packets before they reach the stack.
+//! - [`MachineNames`] resolves the names of the CVLAN's machines.
 //!
-//! Deliberately absent: UDP through the proxy, and forwarding into networks behind this machine.
+//! Deliberately unsupported: UDP through the proxy, and acting as a subnet router.
 
 mod congestion;
 mod connection;

@@ -1,4 +1,5 @@
-//! Which peer an address belongs to. A connection ends when the owner of its remote address changes.
+//! Tracks which peer owns each address. A connection is aborted when the owner of its remote
+//! address changes.
 
 use cvlan_link::network_map::{MapDiff, MapPeer, NetworkMap};
 use ipnet::IpNet;
@@ -21,7 +22,7 @@ pub(super) enum Owner {
 pub(super) struct Owners {
     /// False while the tunnel runs its saved configuration.
     is_known: bool,
-    /// All networks that peers forward into.
+    /// All subnets routed through peers.
     networks: Vec<IpNet>,
 }
 
@@ -92,7 +93,7 @@ mod tests {
             (false, vec![peer(3, 3, 1)], vec![1], lan, "10.0.0.1"),
             (false, vec![peer(3, 4, 1)], vec![], lan, "10.0.0.1"),
             (true, vec![peer(3, 4, 1)], vec![], lan, "10.0.0.2"),
-            // An exit node replaces neither a peer nor a subnet router.
+            // An exit node does not take over the addresses of a removed peer or subnet router.
             (false, vec![], vec![3], "0.0.0.0/0", "10.0.0.1 192.168.1.5"),
         ] {
             let removed: Vec<Uuid> = removed.into_iter().map(Uuid::from_u128).collect();

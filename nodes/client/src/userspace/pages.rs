@@ -3,10 +3,11 @@
 /// glibc raises its mmap threshold as blocks are freed, but never above 32 MiB.
 const ALWAYS_MAPPED_BYTES: usize = 33 << 20;
 
-/// A zeroed buffer in a mapping of its own: a page costs memory once it is written, and until the buffer is dropped.
+/// Allocates a zeroed buffer in its own mapping. A page is resident only from its first write until
+/// the buffer is dropped.
 ///
-/// On the heap the allocator would write to all pages to clear them, and keep them after the drop. A shrunk mapping
-/// remains a mapping.
+/// On the heap the allocator would write to all pages to clear them, and keep them after the drop.
+/// Shrinking a mapped block keeps it mapped.
 pub(super) fn mapped_buffer(bytes: usize) -> Vec<u8> {
     let mut buffer = std::hint::black_box(vec![0; ALWAYS_MAPPED_BYTES.max(bytes)]);
     buffer.truncate(bytes);
@@ -18,7 +19,7 @@ pub(super) fn mapped_buffer(bytes: usize) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Anonymous pages of this process.
+    /// Anonymous resident memory of this process.
     fn resident_mib() -> usize {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();

@@ -1,4 +1,4 @@
-//! The proxy for programs of this machine: SOCKS5 and HTTP on one port.
+//! The proxy for local programs: SOCKS5 and HTTP on one port.
 
 use super::connection::join;
 use super::dial::{Client, Dialer};
@@ -14,38 +14,35 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// Clients at a time. Further ones wait until another one ends.
+/// Maximum number of concurrent clients. Further clients wait for a free slot.
 const CLIENTS_MAX: usize = CONNECTIONS_MAX;
-/// How long a client may take until it has said where to go.
+/// Time allowed for a client to send its request.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 
-/// The listener.
 pub struct Proxy {
     listener: TcpListener,
     dialer: Arc<Dialer>,
 }
 
 impl Proxy {
-    /// Listens at `address`.
     pub async fn listen(address: SocketAddr, dialer: Dialer) -> Result<Self> {
         let listener = TcpListener::bind(address).await.with_context(|| {
             format!("the proxy cannot listen on {address}; choose another port with --proxy-listen")
         })?;
         if !address.ip().is_loopback() {
             tracing::warn!(
-                "whoever reaches {address} gets into the CVLAN, and at all services that this machine reaches: let a \
-                 firewall decide who that is"
+                "any client that can connect to {address} can access the CVLAN and every service \
+                 that this machine can reach; restrict access with a firewall"
             );
         }
         Ok(Self { listener, dialer: Arc::new(dialer) })
     }
 
-    /// Where it listens.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves clients for ever.
+    /// Serves clients forever.
     pub async fn run(self) -> Infallible {
         let free = Arc::new(Semaphore::new(CLIENTS_MAX));
         loop {
@@ -60,7 +57,7 @@ impl Proxy {
                     tokio::spawn(serve(stream, Client { dialer, _permit: Arc::new(permit) }));
                 }
                 Err(error) => {
-                    // Out of descriptors, most likely: that passes.
+                    // Probably out of file descriptors, which is transient.
                     tracing::warn!("the proxy cannot accept a connection: {error}");
                     sleep(Duration::from_millis(100)).await;
                 }
@@ -76,15 +73,15 @@ async fn serve(mut stream: TcpStream, client: Client) {
     match (peeked, first) {
         (Ok(Ok(1)), [socks::VERSION]) => {
             if let Err(error) = socks_serve(&mut stream, client).await {
-                tracing::debug!("a SOCKS client of the proxy: {error}");
+                tracing::debug!("SOCKS proxy client error: {error}");
             }
         }
         (Ok(Ok(1)), _) => {
             if let Err(error) = http::serve(stream, client).await {
-                tracing::debug!("an HTTP client of the proxy: {error}");
+                tracing::debug!("HTTP proxy client error: {error}");
             }
         }
-        // It has gone, or says nothing.
+        // The client disconnected or sent nothing.
         _ => {}
     }
 }

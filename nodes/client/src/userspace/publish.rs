@@ -1,4 +1,4 @@
-//! Ports that machines of the CVLAN reach on this one, and the local services behind them.
+//! Published ports: forwards connections from the CVLAN to local services.
 
 use super::connection::{DIAL_MAX, join};
 use super::socket_table::Arrival;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// A port in the CVLAN, and the service that has its connections.
+/// A port on this machine's CVLAN address, and the service that it forwards to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
     pub(super) port: u16,
@@ -35,7 +35,8 @@ impl FromStr for Publish {
             (Some(port), Some(service_port)) if !host.is_empty() => {
                 Ok(Self { port, host: bare.unwrap_or(host).to_owned(), service_port })
             }
-            _ => Err("write PORT, PORT:SERVICE_PORT or PORT:HOST:SERVICE_PORT, as in 8080:127.0.0.1:3000"
+            _ => Err("expected PORT, PORT:SERVICE_PORT or PORT:HOST:SERVICE_PORT, as in \
+                 8080:127.0.0.1:3000"
                 .to_owned()),
         }
     }
@@ -44,7 +45,7 @@ impl FromStr for Publish {
 impl fmt::Display for Publish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { port, host, service_port } = self;
-        write!(f, "port {port} with the service at {host}, port {service_port}")
+        write!(f, "port {port} to the service at {host}, port {service_port}")
     }
 }
 
@@ -57,7 +58,7 @@ impl Publish {
     }
 }
 
-/// Joins connections of peers with local services.
+/// Forwards connections from peers to local services.
 pub struct Publisher {
     stack: Arc<Stack>,
     published: Vec<Publish>,
@@ -65,7 +66,8 @@ pub struct Publisher {
 }
 
 impl Stack {
-    /// A stack that peers reach at these ports; of two services for one port, the first counts.
+    /// Creates a stack that accepts connections on these ports. If a port is listed twice, the
+    /// first service wins.
     pub fn publishing(published: Vec<Publish>) -> (Arc<Self>, Publisher) {
         let ports: BTreeSet<u16> = published.iter().map(|own| own.port).collect();
         let (stack, arrivals) = Self::new(ports);
@@ -74,7 +76,7 @@ impl Stack {
 }
 
 impl Publisher {
-    /// Does it for ever.
+    /// Forwards connections forever.
     pub async fn run(mut self) -> Infallible {
         while let Some(Arrival { port, from, socket }) = self.arrivals.recv().await {
             let connection = stream::TcpStream::new(&self.stack, socket);
@@ -85,10 +87,10 @@ impl Publisher {
                 match publish.connect().await {
                     Ok(mut service) if connection.accept().await.is_ok() => {
                         let joined = join(&mut service, Box::new(connection)).await;
-                        tracing::debug!(%from, port, "the connection has ended: {joined:?}");
+                        tracing::debug!(%from, port, "connection closed: {joined:?}");
                     }
-                    Ok(_) => tracing::debug!(%from, port, "the peer has given up"),
-                    // The peer hears that its connection is refused.
+                    Ok(_) => tracing::debug!(%from, port, "the peer aborted the handshake"),
+                    // The peer sees its connection refused.
                     Err(error) => {
                         connection.reset();
                         tracing::warn!(%from, "cannot connect {publish}: {error}");
@@ -96,7 +98,7 @@ impl Publisher {
                 }
             });
         }
-        // The stack has the other end.
+        // Not reached in practice: the stack holds the sending end.
         std::future::pending().await
     }
 }

@@ -34,12 +34,13 @@ impl<'a> Segment<'a> {
         Some(Self { from, to, tcp })
     }
 
-    /// Length of the IP packet without further payload.
+    /// Length of the IP packet, excluding any appended payload.
     pub fn packet_len(&self) -> usize {
         self.ip_header(0).buffer_len()
     }
 
-    /// Writes the packet without the TCP checksum. Returns the rest of `packet`, which counts as further payload.
+    /// Writes the packet without the TCP checksum. Returns the rest of `packet`, for the payload to
+    /// be appended.
     pub fn emit<'p>(&self, packet: &'p mut [u8]) -> &'p mut [u8] {
         let length = self.packet_len();
         let ip = self.ip_header(packet.len().saturating_sub(length));

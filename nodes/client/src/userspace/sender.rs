@@ -4,9 +4,10 @@
 //!  smoltcp ─ all that the peer's window allows ─► accept ─► buffer ─► next_segment ─► tunnel
 //!  smoltcp ◄──────────────────────────────────── observe ◄─────────────────────────── tunnel
 //! ```
-//! smoltcp ignores SACK, and waits at least a second if three duplicate ACKs do not repair a loss. At 1 % loss an upload
-//! spends most of its time in that wait. So smoltcp runs without congestion control, and its data waits here. It keeps
-//! the state machine, flow control and the receiving half. Its retransmissions are discarded.
+//! smoltcp ignores SACK, and waits at least a second if three duplicate ACKs do not repair a loss.
+//! At 1 % loss an upload spends most of its time in that wait. So smoltcp runs without congestion
+//! control, and its data is queued here. It keeps the state machine, flow control and the receiving
+//! half. Its retransmissions are discarded.
 //!
 //! Positions count sequence numbers from the first one after the SYN. `una <= nxt <= end` holds.
 
@@ -18,7 +19,7 @@ use smoltcp::wire::{TcpControl, TcpRepr, TcpSeqNumber};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// For a peer that names none (RFC 9293, 3.7.1), and the least that a peer may name.
+/// The MSS if the peer advertises none (RFC 9293, 3.7.1), and the minimum accepted MSS.
 const MSS_DEFAULT: usize = 536;
 const MSS_MIN: usize = 48;
 /// Maximum payload of a GSO packet.
@@ -26,10 +27,11 @@ const GSO_BYTES: usize = 65_000;
 /// Maximum number of unacknowledged segments.
 const SEGMENTS_MAX: usize = 4_096;
 const RTO_MAX: Span = Span::from_secs(60);
-/// Added to the probe timeout; the second if the peer may delay the ACK of a single segment.
+/// Margins added to the probe timeout. The second applies if the peer may delay the ACK of a single
+/// segment.
 const PROBE_MARGIN: Span = Span::from_millis(5);
 const DELAYED_ACK: Span = Span::from_millis(50);
-/// Duplicate ACKs that mean a loss if the peer has no SACK.
+/// Number of duplicate ACKs that indicate a loss if the peer does not support SACK.
 const DUP_THRESH: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,11 +41,11 @@ enum Fate {
     Delivered,
 }
 
-/// A segment that the cumulative ACK has not reached.
+/// A segment that has not been cumulatively acknowledged.
 struct Sent {
     range: Range<i64>,
     at: Time,
-    /// Rises with each transmission.
+    /// Increases with each transmission.
     order: u64,
     is_retransmitted: bool,
     fate: Fate,
@@ -68,7 +70,8 @@ pub(super) struct Sender {
     owes_ack: bool,
     owes_keepalive: bool,
     is_window_closed: bool,
-    /// When the SYN left, until it is acknowledged; the flag is false once it was retransmitted.
+    /// When the SYN was sent, until it is acknowledged. The flag is false once it has been
+    /// retransmitted.
     syn: Option<(Time, bool)>,
     /// Covers `una..nxt`.
     sent: VecDeque<Sent>,
@@ -141,7 +144,7 @@ impl Sender {
         self.una + i64::from(seq.0.wrapping_sub(self.seq_at(self.una).0))
     }
 
-    /// Takes a segment from smoltcp. Returns its sequence number if it is to leave at once.
+    /// Accepts a segment from smoltcp. Returns its sequence number if it must be sent immediately.
     pub fn accept(&mut self, now: Time, tcp: &TcpRepr<'_>) -> Option<TcpSeqNumber> {
         if tcp.control == TcpControl::Syn {
             self.base = tcp.seq_number + 1;
@@ -167,7 +170,7 @@ impl Sender {
             return Some(seq);
         }
         if self.is_window_closed && start == self.end && tcp.payload.len() == 1 {
-            // A window probe, which smoltcp repeats by itself.
+            // A window probe, which smoltcp retransmits itself.
             return Some(tcp.seq_number);
         }
         // Either a keepalive, or smoltcp has missed an ACK.
@@ -181,7 +184,7 @@ impl Sender {
         None
     }
 
-    /// Asks the peer for an ACK.
+    /// Requests an ACK from the peer.
     pub fn send_keepalive(&mut self) {
         self.owes_keepalive = true;
     }
@@ -192,7 +195,7 @@ impl Sender {
         Some(TcpRepr { seq_number: self.seq_at(self.nxt), ..header })
     }
 
-    /// Reads a segment of the peer.
+    /// Processes a segment from the peer.
     pub fn observe(&mut self, now: Time, tcp: &TcpRepr<'_>) {
         if tcp.control == TcpControl::Syn && self.end == 0 {
             let named = tcp.max_seg_size.filter(|mss| *mss > 0).map_or(MSS_DEFAULT, usize::from);
@@ -231,7 +234,7 @@ impl Sender {
         }
     }
 
-    /// Returns the number of segments in `range` whose delivery is news.
+    /// Marks the segments in `range` as delivered. Returns how many are newly delivered.
     fn mark_delivered(&mut self, now: Time, range: Range<i64>) -> usize {
         let first = self.sent.partition_point(|sent| sent.range.start < range.start);
         let covered = self.sent.range_mut(first..).take_while(|sent| sent.range.end <= range.end);
@@ -253,7 +256,7 @@ impl Sender {
         count
     }
 
-    /// Forgets everything before the cumulative ACK.
+    /// Discards everything before the cumulative ACK.
     fn advance(&mut self, ack: i64) {
         let acked = self.sent.partition_point(|sent| sent.range.end <= ack);
         self.sent.drain(..acked);
@@ -270,7 +273,8 @@ impl Sender {
         let (newest, wait) = (self.rack.0, self.rack.1 + self.rtt.min / 4);
         self.reorder_due = None;
         for index in 0..self.sent.len() {
-            // First transmissions are in order, so all further segments left after the newest delivered one.
+            // First transmissions are in order, so all remaining segments were sent after the
+            // newest delivered one.
             let is_candidate = |sent: &&Sent| sent.order <= newest || sent.is_retransmitted;
             let Some(sent) = self.sent.get(index).filter(is_candidate) else { break };
             if sent.fate != Fate::InFlight || sent.order > newest {
@@ -297,7 +301,8 @@ impl Sender {
         }
     }
 
-    /// When the tail loss probe leaves, or after it the retransmission timer expires.
+    /// The deadline of the tail loss probe or, once that has been sent, of the retransmission
+    /// timer.
     fn timer_due(&self) -> Option<Time> {
         let rto = (self.rtt.rto() * (1 << self.backoff.min(10))).min(RTO_MAX);
         let margin = if self.sent.len() == 1 { DELAYED_ACK } else { PROBE_MARGIN };
@@ -305,12 +310,12 @@ impl Sender {
         (!self.sent.is_empty()).then_some(self.timer_from + timeout)
     }
 
-    /// When [`Sender::run_timers`] has work.
+    /// When [`Sender::run_timers`] must next be called.
     pub fn due(&self) -> Option<Time> {
         self.timer_due().into_iter().chain(self.reorder_due).min()
     }
 
-    /// To be called before [`Sender::next_segment`].
+    /// Call before [`Sender::next_segment`].
     pub fn run_timers(&mut self, now: Time) {
         if self.reorder_due.is_some_and(|due| due <= now) {
             self.detect_loss(now);
@@ -320,7 +325,7 @@ impl Sender {
         }
         (self.timer_from, self.may_exceed) = (now, true);
         if !std::mem::replace(&mut self.has_probed, true) {
-            // The ACK of the probe shows which segments are missing. The window stays.
+            // The ACK of the probe shows which segments are missing. The window is unchanged.
             if let Some(last) = self.sent.iter_mut().rfind(|sent| sent.fate == Fate::InFlight) {
                 last.fate = Fate::Lost;
                 self.pipe -= 1;
@@ -380,7 +385,7 @@ impl Sender {
         Some(sent.range.clone())
     }
 
-    /// As many segments as the window allows and one GSO packet holds.
+    /// Takes as many new segments as the window allows and one GSO packet holds.
     fn next_new_data(&mut self, now: Time) -> Option<Range<i64>> {
         if self.sent.is_empty() && self.nxt < self.end {
             if now - self.timer_from > self.rtt.rto() {

@@ -20,16 +20,16 @@ use tokio::sync::{Notify, mpsc};
 
 /// Maximum number of connections, in both directions together.
 pub(super) const CONNECTIONS_MAX: usize = 1_024;
-/// The size of a connection's buffers, by the number of connections before it.
+/// Buffer sizes by the number of existing connections, as (limit, bytes).
 const BUFFERS: [(usize, usize); 3] = [(32, 1 << 20), (256, 1 << 18), (CONNECTIONS_MAX, 1 << 16)];
-/// Connections of peers that wait for a task.
+/// Maximum number of inbound connections waiting for a task.
 const ARRIVALS_MAX: usize = 256;
-/// Access rules take ports from here on for those of clients.
+/// The ephemeral port range. Access rules treat these as client ports.
 const CLIENT_PORTS: std::ops::RangeInclusive<u16> = 32_768..=65_535;
-/// A silent peer gets keepalives, and is given up after as long as Linux takes by default.
+/// An idle peer gets keepalives, and times out after the same time as on Linux by default.
 const KEEPALIVE_INTERVAL: Span = Span::from_secs(30 * 60);
 const SILENCE_MAX: Span = Span::from_secs(2 * 60 * 60 + 11 * 60);
-/// The limit for silence once no program has the connection.
+/// Idle timeout after the application has closed the connection.
 const CLOSING_MAX: Span = Span::from_secs(60);
 /// How long a retransmitted FIN is acknowledged, and for how many connections.
 const TIME_WAIT: Span = Span::from_secs(10);
@@ -37,18 +37,18 @@ const TIME_WAIT_MAX: usize = 1_024;
 /// While the table is full, silent peers get a keepalive at this interval, and this long to reply.
 const SWEEP_INTERVAL: Span = Span::from_secs(2);
 const SWEEP_TIMEOUT: Span = Span::from_secs(20);
-/// The longest pause between two polls; the second while sockets are closing.
+/// Maximum interval between polls. The second applies while sockets are closing.
 const POLL_INTERVAL: Span = Span::from_secs(60);
 const CLOSING_POLL_INTERVAL: Span = Span::from_secs(1);
 
-/// A connection, as its program refers to it.
+/// An application's handle to a connection.
 pub(super) struct SocketRef {
     pub handle: SocketHandle,
-    /// Notified when the stack gives the connection up.
+    /// Notified when the stack aborts the connection.
     pub aborted: Arc<Notify>,
 }
 
-/// A connection that a peer opens to a published port.
+/// An inbound connection from a peer to a published port.
 pub(super) struct Arrival {
     pub port: u16,
     pub from: IpAddr,
@@ -64,22 +64,24 @@ pub(super) struct SocketTable {
     owners: Owners,
     published: BTreeSet<u16>,
     arrivals: mpsc::Sender<Arrival>,
-    /// Sockets whose program has sent its last byte, and still reads.
+    /// Half-closed sockets whose application is still reading.
     reading: Vec<SocketHandle>,
-    /// Bytes of ended connections that their programs have not read yet: smoltcp forgets them.
+    /// Unread bytes of closed connections, which smoltcp would discard.
     unread: BTreeMap<SocketHandle, VecDeque<u8>>,
-    /// Sockets that no program has, and since when they only wait for their peer.
+    /// Sockets that the application has released, and since when each has only been waiting for its
+    /// peer.
     closing: Vec<(SocketHandle, Option<Time>)>,
     /// Connections in TIME-WAIT, oldest first: their expiry and their last ACK. They have no socket and no buffers.
     time_wait: VecDeque<(Time, Ends, TcpRepr<'static>)>,
-    /// When the search for dead connections began, and when it sends the next keepalives.
+    /// When the sweep for dead connections started, and when it sends the next keepalives.
     sweep: Option<(Time, Time)>,
     /// When the table is polled next.
     pub due: Time,
 }
 
 impl SocketTable {
-    /// Peers reach the `published` ports. Their connections come out of the receiver.
+    /// Creates a table that listens on the `published` ports. The receiver yields inbound
+    /// connections.
     pub fn new(published: BTreeSet<u16>) -> (Self, mpsc::Receiver<Arrival>) {
         let mut config = Config::new(HardwareAddress::Ip);
         config.random_seed = getrandom::u64().unwrap_or_default();
@@ -126,7 +128,7 @@ impl SocketTable {
         counts.into_iter().max_by_key(|(_, count)| *count)
     }
 
-    /// Begins a connection.
+    /// Starts an outbound connection.
     pub fn open(&mut self, to: SocketAddr, now: Time) -> io::Result<SocketRef> {
         let mut own = self.interface.ip_addrs().iter().map(|own| IpAddr::from(own.address()));
         let own = own.find(|own| own.is_ipv4() == to.is_ipv4()).ok_or_else(|| {
@@ -135,12 +137,13 @@ impl SocketTable {
             io::Error::new(io::ErrorKind::NetworkUnreachable, detail)
         })?;
         let mut socket = self.new_socket().ok_or_else(|| {
-            let detail = format!("{CONNECTIONS_MAX} connections are open: close some");
+            let detail = format!("the limit of {CONNECTIONS_MAX} open connections has been reached; close some");
             io::Error::new(io::ErrorKind::QuotaExceeded, detail)
         })?;
         // A flow label or scope would make the address differ from the one in packets.
         let to = SocketAddr::new(to.ip(), to.port());
-        // With the ports of before a restart, connections would meet those that peers still have open.
+        // Use random ports. Reusing the ports from before a restart would collide with connections
+        // that peers still have open.
         let random = || getrandom::u32().unwrap_or_default() as u16 | CLIENT_PORTS.start();
         let from = std::iter::repeat_with(random).map(|port| SocketAddr::new(own, port));
         let from = from.take(CONNECTIONS_MAX).find(|from| !self.has_connection((*from, to)));
@@ -156,7 +159,7 @@ impl SocketTable {
         let mut socket = Socket::new(buffer(), buffer());
         // The connection's `Sender` has the congestion window.
         socket.set_congestion_control(CongestionControl::None);
-        // Programs gather small writes themselves where that helps them.
+        // Applications coalesce small writes themselves if they need to.
         socket.set_nagle_enabled(false);
         socket.set_keep_alive(Some(KEEPALIVE_INTERVAL));
         socket.set_timeout(Some(SILENCE_MAX));
@@ -180,7 +183,7 @@ impl SocketTable {
         socket.is_some_and(|socket| socket.remote_endpoint().is_some())
     }
 
-    /// Takes a packet of a peer.
+    /// Processes a packet from a peer.
     pub fn receive(&mut self, packet: &[u8], now: Time) {
         let (mut arrival, mut handle) = (None, None);
         if let Some(Segment { from, to, tcp }) = Segment::parse(packet) {
@@ -196,7 +199,8 @@ impl SocketTable {
         }
         let mut link = Link { received: Some(packet), egress: &mut self.egress };
         self.interface.poll_ingress_single(now, &mut link, &mut self.sockets);
-        // After a reset during the handshake, the socket would listen again and take another peer's connection.
+        // After a reset during the handshake, the socket would listen again and accept another
+        // peer's connection.
         if let Some(socket) =
             handle.map(|handle| self.socket(handle)).filter(|it| it.is_listening())
         {
@@ -236,7 +240,7 @@ impl SocketTable {
         })
     }
 
-    /// Sends what may leave, and runs the timers. Returns when to call again.
+    /// Sends pending segments and runs the timers. Returns when to call again.
     pub fn poll(&mut self, now: Time) -> Time {
         self.sweep_if_full(now);
         let mut link = Link { received: None, egress: &mut self.egress };
@@ -251,7 +255,7 @@ impl SocketTable {
         timers.into_iter().flatten().fold(latest, Ord::min)
     }
 
-    /// The program has sent its last byte.
+    /// Closes the sending half of a connection.
     pub fn shut_down(&mut self, handle: SocketHandle) {
         self.socket(handle).close();
         if !self.reading.contains(&handle) && !self.unread.contains_key(&handle) {
@@ -259,13 +263,13 @@ impl SocketTable {
         }
     }
 
-    /// The program has no use for the connection any more.
+    /// Releases a connection that the application has dropped.
     pub fn leave(&mut self, handle: SocketHandle) {
         self.reading.retain(|reading| *reading != handle);
         let is_read = self.unread.remove(&handle).is_none_or(|unread| unread.is_empty());
         let socket = self.socket(handle);
         if socket.can_recv() || !is_read {
-            // The reset shows the peer that not all of its data was read.
+            // The reset tells the peer that not all of its data was read.
             socket.abort();
         } else {
             socket.close();
@@ -275,7 +279,7 @@ impl SocketTable {
         self.closing.push((handle, None));
     }
 
-    /// The bytes that an ended connection still has for its program; `None` while smoltcp has them.
+    /// Returns the unread bytes of a closed connection, or `None` while smoltcp still holds them.
     pub fn unread(&mut self, handle: SocketHandle) -> Option<&mut VecDeque<u8>> {
         self.unread.get_mut(&handle)
     }
@@ -306,7 +310,7 @@ impl SocketTable {
                 return true;
             }
             let is_over = match socket.state() {
-                // Without a peer, its reset has left.
+                // The remote endpoint is cleared once the reset has been sent.
                 State::Closed if socket.remote_endpoint().is_none() => true,
                 State::TimeWait => {
                     let flow = egress.flows.iter().find(|(_, flow)| flow.handle == *handle);
@@ -331,7 +335,7 @@ impl SocketTable {
         time_wait.drain(..expired.max(time_wait.len().saturating_sub(TIME_WAIT_MAX)));
     }
 
-    /// While the table is full, ends the connections whose peers do not reply to keepalives.
+    /// While the table is full, aborts the connections whose peers do not reply to keepalives.
     fn sweep_if_full(&mut self, now: Time) {
         let first = self.is_full().then_some((now, now));
         let Some((began, _)) = self.sweep.or(first).filter(|(_, next)| *next <= now) else {
@@ -344,13 +348,13 @@ impl SocketTable {
             return;
         }
         self.sweep = None;
-        // A connection that has ended in order stays until its program has read all.
+        // A gracefully closed connection is kept until its application has read all data.
         self.abort_if(|_, flow, socket| {
             flow.last_seen <= began && (socket.is_active() || flow.is_reset)
         });
     }
 
-    /// Ends the connections of peers and routes that this change removes.
+    /// Aborts the connections of peers and routes that this change removes.
     pub fn update_peers(&mut self, map: &NetworkMap, diff: &MapDiff, networks: Vec<IpNet>) {
         let in_use: BTreeSet<IpAddr> =
             self.egress.flows.keys().map(|(_, peer)| peer.ip()).collect();
@@ -358,7 +362,7 @@ impl SocketTable {
         self.abort_if(|(_, peer), _, _| lost.contains(&peer.ip()));
     }
 
-    /// Ends the connections of own addresses that are not in `left`.
+    /// Aborts the connections whose local address is not among the remaining ones.
     pub fn lose_addresses(&mut self, left: &[IpNet]) {
         self.abort_if(|(own, _), _, _| !left.iter().any(|left| left.addr() == own.ip()));
     }
@@ -378,7 +382,7 @@ impl SocketTable {
             own.clear();
             for address in addresses {
                 let address = IpCidr::new(address.addr().into(), address.prefix_len());
-                // There is one of each family.
+                // There is at most one address per family, so this cannot overflow.
                 let _ = own.push(address);
             }
         });

@@ -1,4 +1,4 @@
-//! SOCKS5 (RFC 1928), the command CONNECT without a password.
+//! SOCKS5 (RFC 1928): the CONNECT command, without authentication.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,15 +7,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// The first byte of each message.
 pub(super) const VERSION: u8 = 5;
 const CONNECT: u8 = 1;
-/// The ways to prove who a client is: none, and none that both know.
+/// Authentication methods.
 const NO_PROOF: u8 = 0;
 const NO_WAY: u8 = 0xff;
-/// Kinds of addresses.
+/// Address types.
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
 
-/// Answers.
+/// Reply codes.
 const DONE: u8 = 0;
 const FAILED: u8 = 1;
 const NETWORK_UNREACHABLE: u8 = 3;
@@ -24,7 +24,8 @@ const REFUSED: u8 = 5;
 const COMMAND_UNKNOWN: u8 = 7;
 const ADDRESS_UNKNOWN: u8 = 8;
 
-/// Reads where a client wants to go: a name or address, and a port. A client hears why that is refused.
+/// Negotiates the method and reads the request's host and port. Unsupported requests get an error
+/// reply.
 pub(super) async fn request_read(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<(String, u16)> {
@@ -33,7 +34,7 @@ pub(super) async fn request_read(
     client.read_exact(&mut ways).await?;
     if version != VERSION || !ways.contains(&NO_PROOF) {
         client.write_all(&[VERSION, NO_WAY]).await?;
-        let detail = "the client wants to log in, and this proxy has no passwords";
+        let detail = "the client requires authentication, which this proxy does not support";
         return Err(io::Error::new(ErrorKind::PermissionDenied, detail));
     }
     client.write_all(&[VERSION, NO_PROOF]).await?;
@@ -47,12 +48,12 @@ pub(super) async fn request_read(
             client.read_exact(&mut name).await?;
             String::from_utf8(name).map_err(|_| ErrorKind::InvalidData)?
         }
-        _ => return refuse(client, ADDRESS_UNKNOWN, "a kind of address that SOCKS5 lacks").await,
+        _ => return refuse(client, ADDRESS_UNKNOWN, "unknown SOCKS5 address type").await,
     };
     let port = u16::from_be_bytes(read(client).await?);
     match command {
         CONNECT => Ok((host, port)),
-        _ => refuse(client, COMMAND_UNKNOWN, "this proxy only opens TCP connections").await,
+        _ => refuse(client, COMMAND_UNKNOWN, "this proxy supports only TCP CONNECT").await,
     }
 }
 
@@ -71,7 +72,7 @@ async fn read<const N: usize>(client: &mut (impl AsyncRead + Unpin)) -> io::Resu
     Ok(bytes)
 }
 
-/// Says whether the connection is open, and why it is not.
+/// Sends the reply to CONNECT: success, or the code for `error`.
 pub(super) async fn outcome_write(
     client: &mut (impl AsyncWrite + Unpin),
     error: Option<ErrorKind>,
@@ -86,7 +87,7 @@ pub(super) async fn outcome_write(
     answer(client, code).await
 }
 
-/// The address behind the code would be the proxy's own towards the target. No client needs it.
+/// The bound address is left as zero, because no client needs it.
 async fn answer(client: &mut (impl AsyncWrite + Unpin), code: u8) -> io::Result<()> {
     client.write_all(&[VERSION, code, 0, IPV4, 0, 0, 0, 0, 0, 0]).await
 }
@@ -95,7 +96,7 @@ async fn answer(client: &mut (impl AsyncWrite + Unpin), code: u8) -> io::Result<
 mod tests {
     use super::*;
 
-    /// What the client hears to all that it sends in one packet, and where it gets.
+    /// Sends `sent` in one packet, then checks the reply and the parsed target.
     async fn check(sent: &[u8], answer: &[u8], expected: Option<(&str, u16)>) {
         let (mut client, mut proxy) = tokio::io::duplex(1_024);
         client.write_all(sent).await.unwrap();
@@ -117,7 +118,7 @@ mod tests {
         check(&ipv6, &[5, 0], Some(("fd00::3", 256))).await;
         let name = with(&[&[5, 1, 0, 3, 2][..], b"Db", &[0, 22]].concat());
         check(&name, &[5, 0], Some(("Db", 22))).await;
-        // It offers a password, and would do without.
+        // The client offers both password authentication and none.
         check(&[&[5, 2, 2, 0], &ipv4[3..]].concat(), &[5, 0], Some(("10.0.0.3", 80))).await;
     }
 

@@ -1,6 +1,7 @@
 //! The socket table behind one lock, between the tunnel and the tasks of the proxy.
 //!
-//! It has no thread. Each caller that brings packets or bytes polls the table, and [`Stack::run`] does for timers.
+//! It has no thread. Every caller that supplies packets or bytes polls the table, and
+//! [`Stack::run`] polls it for timers.
 
 use super::socket_table::{Arrival, CONNECTIONS_MAX, SocketTable};
 use cvlan_core::fault::CONNECTIONS_EXHAUSTED;
@@ -20,21 +21,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
-/// The shortest timer.
+/// Minimum timer interval.
 const REST_MIN: Span = Span::from_millis(2);
-/// How long to wait until the machine is in its CVLAN: a program may start before the tunnel.
+/// Maximum wait for the machine to join its CVLAN, since an application may start before the
+/// tunnel.
 const JOINED_MAX: Duration = Duration::from_secs(10);
 
 /// The TCP/IP stack of this machine in the CVLAN.
 pub struct Stack {
     began: Instant,
     connections: Mutex<SocketTable>,
-    /// Answers to packets that did not leave. The lock of the connections is held when they come.
+    /// Error replies to packets that the tunnel rejected. They are queued because they arrive while
+    /// the connections lock is held.
     refused: Mutex<Vec<Vec<u8>>>,
     routes: watch::Sender<Routes>,
-    /// A timer ends earlier than [`Stack::run`] expects.
+    /// Notified when a timer is due earlier than [`Stack::run`] expects.
     due_earlier: Notify,
-    /// The proxy accepts no further client.
+    /// The proxy is at its client limit.
     is_proxy_full: AtomicBool,
 }
 
@@ -45,7 +48,8 @@ struct Routes {
 }
 
 impl Stack {
-    /// Peers reach the `published` ports. Their connections come out of the receiver.
+    /// Creates a stack that listens on the `published` ports. The receiver yields inbound
+    /// connections.
     pub(super) fn new(published: BTreeSet<u16>) -> (Arc<Self>, mpsc::Receiver<Arrival>) {
         let (table, arrivals) = SocketTable::new(published);
         let stack = Self {
@@ -59,7 +63,7 @@ impl Stack {
         (Arc::new(stack), arrivals)
     }
 
-    /// Where packets for `address` go. A machine that is in no CVLAN yet waits for it.
+    /// Returns the route for `address`, waiting first if the machine has not joined its CVLAN yet.
     pub(super) async fn target(&self, address: IpAddr) -> io::Result<RouteTarget> {
         let mut routes = self.routes.subscribe();
         let joined = routes.wait_for(|routes| !routes.plan.addresses.is_empty());
@@ -67,18 +71,18 @@ impl Stack {
             Ok(Ok(routes)) => Ok(routes.plan.target(address, &routes.networks)),
             _ => Err(io::Error::new(
                 io::ErrorKind::NetworkUnreachable,
-                "this machine is not in its CVLAN yet: see `cvlancli status`",
+                "this machine has not joined its CVLAN yet; see `cvlancli status`",
             )),
         }
     }
 
-    /// True for an address of this machine in the CVLAN.
+    /// Returns true if this is one of the machine's CVLAN addresses.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         self.routes.borrow().plan.addresses.iter().any(|own| own.addr() == address)
     }
 
-    /// Ends the connections of removed peers and routes. To be called before the tunnel changes: the resets still reach
-    /// the old peer, and no retransmission reaches the next owner of its address.
+    /// Aborts the connections of removed peers and routes. Call it before changing the tunnel, so
+    /// that resets reach the old peer and no retransmission reaches the address's next owner.
     pub(crate) fn update_peers(&self, map: &NetworkMap, diff: &MapDiff, networks: Vec<IpNet>) {
         let mut connections = self.lock();
         connections.update_peers(map, diff, networks);
@@ -89,13 +93,13 @@ impl Stack {
         self.is_proxy_full.store(is_full, Relaxed);
     }
 
-    /// The warning of a machine that can open no further connection.
+    /// Returns a warning if the connection limit has been reached.
     pub(crate) fn exhaustion(&self) -> Option<Warning> {
         let connections = self.lock();
         let cause = if connections.is_full() {
             format!("most are with {}", connections.busiest_peer()?.0)
         } else if self.is_proxy_full.load(Relaxed) {
-            "clients of the proxy hold them".to_owned()
+            "proxy clients are holding them".to_owned()
         } else {
             return None;
         };
@@ -114,7 +118,7 @@ impl Stack {
         Time::from_micros(self.began.elapsed().as_micros() as i64)
     }
 
-    /// Sends what may leave now.
+    /// Sends pending segments, and wakes the timer task if the next deadline is now earlier.
     pub(super) fn work(&self, connections: &mut SocketTable) {
         let next = self.work_until(connections);
         if next < connections.due {
@@ -123,7 +127,7 @@ impl Stack {
         }
     }
 
-    /// Returns when there is more to do.
+    /// Polls until idle. Returns the next deadline.
     fn work_until(&self, connections: &mut SocketTable) -> Time {
         let now = self.now();
         loop {
@@ -137,7 +141,7 @@ impl Stack {
         }
     }
 
-    /// Looks after the timers, for ever.
+    /// Runs the timers forever.
     pub async fn run(self: Arc<Self>) -> Infallible {
         loop {
             let due = {
@@ -169,7 +173,7 @@ impl UserStack for Stack {
     fn routing_set(&self, plan: RoutingPlan, networks: &[IpNet]) {
         let mut connections = self.lock();
         connections.lose_addresses(&plan.addresses);
-        // The resets leave while the machine still has the old addresses.
+        // Send the resets while the machine still has the old addresses.
         self.work(&mut connections);
         connections.set_addresses(&plan.addresses);
         drop(connections);

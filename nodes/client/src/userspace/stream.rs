@@ -1,4 +1,4 @@
-//! A TCP connection with a machine of the CVLAN.
+//! A TCP connection to a machine in the CVLAN.
 
 use super::socket_table::SocketRef;
 use super::stack::Stack;
@@ -13,18 +13,18 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 
-/// It ends as it does in the kernel: what was written still leaves after a drop.
+/// Like a kernel socket, it still sends buffered data after it is dropped.
 pub(super) struct TcpStream {
     stack: Arc<Stack>,
     handle: SocketHandle,
-    /// Notified when the stack gives the connection up.
+    /// Notified when the stack aborts the connection.
     pub aborted: Arc<Notify>,
-    /// Bytes read since the peer may have heard that there is room for more.
+    /// Bytes read since the last opportunity to send a window update.
     unannounced: usize,
 }
 
 impl TcpStream {
-    /// Opens a connection. The caller says how long that may take.
+    /// Opens a connection. The caller must apply a timeout.
     pub async fn connect(stack: &Arc<Stack>, to: SocketAddr) -> io::Result<Self> {
         let stream = {
             let mut connections = stack.lock();
@@ -36,12 +36,13 @@ impl TcpStream {
         Ok(stream)
     }
 
-    /// For a connection that a peer opens.
+    /// Wraps a socket, such as that of an inbound connection.
     pub fn new(stack: &Arc<Stack>, SocketRef { handle, aborted }: SocketRef) -> Self {
         Self { stack: stack.clone(), handle, aborted, unannounced: 0 }
     }
 
-    /// Lets the peer in that waits since [`TcpStream::new`].
+    /// Completes the handshake of an inbound connection, which has been paused since
+    /// [`TcpStream::new`].
     pub async fn accept(&self) -> io::Result<()> {
         {
             let mut connections = self.stack.lock();
@@ -69,7 +70,7 @@ impl TcpStream {
         .await
     }
 
-    /// Ends the connection at once, so that the peer does not take what it has for all.
+    /// Resets the connection, so that the peer does not mistake partial data for a complete stream.
     pub fn reset(&self) {
         let mut connections = self.stack.lock();
         connections.socket(self.handle).abort();
@@ -140,7 +141,7 @@ impl AsyncWrite for TcpStream {
         }
     }
 
-    /// Written bytes leave by themselves.
+    /// Written bytes are sent without a flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -1,4 +1,4 @@
-//! A real controller gets another certificate authority, and the machine follows.
+//! A real controller rotates its certificate authority, and the machine follows.
 
 use crate::{Agent, plane, run, status};
 use cvlan_client::ctrl::status::Status;
@@ -13,7 +13,7 @@ struct People<'a> {
 }
 
 impl People<'_> {
-    /// Every request trusts the authority that signs now.
+    /// Every request trusts the current signing authority.
     async fn ask(&self, path: &str, body: Option<Value>) -> (u16, Value) {
         let http = http_client(&self.member.ca_pem());
         let url = format!("https://127.0.0.1:{}/api/v1{path}", self.member.ports[0]);
@@ -38,7 +38,7 @@ impl People<'_> {
         made["secret"].as_str().unwrap().to_owned()
     }
 
-    /// Waits until so many need the former authority.
+    /// Waits until `count` nodes still need the former authority.
     async fn until_needed_by(&self, count: u64) {
         let look = async || match self.ask("/cluster/ca", None).await.1 {
             body if body["waitingCount"] == count => Ok(()),
@@ -86,7 +86,7 @@ fn a_machine_follows_another_certificate_authority_and_recovers_from_missing_one
         let agent = Agent::start(folder.path(), Some(&people.machine_token().await));
         let node = until_connected(folder.path()).await.node_id;
 
-        // The machine dies before it has heard of the new one.
+        // The machine is killed before it learns of the new authority.
         drop(agent);
         people.done("/cluster/ca", Value::Null).await;
         people.until_needed_by(1).await;
@@ -94,7 +94,7 @@ fn a_machine_follows_another_certificate_authority_and_recovers_from_missing_one
         people.until_needed_by(0).await;
         until_renewed(folder.path()).await;
         people.done("/cluster/ca/retire", json!({})).await;
-        // The next one comes right after the machine's renewal.
+        // The next rotation happens right after the machine's renewal.
         people.done("/cluster/ca", Value::Null).await;
         let token = people.token;
         // The machine learns of it when it reconnects. Otherwise the next heartbeat announces it.
@@ -117,7 +117,8 @@ fn a_machine_follows_another_certificate_authority_and_recovers_from_missing_one
         let agent = Agent::start(folder.path(), None);
         assert_eq!(until_connected(folder.path()).await.node_id, node);
 
-        // It is off while the next one comes, and the one that it knows goes.
+        // The machine is offline during the next rotation, and while the authority that it knows is
+        // retired.
         drop(agent);
         people.done("/cluster/ca", Value::Null).await;
         people.until_needed_by(1).await;

@@ -1,5 +1,5 @@
-//! A small HTTP proxy inside a namespace: it knows CONNECT alone, and lets only port 443 through, as
-//! many do.
+//! A small HTTP proxy inside a namespace. Like many proxies, it supports only CONNECT, and only to
+//! port 443.
 
 use crate::namespaces::Netns;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -11,13 +11,13 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::thread;
 
-/// Serves until the test ends. `credentials` = what it wants after `Basic `.
+/// Serves until the test ends. `credentials` is the expected value after `Basic `.
 pub fn serve(netns: &Netns, port: u16, credentials: &'static str) {
     let place = Path::new("/run/netns").join(&netns.0);
     let (ready, started) = channel();
     thread::spawn(move || {
         let netns = File::open(place).unwrap();
-        // The threads that this one starts are there, too.
+        // Threads that this one starts inherit the namespace.
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         let listener = TcpListener::bind(("0.0.0.0", port)).unwrap();
         ready.send(()).unwrap();

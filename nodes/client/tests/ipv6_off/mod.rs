@@ -1,4 +1,4 @@
-//! The name of a machine that has IPv6 switched off.
+//! Name resolution for a machine that has IPv6 disabled.
 
 use crate::namespaces::Netns;
 use crate::{Controller, Machine, net, wire};

@@ -1,4 +1,4 @@
-//! What the agent leaves on its host, and what it shows to the host's users.
+//! The files that the agent leaves on its host, and the information that it exposes to local users.
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn another_user_reads_the_status_without_secrets_and_changes_nothing() {
     run(async {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        // The build directory may be closed to other users.
+        // The build directory may be inaccessible to other users.
         let program = folder.path().join("cvlancli");
         let install = ["-m", "755", env!("CARGO_BIN_EXE_cvlancli")];
         assert!(Command::new("install").args(install).arg(&program).status().unwrap().success());

@@ -33,11 +33,11 @@ pub fn ip(args: &str) {
     assert!(output.status.success(), "ip {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A namespace that is gone when this is, also after a panic; devices in it go with it.
+/// A network namespace. Dropping this deletes it with its devices, also after a panic.
 pub struct Netns(pub String);
 
 impl Netns {
-    /// None where namespaces cannot be made.
+    /// Returns `None` if namespaces cannot be created.
     pub fn new(name: &str) -> Option<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         // All processes share these names, and a killed test leaves its namespaces behind.
@@ -47,14 +47,14 @@ impl Netns {
         tool("ip", &["netns", "add", &name]).then(|| {
             let netns = Self(name);
             ip(&format!("-n {netns} link set lo up", netns = netns.0));
-            // It has the system's setting, and Docker, for one, switches that on.
+            // A new namespace inherits the host's setting, which Docker, for example, enables.
             let off = "echo 0 >/proc/sys/net/ipv4/ip_forward";
             assert!(netns.command("sh").args(["-c", off]).status().unwrap().success());
             netns
         })
     }
 
-    /// A file that programs in the namespace see in /etc, where the system has one of that name.
+    /// Creates a file that programs in the namespace see in /etc instead of the host's.
     pub fn etc(&self, name: &str, text: &str) -> PathBuf {
         let folder = Path::new("/etc/netns").join(&self.0);
         std::fs::create_dir_all(&folder).unwrap();

@@ -1,4 +1,4 @@
-//! Pairs of machines behind routers of different kinds, and long packets. The benchmark `pairs`
+//! Pairs of machines behind different kinds of NATs, and large packets. The benchmark `pairs`
 //! measures all pairs.
 
 use crate::namespaces::{Netns, Pings, ip};
@@ -67,7 +67,7 @@ fn routers_of_different_kinds() {
     let check = |from: &(&Netns, &str, Machine), to: &(&Netns, &str, Machine), path: &str| {
         reaches(&from.2, to.1);
         let pings = Pings::start(from.0, &controller.address(to.1));
-        // As long as both look for a path.
+        // For as long as both run path discovery.
         pings.assert_no_loss(150);
         from.2.path_is(to.1, path);
         to.2.path_is(from.1, path);
@@ -85,7 +85,7 @@ fn routers_of_different_kinds() {
 ///   a 10.0.9.2 ── 10.0.9.1 router 10.0.1.2 ── 10.0.1.1 router 192.0.2.10 ── net ── b
 ///                                   MTU 1400
 /// ```
-/// No router says which packets are too long for it.
+/// No router reports that a packet exceeds its MTU.
 #[test]
 fn long_packets_pass_a_link_for_short_ones() {
     let Some(net) = net() else { return };
@@ -116,7 +116,7 @@ fn long_packets_pass_a_link_for_short_ones() {
 
     let folder = tempfile::tempdir().unwrap();
     let (controller, token) = Controller::new(&net, folder.path(), 8444);
-    // A filter here would take datagrams that leave together for a single long one.
+    // A filter here would mistake a GSO batch for a single large datagram.
     let singly = [("CVLAN_OFFLOADS_OFF", "udp-send")];
     let machine = Machine::start_with(&a, "a", &token, &singly);
     let _b = Machine::start_with(&b, "b", &token, &singly);
@@ -128,7 +128,7 @@ fn long_packets_pass_a_link_for_short_ones() {
     pings.assert_no_loss(5);
     drop(pings);
     loads(&a, &b, &address);
-    // As long as the tunnel takes, and longer: the sender is told.
+    // A packet of the tunnel's MTU passes. For a larger one, the sender gets an error.
     let patience = PATIENCE.as_secs().to_string();
     for (size, passes) in [("1392", true), ("1393", false)] {
         // After a local error, ping still waits for a reply.
@@ -139,7 +139,7 @@ fn long_packets_pass_a_link_for_short_ones() {
         assert_eq!((output.status.success(), told), (passes, !passes), "{size}: {output:?}");
     }
 
-    // Some networks do not even cut long datagrams.
+    // Some networks do not even fragment large datagrams.
     filter(
         &outer,
         "table inet narrow {
@@ -160,7 +160,7 @@ fn long_packets_pass_a_link_for_short_ones() {
     loads(&a, &b, &address);
 }
 
-/// A TCP connection carries much in both directions.
+/// Transfers bulk data over a TCP connection in both directions.
 fn loads(from: &Netns, to: &Netns, address: &str) {
     let enter = |netns: &Netns| {
         let netns = File::open(Path::new("/run/netns").join(&netns.0)).unwrap();

@@ -60,14 +60,14 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
     daemon_b.done(router.clone());
     a.netns.reaches("192.168.7.9");
 
-    // The router alone knows the longer prefix, as with an older sender.
+    // Only the router knows the longer prefix, as with an older sender.
     daemon_b.done(with_prefixes(router.clone()));
     wait_for("the router excludes the prefix", || !a.netns.pings("192.168.7.9"));
     a.netns.reaches("192.168.8.9");
     daemon_b.done(router);
     a.netns.reaches("192.168.7.9");
 
-    // The sender alone knows it, as with an older router.
+    // Only the sender knows it, as with an older router.
     daemon_a.done(with_prefixes(sender));
     let check_rejected = || {
         a.netns.reaches("192.168.8.9");
@@ -94,7 +94,7 @@ fn a_hidden_prefix_takes_no_other_route_even_across_a_crash() {
     check_rejected();
     assert!(!shown(&a.netns, "rule").contains("10.77.0.99"));
 
-    // All routes end. Only packets from the CVLAN addresses still enter the tunnel.
+    // All routes are removed. Only packets from the CVLAN addresses still enter the tunnel.
     daemon_a.done(routed(&a, &peer_b, (&[], &[]), false));
     for route in ["172.17.0.2/32 dev veth", "172.18.1.0/24 via 172.17.0.2 dev veth onlink"] {
         ip(&format!("-n {} route add {route}", a.netns.0));

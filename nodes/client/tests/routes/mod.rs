@@ -1,4 +1,4 @@
-//! A network behind machines, from the command of an administrator on.
+//! End-to-end tests of subnet routes, starting from an administrator's command.
 //!
 //! ```text
 //!   laptop 192.0.2.50 ─┐                    ┌─ nas 192.168.7.1 ───┐
@@ -17,7 +17,7 @@ const PRINTER: &str = "192.168.7.9";
 /// Another host of the LAN.
 const SCANNER: &str = "192.168.7.10";
 
-/// A cable from a machine to the bridge of the LAN.
+/// Connects a machine to the LAN's bridge.
 fn lan_join(lan: &Netns, machine: &Netns, n: u8) {
     ip(&format!("-n {} link add lan type veth peer name to{n} netns {}", machine.0, lan.0));
     ip(&format!("-n {} link set to{n} master br0 up", lan.0));
@@ -58,7 +58,7 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     web_page::serve(&printer);
     ip(&format!("-n {} addr add {SCANNER}/24 dev br0", printer.0));
     [&printer, &nas, &spare].into_iter().for_each(echo_serve);
-    // Where packets go that the tunnel does not take.
+    // The destination of packets that bypass the tunnel.
     ip(&format!("-n {} route add default via 192.0.2.1", laptop.0));
 
     let folder = tempfile::tempdir().unwrap();
@@ -106,7 +106,8 @@ fn a_lan_is_reached_through_its_router_then_another_one_then_not_at_all() {
     assert!(web_page::comes(&laptop, PRINTER));
     assert!(has_rules(&spare));
 
-    // The packets of a connection that a rule or the end of a route closes do not leave by another network.
+    // Packets of a connection that a rule or a route's removal has closed do not leak to another
+    // network.
     let mut stream = connected(&laptop, PRINTER).unwrap();
     echoes(&mut stream).unwrap();
     controller.ctl("-t acme policy deny node:laptop node:nas,node:spare all --name shut");
@@ -175,7 +176,7 @@ fn a_machine_offers_routes_and_another_one_goes_through_it_to_the_internet() {
     let says = |what: &str| machine.cli(&["status"]).contains(what);
     wait_for("status names the exit", || says("internet     through gw"));
 
-    // gw starts again, and offers nothing any more.
+    // gw restarts, and no longer advertises any route.
     router.daemons.pop();
     router.ctrl_start("gw", &token, &[]);
     wait_for("its routes end", || !controller.ctl("-t acme route list").contains("gw"));

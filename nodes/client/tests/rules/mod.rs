@@ -1,4 +1,5 @@
-//! Access rules, from the command of an administrator to the packets of two machines.
+//! End-to-end tests of access rules, from an administrator's command to the packets of two
+//! machines.
 //!
 //! ```text
 //!   laptop 192.0.2.50 ─┬── net, cvlan-api
@@ -14,7 +15,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-/// A server at this port sends back what it gets.
+/// The port of the echo server.
 const ECHO: u16 = 7;
 
 pub fn echo_serve(netns: &Netns) {

@@ -1,4 +1,4 @@
-//! A machine without rights and without a TUN device, beside an ordinary one.
+//! An unprivileged machine in userspace mode, next to an ordinary one.
 //!
 //! ```text
 //!   ci 192.0.2.50: cvland --userspace ─┬── net, cvlan-api
@@ -18,14 +18,14 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc::channel;
 use std::thread;
 
-/// `nobody`, who has no rights.
+/// The unprivileged user `nobody`.
 const USER: u32 = 65_534;
 const PAGE: usize = 100_000;
 const WEB: u16 = 80;
 const ECHO: u16 = 7;
-/// A server at this port answers once it has heard all.
+/// The server on this port responds once it has read all input.
 const COUNT: u16 = 9;
-/// Has no server.
+/// A port without a server.
 const CLOSED: u16 = 10;
 
 /// Serves both families at `port` of the namespace until the test ends.
@@ -58,13 +58,13 @@ fn count(mut client: TcpStream) -> io::Result<()> {
     write!(client, "{heard}")
 }
 
-/// The daemons of a machine whose user has no rights.
+/// Starts the daemons of a machine as an unprivileged user.
 fn start<'a>(netns: &'a Netns, name: &str, token: &str) -> Machine<'a> {
     let folder = tempfile::tempdir().unwrap();
     chown(folder.path(), Some(USER), Some(USER)).unwrap();
     fs::create_dir(folder.path().join("bin")).unwrap();
     for name in ["cvland", "cvlan-ctrl"] {
-        // The user may not read the folder in which they were built.
+        // The user may be unable to read the directory in which they were built.
         let (from, to) = (program(name), folder.path().join("bin").join(name));
         fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
     }
@@ -95,7 +95,7 @@ fn daemon_start(
     Running(command.stdin(Stdio::null()).stderr(log).spawn().unwrap())
 }
 
-/// The first of the machine's daemons.
+/// Starts the machine's data daemon.
 fn cvland_start(machine: &mut Machine<'_>) {
     let folder = machine.folder.path().to_owned();
     let cvland = daemon_start(machine, "cvland", "cvland.log", |command| {
@@ -107,13 +107,13 @@ fn cvland_start(machine: &mut Machine<'_>) {
     wait_for("cvland listens", || UnixStream::connect(folder.join("cvland.sock")).is_ok());
 }
 
-/// What curl prints by this way: the length of the page, or why there is none.
+/// Runs curl with these proxy options. Returns the length of the page, or the error.
 fn curl(netns: &Netns, way: &[&str], url: &str) -> String {
     let mut curl = netns.command("curl");
     curl.args(["--max-time", &PATIENCE.as_secs().to_string()]);
     curl.args(["-sS", "-o", "/dev/null", "-w", "%{size_download}\n"]);
     let output = curl.args(way).arg(url).output().unwrap();
-    // Many transfers show their progress there, too.
+    // Parallel transfers also print their progress there.
     let errors = if output.status.success() { Vec::new() } else { output.stderr };
     String::from_utf8([output.stdout, errors].concat()).unwrap()
 }
@@ -126,7 +126,7 @@ fn comes(netns: &Netns, way: &[&str], url: &str) {
     assert_eq!(curl(netns, way, url), format!("{PAGE}\n"), "{way:?} {url}");
 }
 
-/// Waits until the machine knows the other one.
+/// Waits until the machine has the other one as a peer.
 fn joined(machine: &Machine<'_>) {
     until_blocking("the page comes", || {
         let page = curl(machine.netns, &SOCKS, "http://db.lab.internal/");
@@ -134,7 +134,7 @@ fn joined(machine: &Machine<'_>) {
     });
 }
 
-/// `cvlancli nc`, with the ends of its connection.
+/// Starts `cvlancli nc`, with piped input and output.
 fn nc(machine: &Machine<'_>, host: &str, port: u16) -> Child {
     let mut command = machine.netns.command(env!("CARGO_BIN_EXE_cvlancli"));
     command.args(["nc", host, &port.to_string(), "--state-dir"]);
@@ -143,11 +143,11 @@ fn nc(machine: &Machine<'_>, host: &str, port: u16) -> Child {
     pipes.spawn().unwrap()
 }
 
-/// What comes back for these bytes, and errors.
+/// Sends these bytes, and returns the reply and any errors.
 fn nc_answer(machine: &Machine<'_>, host: &str, port: u16, bytes: &[u8]) -> String {
     let mut nc = nc(machine, host, port);
     let (mut input, bytes) = (nc.stdin.take().unwrap(), bytes.to_vec());
-    // It may end before it has read all.
+    // It may exit before it has read all input.
     thread::spawn(move || _ = input.write_all(&bytes));
     let output = nc.wait_with_output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -159,7 +159,7 @@ fn address_ipv6(controller: &Controller<'_>, node: &str) -> String {
     node["ipv6"].as_str().unwrap().to_owned()
 }
 
-/// A network with the machines `ci`, which has no rights, and `db`.
+/// A network with the unprivileged machine `ci`, and `db`.
 fn check(test: impl FnOnce(&Controller<'_>, &mut Machine<'_>, &Machine<'_>)) {
     if !tool("curl", &["--version"]) || !tool("setpriv", &["--version"]) {
         return skip("it needs curl and setpriv (apt-get install curl util-linux)");
@@ -194,7 +194,7 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         let [db4, ci4] = ["db", "ci"].map(|node| controller.address(node));
         let [db6, ci6] = ["db", "ci"].map(|node| address_ipv6(controller, node));
 
-        // Into the CVLAN: by names and addresses of both families, and by all kinds of proxies.
+        // Into the CVLAN: by name and by address of both families, through every kind of proxy.
         joined(ci);
         for way in [&SOCKS[..], &CONNECT, &FORWARD] {
             comes(ci.netns, way, "http://DB.lab.acme.internal/");
@@ -207,18 +207,18 @@ fn a_machine_without_rights_reaches_its_cvlan_and_is_reached() {
         let refused = curl(ci.netns, &SOCKS, &format!("http://{db4}:{CLOSED}/"));
         assert!(refused.contains("(5)"), "{refused}");
 
-        // Out of the CVLAN.
+        // From the CVLAN into the unprivileged machine.
         db.netns.reaches(&ci4);
         db.netns.reaches(&ci6);
         comes(db.netns, &[], &format!("http://{ci4}/"));
         comes(db.netns, &[], &format!("http://[{ci6}]/"));
         for port in [CLOSED, ECHO] {
-            // The one has no service, and the other one is not published.
+            // One port has no service, and the other is not published.
             let refused = curl(db.netns, &[], &format!("http://{ci4}:{port}/"));
             assert!(refused.contains("Couldn't connect"), "{refused}");
         }
 
-        // One side has sent its last byte, and the other one answers then.
+        // One side half-closes the connection, and the other one then responds.
         let many = "x".repeat(3_000_000);
         for (machine, host) in [(&*ci, "db"), (&*ci, "db.lab.internal"), (db, "ci"), (db, &ci4)] {
             assert_eq!(nc_answer(machine, host, COUNT, many.as_bytes()), "3000000", "{host}");
@@ -258,7 +258,7 @@ fn many_connections_share_the_tunnel_and_a_restart_ends_them() {
             open.stdout.as_mut().unwrap().read_exact(&mut byte).unwrap();
             assert!(tool("kill", &[signal, &ci.daemons[0].0.id().to_string()]));
             let _ = ci.daemons.remove(0).0.wait();
-            // It hears the end, though it sends nothing.
+            // It notices the close, although it sends nothing.
             open.wait().unwrap();
             cvland_start(ci);
             // A program need not wait until the machine is back.

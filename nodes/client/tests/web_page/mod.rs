@@ -1,4 +1,4 @@
-//! A long page on a web server in one namespace, and a client in another.
+//! A web server with a large page in one namespace, and a client in another.
 
 use crate::namespaces::Netns;
 use cvlan_testkit::PATIENCE;
@@ -12,10 +12,10 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-/// Its length: many packets.
+/// The size of the page, which takes many packets.
 const PAGE: usize = 300_000;
 
-/// Runs `task` in the namespace, on a thread of its own; those that it starts are there, too.
+/// Runs `task` on a new thread in the namespace. Threads that it starts inherit the namespace.
 pub fn run<O: Send + 'static>(
     netns: &Netns,
     task: impl FnOnce() -> O + Send + 'static,
@@ -57,7 +57,7 @@ pub fn accepts(netns: &Netns, address: &str) -> bool {
     run(netns, connect).join().unwrap()
 }
 
-/// Returns true if the whole page comes from this address.
+/// Returns true if the whole page can be downloaded from this address.
 pub fn comes(netns: &Netns, address: &str) -> bool {
     let server = SocketAddr::new(address.parse().unwrap(), 80);
     let answer = run(netns, move || {

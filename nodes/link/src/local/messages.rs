@@ -1,73 +1,73 @@
-//! What is said over a local socket. A field keeps its number, a new one gets the next.
+//! Messages of the local protocol. Field tags never change, and a new field takes the next free
+//! one.
 
 use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The path of a peer that packets go straight to.
+/// Path of a peer that is reached directly.
 pub const DIRECT: &str = "direct";
-/// The path of a peer that packets go to through a relay.
+/// Path of a peer that is reached through a relay.
 pub const RELAYED: &str = "relayed";
-/// The path of a peer that is online and does not answer.
+/// Path of a peer that is online but does not respond.
 pub const UNREACHED: &str = "unreached";
-/// The path of a peer that does not answer, and need not be online.
+/// Path of a peer that does not respond and may be offline.
 pub const AWAY: &str = "away";
 
-/// What [`Dropped::lately`] shows.
+/// Maximum age and number of the entries that [`Dropped::lately`] returns.
 const DROPPED_S: u64 = 60 * 60;
 const DROPPED_MAX: usize = 5;
 
-/// The code of the warning that this machine's clock is behind, so that peers refuse its handshakes.
+/// Warning code: this machine's clock is behind, so peers reject its handshakes.
 pub const CLOCK_LATE: &str = "clock_late";
 
-/// What a daemon is asked.
+/// A request to a daemon.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Request {
-    /// Who are you, and how are you? [`Reply::Status`].
+    /// Get the daemon's identity and status. Returns [`Reply::Status`].
     #[prost(message, tag = "1")]
     Status(StatusQuestion),
-    /// Prove that you hold the WireGuard key. [`Reply::Proof`].
+    /// Prove possession of the WireGuard key. Returns [`Reply::Proof`].
     #[prost(message, tag = "2")]
     Prove(Challenge),
-    /// Run this, and keep it for the next start. [`Reply::Done`]; `out_of_step` where it changes a
-    /// configuration that does not run.
+    /// Apply and persist a configuration. Returns [`Reply::Done`], or `out_of_step` for a delta to
+    /// a configuration that is not running.
     #[prost(message, boxed, tag = "3")]
     Configure(Box<Config>),
-    /// Take the tunnel down and forget the configuration. [`Reply::Done`].
+    /// Take the tunnel down and delete the configuration. Returns [`Reply::Done`].
     #[prost(message, tag = "4")]
     Down(()),
-    /// A tool's question, as JSON. [`Reply::Answer`].
+    /// A tool's query, as JSON. Returns [`Reply::Answer`].
     #[prost(string, tag = "5")]
     Ask(String),
 }
 
-/// A daemon's answer.
+/// A daemon's reply.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Reply {
-    /// Done, durable and running.
+    /// The change is applied and durable.
     #[prost(message, tag = "1")]
     Done(()),
-    /// It did not work.
+    /// The request failed.
     #[prost(message, tag = "2")]
     Error(Refusal),
-    /// To [`Request::Status`].
+    /// Reply to [`Request::Status`].
     #[prost(message, boxed, tag = "3")]
     Status(Box<Status>),
-    /// To [`Request::Prove`].
+    /// Reply to [`Request::Prove`].
     #[prost(message, tag = "4")]
     Proof(Proof),
-    /// To [`Request::Ask`], as JSON.
+    /// Reply to [`Request::Ask`], as JSON.
     #[prost(string, tag = "5")]
     Answer(String),
 }
 
 impl Reply {
-    /// It did not work.
     pub fn error(code: &str, detail: impl ToString) -> Self {
         Self::Error(Refusal { code: code.to_owned(), detail: detail.to_string() })
     }
 
-    /// A tool's answer.
+    /// Builds the reply to a tool's query.
     pub fn answer(answer: &impl Serialize) -> Self {
         match serde_json::to_string(answer) {
             Ok(json) => Self::Answer(json),
@@ -75,29 +75,30 @@ impl Reply {
         }
     }
 
-    /// This daemon does not know the request.
+    /// Builds the reply to an unsupported request.
     pub fn unknown() -> Self {
         let detail =
-            "this daemon does not know the request; if it is of an earlier version, restart it";
+            "this daemon does not support the request; if it is still running an older version, \
+             restart it";
         Self::error("request_unknown", detail)
     }
 }
 
-/// A frame of a client. Without a request: it is of a later version.
+/// A client's frame. The request is absent if it comes from a newer version.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RequestFrame {
     #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5")]
     pub request: Option<Request>,
 }
 
-/// A frame of a daemon.
+/// A daemon's frame.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ReplyFrame {
     #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5")]
     pub reply: Option<Reply>,
 }
 
-/// Why something did not work.
+/// The error of a failed request.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Refusal {
     /// Stable, snake_case.
@@ -108,24 +109,24 @@ pub struct Refusal {
     pub detail: String,
 }
 
-/// How much of a [`Status`] is wanted.
+/// Options of a [`Status`] request.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct StatusQuestion {
-    /// Leave out all peers but the gateway: there may be thousands.
+    /// Omit all peers except the gateway, since there may be thousands.
     #[prost(bool, tag = "1")]
     pub without_peers: bool,
 }
 
-/// What a proof is over; see `cvlan_core::token::proof_make`.
+/// The input of a proof; see `cvlan_core::token::proof_make`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Challenge {
-    /// X25519 public key that the controller's discovery gave.
+    /// X25519 public key from the controller's discovery.
     #[prost(bytes = "vec", tag = "1")]
     pub challenge_key: Vec<u8>,
-    /// From the token: 16 bytes, as the next one.
+    /// Tenant id from the token, 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub tenant: Vec<u8>,
-    /// From the token.
+    /// Token id, 16 bytes.
     #[prost(bytes = "vec", tag = "3")]
     pub token: Vec<u8>,
     /// SHA-256 of the CSR (DER).
@@ -136,7 +137,7 @@ pub struct Challenge {
     pub nonce: Vec<u8>,
 }
 
-/// That a daemon holds the WireGuard key.
+/// Proof that a daemon holds the WireGuard key.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Proof {
     /// X25519 public key that the proof is for.
@@ -147,33 +148,32 @@ pub struct Proof {
     pub proof: Vec<u8>,
 }
 
-/// All that a data daemon is to run, or a change of it. Machines are described as a controller does it.
+/// The data daemon's full configuration, or a delta. Nodes are described in the controller's
+/// format.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Config {
-    /// The checkpoint of the configuration that this one changes; absent: this is all.
+    /// Checkpoint of the configuration that this delta applies to; absent in a full configuration.
     #[prost(string, optional, tag = "1")]
     pub base: Option<String>,
-    /// Names this configuration; compared, not understood.
+    /// Opaque identifier of this configuration; only compared for equality.
     #[prost(string, tag = "2")]
     pub checkpoint: String,
-    /// This machine: its addresses, and the networks that it forwards packets into. Absent in a
-    /// change: as before.
+    /// This machine's addresses and the subnets that it routes. Absent in a delta if unchanged.
     #[prost(message, optional, tag = "3")]
     pub own: Option<v1::Self_>,
-    /// The other machines, with the networks behind them; in a change the new and changed ones.
+    /// The peers with their subnets; in a delta, only new and changed ones.
     #[prost(message, repeated, tag = "4")]
     pub peers: Vec<v1::Peer>,
-    /// Ids of peers that are gone.
+    /// Ids of removed peers.
     #[prost(string, repeated, tag = "5")]
     pub removed: Vec<String>,
-    /// Id of the machine that internet traffic goes through; absent: it leaves by this machine's own
-    /// network.
+    /// Id of the exit node; absent if internet traffic uses this machine's own connection.
     #[prost(string, optional, tag = "6")]
     pub exit: Option<String>,
-    /// Where packets go while a peer has no direct path; absent: as before.
+    /// Relays for peers without a direct path; absent if unchanged.
     #[prost(message, optional, tag = "7")]
     pub relays: Option<Relays>,
-    /// Addresses of the controllers, which no range of the CVLAN may hide; none: as before.
+    /// Addresses of the controllers, which no CVLAN range may shadow; empty if unchanged.
     #[prost(string, repeated, tag = "8")]
     pub controllers: Vec<String>,
 }
@@ -181,21 +181,21 @@ pub struct Config {
 /// Controllers that relay packets.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Relays {
-    /// Id of the node that this machine is.
+    /// This machine's node id.
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// SHA-256 of the key of the CA that the relays' certificates are of.
+    /// SHA-256 of the key of the CA that issues the relays' certificates.
     #[prost(bytes = "vec", tag = "2")]
     pub ca_pin: Vec<u8>,
-    /// Node doors; the first that answers counts.
+    /// URLs of the agent listeners. The first that responds is used.
     #[prost(string, repeated, tag = "3")]
     pub urls: Vec<String>,
-    /// What the kernel is not to do with many packets at a time, as a controller says.
+    /// Offloads to disable, as configured on the controller.
     #[prost(string, repeated, tag = "4")]
     pub offloads_off: Vec<String>,
 }
 
-/// A data daemon: who it is, and how it is doing.
+/// The identity and status of a data daemon.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Status {
     /// X25519 public key.
@@ -207,39 +207,38 @@ pub struct Status {
     /// Name of the TUN device.
     #[prost(string, tag = "3")]
     pub ifname: String,
-    /// The configuration that runs; empty = none.
+    /// Checkpoint of the running configuration; empty if there is none.
     #[prost(string, tag = "4")]
     pub checkpoint: String,
-    /// The relay that the daemon is connected to; empty = none.
+    /// The connected relay; empty if there is none.
     #[prost(string, tag = "5")]
     pub relay: String,
-    /// The peers that run.
+    /// The configured peers.
     #[prost(message, repeated, tag = "6")]
     pub peers: Vec<PeerState>,
-    /// What keeps the tunnel from doing all that it should.
+    /// Problems that impair the tunnel.
     #[prost(message, repeated, tag = "7")]
     pub warnings: Vec<Warning>,
-    /// Packets that access rules held back, the latest first. Left out with the peers, as the next one.
+    /// Packets dropped by access rules, newest first. Omitted with the peers, as is `rules`.
     #[prost(message, repeated, tag = "8")]
     pub dropped: Vec<Dropped>,
-    /// The access rules about this machine.
+    /// Counters of the access rules that apply to this machine.
     #[prost(message, repeated, tag = "9")]
     pub rules: Vec<RuleCount>,
-    /// Access rules count for the packets; daemons of earlier versions do not know them.
+    /// Access rules are enforced. Older daemons do not support them.
     #[prost(bool, tag = "10")]
     pub keeps_rules: bool,
-    /// Id of the peer that is the gateway of the CVLAN; empty = none. Daemons of earlier versions leave it out with the
+    /// Id of the CVLAN's gateway peer; empty if there is none. Older daemons omit it with the
     /// peers.
     #[prost(string, tag = "11")]
     pub gateway: String,
-    /// Where programs of this machine reach the CVLAN by SOCKS5 and HTTP, on a machine without a TUN device; empty =
-    /// nowhere.
+    /// Address of the SOCKS5 and HTTP proxy in userspace mode; otherwise empty.
     #[prost(string, tag = "12")]
     pub proxy: String,
-    /// Packets that the tunnel has discarded since it came up. Left out with the peers.
+    /// Packets that the tunnel has discarded since it came up. Omitted with the peers.
     #[prost(message, repeated, tag = "20")]
     pub drop_counters: Vec<DropCounter>,
-    /// The connection table. Left out with the peers, and by daemons of earlier versions.
+    /// The connection tracking table. Omitted with the peers, and by older daemons.
     #[prost(message, optional, tag = "21")]
     pub connections: Option<ConnectionCounts>,
 }
@@ -264,7 +263,7 @@ pub struct DropCounter {
     /// The count since the tunnel came up.
     #[prost(uint64, tag = "2")]
     pub packets: u64,
-    /// A sentence for the operator.
+    /// A human-readable explanation.
     #[prost(string, tag = "3")]
     pub meaning: String,
 }
@@ -277,16 +276,15 @@ impl DropCounter {
     }
 }
 
-/// How a peer is doing.
+/// The state of a peer.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct PeerState {
-    /// Which node.
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// Where packets to it go now.
+    /// Its current endpoint.
     #[prost(string, optional, tag = "2")]
     pub endpoint: Option<String>,
-    /// Age of the session in milliseconds; absent where there is none.
+    /// Age of the session in milliseconds; absent if there is none.
     #[prost(uint64, optional, tag = "3")]
     pub handshake_age_ms: Option<u64>,
     /// Bytes received from it.
@@ -298,42 +296,42 @@ pub struct PeerState {
     /// How it is reached: [`DIRECT`], [`RELAYED`], [`UNREACHED`] or [`AWAY`].
     #[prost(string, tag = "6")]
     pub path: String,
-    /// For how long that has been so.
+    /// How long it has been on this path.
     #[prost(uint64, tag = "7")]
     pub path_for_ms: u64,
 }
 
-/// Packets that access rules held back. Tools print it as JSON.
+/// Packets dropped by access rules. Tools print it as JSON.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Dropped {
-    /// The address that they came from.
+    /// Source address.
     #[prost(string, tag = "1")]
     pub from: String,
-    /// The address that they were for.
+    /// Destination address.
     #[prost(string, tag = "2")]
     pub to: String,
-    /// The protocol and the responder's port, as rules name them.
+    /// The protocol and the responder's port, in the syntax of access rules.
     #[prost(string, tag = "3")]
     pub port: String,
-    /// The rule that denies them; absent: no rule allows them.
+    /// The rule that denies them; absent if no rule allows them.
     #[prost(string, optional, tag = "4")]
     pub rule: Option<String>,
     /// How many packets were dropped.
     #[prost(uint64, tag = "5")]
     pub packets: u64,
-    /// How long ago the last one was.
+    /// Seconds since the last one.
     #[prost(uint64, tag = "6")]
     pub seconds: u64,
 }
 
 impl Dropped {
-    /// Those that a summary shows: the latest ones of the last hour.
+    /// Returns the entries for a summary: the latest ones from the last hour.
     pub fn lately(all: &[Self]) -> impl Iterator<Item = &Self> {
         all.iter().filter(|dropped| dropped.seconds < DROPPED_S).take(DROPPED_MAX)
     }
 }
 
-/// For people, who may prefer names in the place of the addresses.
+/// Human-readable. Callers may first replace the addresses with names.
 impl fmt::Display for Dropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { from, to, port, rule, packets, seconds } = self;
@@ -344,27 +342,26 @@ impl fmt::Display for Dropped {
             _ => write!(f, "{} min ago: ", seconds / 60)?,
         }
         match rule {
-            Some(rule) => write!(f, "rule {rule} denies that"),
-            None => f.write_str("no rule allows that"),
+            Some(rule) => write!(f, "denied by rule {rule}"),
+            None => f.write_str("no rule allows this traffic"),
         }
     }
 }
 
-/// How often an access rule decided. Tools print it as JSON.
+/// Hit counts of an access rule. Tools print it as JSON.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct RuleCount {
-    /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Connections, UDP flows and pings that it let begin.
+    /// Connections, UDP flows and pings that it allowed.
     #[prost(uint64, tag = "2")]
     pub opened: u64,
-    /// Packets that it held back.
+    /// Packets that it dropped.
     #[prost(uint64, tag = "3")]
     pub dropped: u64,
 }
 
-/// Something that does not work as it should. Tools print it as JSON.
+/// A problem that a daemon reports. Tools print it as JSON.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Warning {
     /// Stable, snake_case.
@@ -373,10 +370,10 @@ pub struct Warning {
     /// What is wrong and what to do.
     #[prost(string, tag = "2")]
     pub detail: String,
-    /// The address in the network that is not reached because of it.
+    /// The CVLAN address that is unreachable as a result.
     #[prost(string, optional, tag = "3")]
     pub unreached: Option<String>,
-    /// Networks behind this machine that packets do not reach because of it.
+    /// This machine's subnets that are unreachable as a result.
     #[prost(string, repeated, tag = "4")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,

@@ -1,11 +1,11 @@
-//! The local protocol: between a control daemon and its data daemon, and for tools that look at a
+//! The local protocol, used between a control daemon and its data daemon, and by tools that query a
 //! running daemon.
 //!
 //! ```text
 //! frame = u32 LE length of the rest ‖ u8 format ‖ protobuf (messages.rs)
 //! ```
-//! One request, one reply, in order. A reader skips fields that it does not know. The format goes up
-//! only where that is not enough: both sides then say that one of them has to be restarted.
+//! Each request gets one reply, in order. Readers skip unknown fields. The format number increases
+//! only for incompatible changes; both sides then report that a restart is needed.
 
 mod messages;
 mod socket;
@@ -17,56 +17,55 @@ pub use socket::{Client, allowed, answer, listen, serve};
 
 /// First byte of every frame.
 pub const FORMAT: u8 = 2;
-/// The longest frame: a configuration of [`crate::PEERS_MAX`] ordinary peers.
+/// Maximum frame size: enough for a configuration of [`crate::PEERS_MAX`] typical peers.
 pub const FRAME_MAX: usize = 64 << 20;
 
-/// What can go wrong on a local socket.
+/// An error on a local socket.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// The socket.
+    /// An I/O error on the socket.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// No socket can be made there.
+    /// The socket cannot be created.
     #[error("cannot listen at {path}: {what}")]
     Listen {
         /// The socket's path.
         path: String,
-        /// Why, and what to do.
+        /// The cause and its remedy.
         what: String,
     },
-    /// No daemon listens there.
+    /// No daemon is listening on the socket.
     #[error("cannot reach {path}: {source}; is the daemon running?")]
     Unreachable {
         /// The socket's path.
         path: String,
-        /// What the kernel said.
         source: std::io::Error,
     },
-    /// A daemon listens there already.
-    #[error("{0} is in use: another daemon listens there")]
+    /// Another daemon is already listening on the socket.
+    #[error("{0} is in use by another daemon")]
     Taken(String),
     /// A frame over [`FRAME_MAX`].
     #[error("a frame of {0} bytes is too long")]
     TooLong(usize),
-    /// Another [`FORMAT`].
+    /// The other side uses a different [`FORMAT`].
     #[error(
-        "it is of another version (format {0} of the local protocol, this program has {FORMAT}): restart \
-         all CVLAN programs of this machine; packets pass meanwhile"
+        "version mismatch (local protocol format {0}, but this program uses {FORMAT}); restart \
+         all CVLAN programs on this machine; traffic keeps flowing in the meantime"
     )]
     Format(u8),
     /// Versions before format 2 close the connection when they see another format.
     #[error(
-        "it closed the connection without an answer: if it is of another version, restart all CVLAN \
-         programs of this machine; packets pass meanwhile"
+        "the connection was closed without a reply; if the versions differ, restart all CVLAN \
+         programs on this machine; traffic keeps flowing in the meantime"
     )]
     Closed,
-    /// The bytes are no such message.
+    /// The bytes are not a valid message.
     #[error("malformed message: {0}")]
     Malformed(String),
-    /// No answer in time.
-    #[error("no answer in time")]
+    /// No reply arrived in time.
+    #[error("timed out waiting for a reply")]
     Timeout,
-    /// The daemon does not do it.
+    /// The daemon rejected the request.
     #[error("{detail}")]
     Refused {
         /// Stable, snake_case.
@@ -77,7 +76,7 @@ pub enum LocalError {
 }
 
 impl LocalError {
-    /// Stable name of the kind of error.
+    /// Stable error code.
     pub fn code(&self) -> &str {
         match self {
             LocalError::Io(_) => "ipc_io",
@@ -94,7 +93,7 @@ impl LocalError {
     }
 }
 
-/// The bytes of a whole frame.
+/// Encodes a message as a complete frame.
 fn encode(message: &impl Message) -> Result<Vec<u8>, LocalError> {
     let length = message.encoded_len() + 1;
     let prefix = u32::try_from(length)
@@ -108,7 +107,7 @@ fn encode(message: &impl Message) -> Result<Vec<u8>, LocalError> {
     Ok(frame)
 }
 
-/// A message from the bytes after a frame's length.
+/// Decodes a message from the bytes after a frame's length prefix.
 fn decode<T: Message + Default>(body: &[u8]) -> Result<T, LocalError> {
     let (format, payload) =
         body.split_first().ok_or_else(|| LocalError::Malformed("empty frame".to_owned()))?;

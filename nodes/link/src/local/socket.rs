@@ -1,4 +1,4 @@
-//! Unix sockets: whom to listen to, and whole frames over them.
+//! Unix sockets for the local protocol: peer authentication and framing.
 
 use super::messages::{ReplyFrame, RequestFrame};
 use super::{
@@ -17,13 +17,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
-/// How long a call may take: a full configuration of a big network on a slow machine.
+/// Timeout of a call, sized for a full configuration of a large network on a slow machine.
 const CALL_MAX: Duration = Duration::from_secs(30);
-/// How long a tool may take over its question, and over the answer.
+/// Time allowed for a tool to send its request, and to read the reply.
 const QUESTION_MAX: Duration = Duration::from_secs(5);
 
-/// Listens at `path` (mode 0600; its folder is made 0755 where it is missing). A socket that a dead
-/// daemon left is replaced; one that answers is not.
+/// Listens at `path` with mode 0600, creating its directory with mode 0755 if needed. A stale
+/// socket is replaced; a live one is not.
 pub fn listen(path: &Path) -> Result<UnixListener, LocalError> {
     if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
         let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
@@ -44,24 +44,24 @@ pub fn listen(path: &Path) -> Result<UnixListener, LocalError> {
 fn unusable(path: &Path, error: &io::Error) -> LocalError {
     let what = match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "this user may not write there; start the program as root, or name a socket in a folder of your own"
+            "permission denied; run the program as root, or choose a socket path in a directory that you own"
                 .to_owned()
         }
         io::ErrorKind::InvalidInput => {
-            "the path is too long for a socket; choose one of 107 bytes at most".to_owned()
+            "the path is too long for a socket; the maximum is 107 bytes".to_owned()
         }
         _ => error.to_string(),
     };
     LocalError::Listen { path: path.display().to_string(), what }
 }
 
-/// True where the other side is this user or root (SO_PEERCRED).
+/// Returns true if the peer is this user or root (SO_PEERCRED).
 pub fn allowed(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| peer.uid() == own || peer.uid() == 0)
 }
 
-/// Reads one message; None where the other side has closed.
+/// Reads one message. Returns `None` if the peer has closed the connection.
 async fn read<T: Message + Default>(stream: &mut UnixStream) -> Result<Option<T>, LocalError> {
     let mut head = [0u8; 4];
     match stream.read_exact(&mut head).await {
@@ -73,7 +73,7 @@ async fn read<T: Message + Default>(stream: &mut UnixStream) -> Result<Option<T>
     if length > FRAME_MAX {
         return Err(LocalError::TooLong(length));
     }
-    // Grows with what comes, not with what was announced.
+    // Grow the buffer as data arrives, instead of trusting the announced length.
     let mut body = Vec::new();
     stream.take(length as u64).read_to_end(&mut body).await?;
     if body.len() < length {
@@ -86,8 +86,8 @@ async fn write(stream: &mut UnixStream, message: &impl Message) -> Result<(), Lo
     stream.write_all(&encode(message)?).await.map_err(LocalError::from)
 }
 
-/// Answers the requests of one connection, in order. It ends with the connection, and when the client
-/// is silent, or does not read, for longer than `patience`.
+/// Serves the requests of one connection in order. Returns when the connection closes, or when the
+/// client stalls for longer than the timeout.
 pub async fn serve<F: Future<Output = Reply>>(
     mut stream: UnixStream,
     patience: Duration,
@@ -98,7 +98,7 @@ pub async fn serve<F: Future<Output = Reply>>(
             Ok(None) => break,
             Ok(Some(RequestFrame { request: Some(request) })) => (answer(request).await, None),
             Ok(Some(RequestFrame { request: None })) => (Reply::unknown(), None),
-            // The client sees by the format of the answer that it is of another version.
+            // The reply's format byte tells the client about a version mismatch.
             Err(error) => (Reply::error(error.code(), &error), Some(error)),
         };
         let frame = ReplyFrame { reply: Some(reply) };
@@ -111,7 +111,7 @@ pub async fn serve<F: Future<Output = Reply>>(
     Ok(())
 }
 
-/// Answers tools for ever, one at a time.
+/// Serves tools forever, one at a time.
 pub async fn answer<F: Future<Output = Reply>>(
     listener: &UnixListener,
     mut answer: impl FnMut(Request) -> F,
@@ -120,10 +120,10 @@ pub async fn answer<F: Future<Output = Reply>>(
         match listener.accept().await {
             Ok((stream, _)) if allowed(&stream) => {
                 if let Err(error) = serve(stream, QUESTION_MAX, &mut answer).await {
-                    tracing::warn!("a tool: {error}");
+                    tracing::warn!("local client error: {error}");
                 }
             }
-            Ok(_) => tracing::warn!("refused a local connection of another user"),
+            Ok(_) => tracing::warn!("rejected a local connection from another user"),
             Err(error) => {
                 tracing::warn!("local socket: {error}");
                 sleep(Duration::from_millis(100)).await;
@@ -132,7 +132,7 @@ pub async fn answer<F: Future<Output = Reply>>(
     }
 }
 
-/// The asking end of a local socket.
+/// The client side of a local socket.
 pub struct Client {
     stream: UnixStream,
 }
@@ -147,8 +147,8 @@ impl Client {
         Ok(Self { stream })
     }
 
-    /// Asks, and waits for the answer; [`LocalError::Refused`] where it is an error. After any other
-    /// error the connection is of no more use.
+    /// Sends a request and waits for the reply. An error reply becomes [`LocalError::Refused`].
+    /// After any other error, the connection is unusable.
     pub async fn call(&mut self, request: Request) -> Result<Reply, LocalError> {
         let call = async {
             write(&mut self.stream, &RequestFrame { request: Some(request) }).await?;
@@ -164,15 +164,15 @@ impl Client {
         }
     }
 
-    /// Who the data daemon is, and how it is doing.
+    /// Fetches the data daemon's identity and status.
     pub async fn status(&mut self) -> Result<Status, LocalError> {
         match self.call(Request::Status(StatusQuestion::default())).await? {
             Reply::Status(status) => Ok(*status),
-            other => Err(LocalError::Malformed(format!("{other:?} where a status was asked for"))),
+            other => Err(LocalError::Malformed(format!("expected a status, got {other:?}"))),
         }
     }
 
-    /// Asks a tool's question.
+    /// Sends a tool's query.
     pub async fn ask<T: DeserializeOwned>(
         &mut self,
         question: &impl Serialize,
@@ -181,11 +181,11 @@ impl Client {
         let question = serde_json::to_string(question).map_err(malformed)?;
         match self.call(Request::Ask(question)).await? {
             Reply::Answer(json) => serde_json::from_str(&json).map_err(malformed),
-            other => Err(LocalError::Malformed(format!("{other:?} where an answer was expected"))),
+            other => Err(LocalError::Malformed(format!("expected a query response, got {other:?}"))),
         }
     }
 
-    /// Returns once the other side has closed. Only between calls.
+    /// Returns once the peer has closed the connection. Use only between calls.
     pub async fn closed(&self) {
         let mut byte = [0u8; 1];
         while self.stream.readable().await.is_ok() {
@@ -236,7 +236,7 @@ mod tests {
                 () = asks => {}
             }
             drop(listener);
-            // The listener is gone, its file is not: the next one takes its place.
+            // The listener has exited but its file remains, so the next listener replaces it.
             assert_eq!(Client::connect(&path).await.err().unwrap().code(), "ipc_unreachable");
             listen(&path).unwrap();
         });
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn both_sides_say_that_the_other_one_is_of_another_version() {
         run(async {
-            // A client of format 1 compares the fifth byte of the answer.
+            // A format 1 client checks the fifth byte of the reply.
             let (ours, mut theirs) = UnixStream::pair().unwrap();
             theirs.write_all(&[2, 0, 0, 0, 1, 0]).await.unwrap();
             let served = serve(ours, QUESTION_MAX, |_| async { Reply::Done(()) }).await;
@@ -254,7 +254,7 @@ mod tests {
             theirs.read_exact(&mut answer).await.unwrap();
             assert_eq!(answer[4], FORMAT);
 
-            // A daemon of format 1 closes the connection.
+            // A format 1 daemon closes the connection.
             let (ours, theirs) = UnixStream::pair().unwrap();
             let daemon = async {
                 let mut byte = [0];
@@ -274,7 +274,7 @@ mod tests {
     fn a_request_of_a_later_version_is_refused_and_its_new_fields_are_skipped() {
         run(async {
             let (ours, mut theirs) = UnixStream::pair().unwrap();
-            // Request 100; then Down with a field that nobody knows.
+            // Request 100, then Down with an unknown field.
             for body in [&[FORMAT, 0xa2, 0x06, 0][..], &[FORMAT, 0x22, 2, 0x78, 1]] {
                 theirs.write_all(&(body.len() as u32).to_le_bytes()).await.unwrap();
                 theirs.write_all(body).await.unwrap();

@@ -1,5 +1,5 @@
-//! The certificate authorities that this machine trusts beside the one that it registered with, and which of them
-//! controllers know that it trusts.
+//! Stores the certificate authorities that this machine trusts besides the one it enrolled with,
+//! and whether it has reported that trust to the controllers.
 
 use super::{Store, StoreError};
 use crate::tls::pin_parse;
@@ -7,8 +7,8 @@ use cvlan_proto::v1::CaPins;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use tokio::sync::watch;
 
-/// `told` is the epoch of the log that has it: a controller that was restored may not know it any more. `signs` is 0 for
-/// what only a token names, which may be of another cluster.
+/// `told` is the log epoch in which the trust was reported, because a restored controller may have
+/// lost it. `signs` is 0 for a CA that only a token pins, which may belong to another cluster.
 const SCHEMA: &str = "
 CREATE TABLE IF NOT EXISTS authority (
   at    INTEGER PRIMARY KEY,
@@ -17,18 +17,18 @@ CREATE TABLE IF NOT EXISTS authority (
   signs INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 ";
-/// Authorities that are kept.
+/// Maximum number of stored CAs.
 const AUTHORITIES_MAX: i64 = 8;
 
-/// SHA-256 of an authority's SubjectPublicKeyInfo.
+/// SHA-256 of a CA's SubjectPublicKeyInfo.
 type Pin = [u8; 32];
 
-/// Databases of earlier versions do not have the table.
+/// Creates the table, which databases of older versions lack.
 pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
     Ok(sql.execute_batch(SCHEMA)?)
 }
 
-/// The machine registers anew: only its token counts.
+/// Clears the CAs for a new enrolment, in which only the token's CA is trusted.
 pub(super) fn forget(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     tx.execute("DELETE FROM authority", []).map(drop)
 }
@@ -40,7 +40,7 @@ fn insert(tx: &Transaction<'_>, pin: &Pin) -> rusqlite::Result<()> {
 }
 
 impl Store {
-    /// What a controller of this machine's network may prove itself by, the newest first.
+    /// Returns the pins of all trusted CAs, newest first.
     pub fn authorities(&self) -> Result<Vec<Pin>, StoreError> {
         let mut all: Vec<Pin> = Vec::new();
         let tables = "SELECT count(*) FROM sqlite_schema WHERE name = 'authority'";
@@ -56,7 +56,7 @@ impl Store {
         Ok(all)
     }
 
-    /// The authority that signs, as a controller last said.
+    /// Returns the active CA, as last reported by a controller.
     pub fn authority(&self) -> Result<Option<Pin>, StoreError> {
         let signs = "SELECT pin FROM authority WHERE signs ORDER BY at DESC LIMIT 1";
         let newest = self.sql.query_row(signs, [], |row| row.get(0)).optional()?;
@@ -64,9 +64,10 @@ impl Store {
         Ok(newest.map_or_else(|| first().optional(), |pin| Ok(Some(pin)))?)
     }
 
-    /// Takes the authorities that a controller names. A controller that is behind cannot take a newer authority away.
+    /// Applies the CA pins from a controller. A lagging controller cannot remove a newer CA.
     ///
-    /// A retirement leaves only the authorities that the cluster trusts, so none that a restore lost stays for ever.
+    /// A retirement keeps only the CAs that the cluster trusts, so a CA lost in a restore is
+    /// eventually removed.
     pub fn authorities_learn(&mut self, pins: &CaPins) -> Result<(), StoreError> {
         let retired: Vec<Pin> = pins.retired.iter().filter_map(|pin| pin_parse(pin)).collect();
         let signs = pins.trusted.first().and_then(|pin| pin_parse(pin));
@@ -87,7 +88,7 @@ impl Store {
             }
             for pin in known.iter().filter(is_dropped) {
                 tx.execute("DELETE FROM authority WHERE pin = ?", [pin])?;
-                // An earlier version of this agent reads only this one.
+                // An older version of the agent reads only this pin.
                 tx.execute("UPDATE identity SET ca_pin = ? WHERE ca_pin = ?", params![signs, pin])?;
             }
             Ok(())
@@ -102,19 +103,19 @@ impl Store {
         self.authorities_changed.subscribe()
     }
 
-    /// True if the machine registered with this authority, or a controller has named it.
+    /// Returns true if the machine enrolled with this CA, or a controller has announced it.
     fn is_named(&self, pin: &Pin) -> Result<bool, StoreError> {
         let named = "SELECT EXISTS (SELECT 1 FROM authority WHERE signs AND pin = ?1) \
                      OR EXISTS (SELECT 1 FROM identity WHERE ca_pin = ?1)";
         Ok(self.sql.query_row(named, [pin], |row| row.get(0))?)
     }
 
-    /// Trusts the authority of a token that people gave to this machine.
+    /// Trusts the CA pinned by a token that an administrator supplied.
     pub fn authority_add(&mut self, pin: &Pin) -> Result<(), StoreError> {
         self.change(|tx| insert(tx, pin))
     }
 
-    /// The newest authority, if no controller knows that this machine trusts it.
+    /// Returns the newest CA, if trust in it has not been reported to a controller.
     pub fn authority_untold(&self) -> Result<Option<Pin>, StoreError> {
         let newest = "SELECT pin, told FROM authority ORDER BY at DESC LIMIT 1";
         let row = self.sql.query_row(newest, [], |row| Ok((row.get(0)?, row.get::<_, String>(1)?)));
@@ -122,7 +123,7 @@ impl Store {
         Ok(row.optional()?.and_then(|(pin, told)| (told != epoch).then_some(pin)))
     }
 
-    /// Controllers know now that this machine trusts it.
+    /// Records that trust in this CA has been reported.
     pub fn authority_told(&mut self, pin: &Pin) -> Result<(), StoreError> {
         let epoch = self.epoch()?;
         self.change(|tx| {
@@ -130,7 +131,8 @@ impl Store {
         })
     }
 
-    /// Of the log that this machine follows. A vrouter follows it for its gateways alone.
+    /// Returns the epoch of the log that this machine follows. A vrouter follows it only through
+    /// its gateway list.
     fn epoch(&self) -> Result<String, StoreError> {
         if let Some(at) = self.position()?.checkpoint {
             return Ok(at.epoch.to_string());

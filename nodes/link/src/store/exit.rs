@@ -1,4 +1,4 @@
-//! The exit that the user of this machine has chosen.
+//! Stores the exit node that this machine's user has selected.
 
 use super::{Store, StoreError, Uuid16};
 use rusqlite::{Connection, OptionalExtension, params};
@@ -12,22 +12,21 @@ CREATE TABLE IF NOT EXISTS exit (
 ) STRICT;
 ";
 
-/// A machine that this one sends its internet traffic through.
+/// The exit node through which this machine sends its internet traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
-    /// Which node.
     pub node_id: Uuid,
-    /// Its name when it was chosen.
+    /// Its name at the time of selection.
     pub name: String,
 }
 
-/// Databases of earlier versions do not have the table.
+/// Creates the table, which databases of older versions lack.
 pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
     Ok(sql.execute_batch(SCHEMA)?)
 }
 
 impl Store {
-    /// The exit that was chosen; None = internet traffic leaves by this machine's own network.
+    /// Returns the selected exit node, or `None` if internet traffic uses the local network.
     pub fn exit(&self) -> Result<Option<Exit>, StoreError> {
         let tables = "SELECT count(*) FROM sqlite_schema WHERE name = 'exit'";
         if self.sql.query_row(tables, [], |row| row.get::<_, i64>(0))? == 0 {
@@ -39,7 +38,7 @@ impl Store {
         Ok(row.optional()?)
     }
 
-    /// Another exit, or none.
+    /// Sets or clears the exit node.
     pub fn exit_set(&mut self, exit: Option<&Exit>) -> Result<(), StoreError> {
         self.change(|tx| match exit {
             Some(Exit { node_id, name }) => {
@@ -71,7 +70,7 @@ mod tests {
         store.exit_set(Some(&exit)).unwrap();
         store.leave().unwrap();
         assert_eq!(store.exit().unwrap(), None);
-        // A database of an earlier version, before its daemon is upgraded.
+        // A database of an older version, before its daemon is upgraded.
         store.sql.execute("DROP TABLE exit", []).unwrap();
         assert_eq!(reader.exit().unwrap(), None);
     }

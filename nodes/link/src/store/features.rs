@@ -1,12 +1,13 @@
-//! Which features the peers were told with, and up to which checkpoint. An agent of another version may
-//! have been told less, and its checkpoint brings only the changes: this one then tells a controller so.
+//! Records the feature set with which the peers were synced, and up to which checkpoint. Another
+//! agent version may have received less data, which deltas would not fill in, so this version then
+//! asks for a resync.
 
 use super::{Store, StoreError};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::sync::KNOWN;
 use rusqlite::{Connection, OptionalExtension, Transaction};
 
-/// True where another version took peers: an earlier one leaves what is written here as it was.
+/// Returns true if another version synced the peers. An older version leaves this table unchanged.
 pub(super) fn learns(sql: &Connection) -> Result<bool, StoreError> {
     sql.execute_batch("CREATE TABLE IF NOT EXISTS knows (features TEXT NOT NULL) STRICT")?;
     let read = sql.query_row("SELECT features FROM knows", [], |row| row.get::<_, String>(0));
@@ -14,7 +15,7 @@ pub(super) fn learns(sql: &Connection) -> Result<bool, StoreError> {
     Ok(read.optional()? != Some(known(&at)))
 }
 
-/// A controller has told this version everything up to there.
+/// Records that this version is fully synced up to this checkpoint.
 pub(super) fn learned(tx: &Transaction<'_>, at: &Checkpoint) -> rusqlite::Result<()> {
     tx.execute("DELETE FROM knows", [])?;
     tx.execute("INSERT INTO knows VALUES (?)", [known(&at.to_string())]).map(drop)
@@ -25,7 +26,7 @@ fn known(checkpoint: &str) -> String {
 }
 
 impl Store {
-    /// True until a controller has told this version of the agent everything.
+    /// Returns true until a controller has fully synced this version of the agent.
     pub fn learns(&self) -> bool {
         self.learns
     }
@@ -55,7 +56,7 @@ mod tests {
         assert!(store.learns());
         store.apply_effect(&Effect::Advance(cp(6))).unwrap();
         assert!(!store.learns());
-        // The machine is put back to a version that does not know the table, and upgraded again.
+        // The machine is downgraded to a version that does not know the table, and upgraded again.
         store.sql.execute("UPDATE position SET checkpoint = ?", [cp(7).to_string()]).unwrap();
         drop(store);
         assert!(Store::open(folder.path()).unwrap().learns());

@@ -1,6 +1,6 @@
-//! What a vrouter keeps in `state.db` beside an agent's usual rows. Its own database has the revision
-//! of the list of its gateways, and the key that opens the keys of shared ones. That of each gateway says which one it is, and where packets of its
-//! peers last came from.
+//! A vrouter's extra tables in `state.db`. Its own database holds the gateway list's revision and
+//! the key that decrypts shared gateway keys. Each gateway's database holds its list entry and its
+//! peers' last seen endpoints.
 
 use super::{Store, StoreError};
 use cvlan_proto::Message;
@@ -33,20 +33,20 @@ CREATE TABLE IF NOT EXISTS box_key (
 type Key = [u8; 32];
 
 impl Store {
-    /// Opens the folder of a vrouter, or of one of its gateways.
+    /// Opens the state directory of a vrouter or of one of its gateways.
     pub fn open_vrouter(folder: &Path) -> Result<Self, StoreError> {
         let store = Self::open(folder)?;
         store.sql.execute_batch(SCHEMA)?;
         Ok(store)
     }
 
-    /// Names the last list of gateways that was taken; empty before the first.
+    /// Returns the revision of the last applied gateway list; empty before the first.
     pub fn gateways_revision(&self) -> Result<String, StoreError> {
         let row = self.sql.query_row("SELECT revision FROM gateways", [], |row| row.get(0));
         Ok(row.optional()?.unwrap_or_default())
     }
 
-    /// A list of gateways was taken.
+    /// Records the revision of an applied gateway list.
     pub fn gateways_revision_set(&mut self, revision: &str) -> Result<(), StoreError> {
         self.sql
             .execute("INSERT OR REPLACE INTO gateways (one, revision) VALUES (1, ?)", [revision])?;
@@ -54,8 +54,8 @@ impl Store {
         Ok(())
     }
 
-    /// The X25519 private key that opens the keys of gateways from other vrouters; made at the first
-    /// call.
+    /// Returns the X25519 private key that decrypts gateway keys from other vrouters. It is
+    /// generated on first use.
     pub fn box_key(&mut self) -> Result<Key, StoreError> {
         let known = self.sql.query_row("SELECT secret FROM box_key", [], |row| row.get(0));
         if let Some(key) = known.optional()? {
@@ -70,7 +70,7 @@ impl Store {
         Ok(key)
     }
 
-    /// Which gateway it is, as a controller last said.
+    /// Returns the gateway's entry, as last listed by a controller.
     pub fn gateway(&self) -> Result<Option<VRouterGateway>, StoreError> {
         let row =
             self.sql.query_row("SELECT body FROM gateway", [], |row| row.get::<_, Vec<u8>>(0));
@@ -78,14 +78,14 @@ impl Store {
         gateway.transpose().map_err(|_| StoreError::Damaged("gateway"))
     }
 
-    /// A controller says which gateway it is.
+    /// Stores the gateway's list entry.
     pub fn gateway_set(&mut self, gateway: &VRouterGateway) -> Result<(), StoreError> {
         let body = gateway.encode_to_vec();
         self.sql.execute("INSERT OR REPLACE INTO gateway (one, body) VALUES (1, ?)", [body])?;
         Ok(())
     }
 
-    /// Where the peers' packets last came from, by WireGuard key.
+    /// Returns the peers' last seen endpoints, by WireGuard key.
     pub fn endpoints(&self) -> Result<BTreeMap<Key, SocketAddr>, StoreError> {
         let mut query = self.sql.prepare_cached("SELECT wg_key, address FROM endpoint")?;
         let rows = query.query_map([], |row| Ok((row.get::<_, Key>(0)?, row.get(1)?)))?;
@@ -97,7 +97,7 @@ impl Store {
         Ok(endpoints)
     }
 
-    /// Peers whose packets come from elsewhere, and peers that are gone.
+    /// Stores changed endpoints, and deletes those of removed peers.
     pub fn endpoints_change(
         &mut self,
         moved: &[(Key, SocketAddr)],

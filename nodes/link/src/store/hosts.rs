@@ -1,4 +1,5 @@
-//! Where this machine has written the names of its CVLAN: they are to be removed once they stand elsewhere.
+//! Records the hosts file blocks that this machine has written, so that they can be removed when
+//! the settings change.
 
 use super::{Store, StoreError};
 use rusqlite::Connection;
@@ -14,22 +15,21 @@ CREATE TABLE IF NOT EXISTS hosts (
 ) STRICT, WITHOUT ROWID;
 ";
 
-/// Names in a file, between two marks that name a device.
+/// A block of names in a hosts file, between two markers that name a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostsBlock {
-    /// The file.
     pub path: PathBuf,
-    /// The data daemon's device.
+    /// The data daemon's TUN device.
     pub device: String,
 }
 
-/// Databases of earlier versions do not have the table.
+/// Creates the table, which databases of older versions lack.
 pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
     Ok(sql.execute_batch(SCHEMA)?)
 }
 
 impl Store {
-    /// All that may still be there.
+    /// Returns all blocks that may still exist.
     pub fn hosts_blocks(&self) -> Result<Vec<HostsBlock>, StoreError> {
         let mut query = self.sql.prepare_cached("SELECT path, device FROM hosts")?;
         let rows = query.query_map([], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get(1)?)))?;
@@ -40,7 +40,7 @@ impl Store {
         blocks.collect()
     }
 
-    /// To be called before the first name is written there.
+    /// Records a block. Call this before writing to it.
     pub fn hosts_block_add(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
         if self.hosts_blocks()?.contains(block) {
             return Ok(());
@@ -48,7 +48,7 @@ impl Store {
         self.hosts_block_change("INSERT INTO hosts (path, device) VALUES (?, ?)", block)
     }
 
-    /// It is no longer there.
+    /// Deletes the record of a removed block.
     pub fn hosts_block_remove(&mut self, block: &HostsBlock) -> Result<(), StoreError> {
         self.hosts_block_change("DELETE FROM hosts WHERE path = ? AND device = ?", block)
     }
@@ -73,7 +73,7 @@ mod tests {
         for block in [&old, &new, &old] {
             store.hosts_block_add(block).unwrap();
         }
-        // A machine that leaves removes its names afterwards.
+        // A machine removes its names only after it has left.
         store.leave().unwrap();
         drop(store);
         let mut store = Store::open(folder.path()).unwrap();

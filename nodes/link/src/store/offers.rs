@@ -1,4 +1,5 @@
-//! The networks that this machine has offered: those that it offers no longer are to be withdrawn.
+//! Records the subnets that this machine has advertised, so that those it no longer advertises can
+//! be withdrawn.
 
 use super::{Store, StoreError};
 use ipnet::IpNet;
@@ -7,13 +8,13 @@ use rusqlite::Connection;
 const SCHEMA: &str =
     "CREATE TABLE IF NOT EXISTS offer (prefix TEXT PRIMARY KEY) STRICT, WITHOUT ROWID";
 
-/// Databases of earlier versions do not have the table.
+/// Creates the table, which databases of older versions lack.
 pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
     Ok(sql.execute_batch(SCHEMA)?)
 }
 
 impl Store {
-    /// All that a controller may know of.
+    /// Returns all offers that a controller may have received.
     pub fn offers(&self) -> Result<Vec<IpNet>, StoreError> {
         let mut query = self.sql.prepare("SELECT prefix FROM offer ORDER BY prefix")?;
         let prefixes = query.query_map([], |row| row.get::<_, String>(0))?;
@@ -21,7 +22,7 @@ impl Store {
         prefixes.collect()
     }
 
-    /// These, and no others.
+    /// Replaces the stored offers.
     pub fn offers_set(&mut self, offers: &[IpNet]) -> Result<(), StoreError> {
         self.change(|tx| {
             tx.execute("DELETE FROM offer", [])?;

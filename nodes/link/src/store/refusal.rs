@@ -1,15 +1,17 @@
-//! Why this machine could not join, or that its node was deleted, for people who ask after its daemon has ended.
+//! Stores why enrolment was rejected or that the node was deleted, for status queries after the
+//! daemon has exited.
 
 use super::{Store, StoreError};
 use rusqlite::{Connection, OptionalExtension};
 
-/// Databases of earlier versions do not have the table.
+/// Creates the table, which databases of older versions lack.
 pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
     Ok(sql.execute_batch("CREATE TABLE IF NOT EXISTS refusal (detail TEXT NOT NULL) STRICT")?)
 }
 
 impl Store {
-    /// Why no controller lets this machine in; None where one does, or was not asked.
+    /// Returns why the controllers reject this machine; `None` if they accept it or were never
+    /// asked.
     pub fn refusal(&self) -> Result<Option<String>, StoreError> {
         let tables = "SELECT count(*) FROM sqlite_schema WHERE name = 'refusal'";
         if self.sql.query_row(tables, [], |row| row.get::<_, i64>(0))? == 0 {
@@ -18,7 +20,7 @@ impl Store {
         Ok(self.sql.query_row("SELECT detail FROM refusal", [], |row| row.get(0)).optional()?)
     }
 
-    /// The registration was refused because of this, or the node is gone. The next map ends it.
+    /// Records why enrolment was rejected, or that the node was deleted. The next map clears it.
     pub fn refusal_set(&mut self, detail: Option<&str>) -> Result<(), StoreError> {
         self.change(|tx| {
             tx.execute("DELETE FROM refusal", [])?;
@@ -52,7 +54,7 @@ mod tests {
             .apply_effect(&Effect::Replace { checkpoint: cp(5), own: own("me"), peers: vec![] })
             .unwrap();
         assert_eq!(reader.refusal().unwrap(), None);
-        // A database of an earlier version, before its daemon is upgraded.
+        // A database of an older version, before its daemon is upgraded.
         store.sql.execute("DROP TABLE refusal", []).unwrap();
         assert_eq!(reader.refusal().unwrap(), None);
     }

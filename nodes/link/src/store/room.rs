@@ -1,29 +1,29 @@
-//! While the disk is full or fails, the state changes in memory, so that the machine still hears of
-//! deleted peers.
+//! Falls back to an in-memory database while the disk is full or failing, so that peer deletions
+//! still take effect.
 //!
 //! ```text
 //!  change ─► the disk has no room ─► copy in memory, which takes this change and the next ones
 //!                                      └─ every 10 s, with a change ─► whole copy back to the disk
 //! ```
-//! After a restart in between, the state is that of the disk, and a controller sends what changed
-//! since then.
+//! After a restart in that state, the agent starts from the disk's copy, and a controller sends the
+//! changes since then.
 
 use super::{Store, StoreError};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, Transaction};
 use std::time::{Duration, Instant};
 
-/// The copy on the disk is tried again after so long.
+/// Interval between attempts to write back to disk.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// The database on the disk, while the newest state is in memory.
+/// The stale on-disk database, while the current state is in memory.
 pub(super) struct Behind {
     disk: Connection,
     tried: Instant,
 }
 
 impl Store {
-    /// Makes a change in one transaction.
+    /// Applies a change in one transaction.
     pub(super) fn change(
         &mut self,
         change: impl Fn(&Transaction<'_>) -> rusqlite::Result<()>,
@@ -31,7 +31,7 @@ impl Store {
         match transact(&mut self.sql, &change) {
             Err(error) if self.behind.is_none() && has_no_room(&error) => {
                 tracing::error!(
-                    "state.db: {error}; changes are kept in memory until the disk takes them"
+                    "state.db: {error}; keeping changes in memory until the disk is writable"
                 );
                 let memory = copied(&self.sql)?;
                 let disk = std::mem::replace(&mut self.sql, memory);
@@ -48,22 +48,22 @@ impl Store {
         }
     }
 
-    /// The database on the disk, for a change that must outlive this process.
+    /// Returns the on-disk database, for a change that must be durable.
     pub(super) fn on_disk(&mut self) -> Result<&mut Connection, StoreError> {
         self.catch_up();
         if self.behind.is_none() { Ok(&mut self.sql) } else { Err(StoreError::NoRoom) }
     }
 
-    /// Copies the state back to the disk, if that has room for it.
+    /// Copies the state back to disk, if there is enough free space.
     fn catch_up(&mut self) {
         let Some(mut behind) = self.behind.take() else { return };
         match copy(&self.sql, &mut behind.disk) {
             Ok(()) => {
-                tracing::info!("state.db: the disk takes changes again");
+                tracing::info!("state.db: the disk is writable again");
                 self.sql = behind.disk;
             }
             Err(error) => {
-                tracing::debug!("state.db: still not on the disk: {error}");
+                tracing::debug!("state.db: the disk is still not writable: {error}");
                 self.behind = Some(Behind { tried: Instant::now(), ..behind });
             }
         }
@@ -80,7 +80,7 @@ fn transact(
 }
 
 fn has_no_room(error: &rusqlite::Error) -> bool {
-    // A quota that is reached comes as a failed write.
+    // An exceeded quota is reported as a failed write.
     let codes = [ErrorCode::DiskFull, ErrorCode::SystemIoFailure];
     error.sqlite_error_code().is_some_and(|code| codes.contains(&code))
 }
@@ -91,7 +91,7 @@ fn copied(from: &Connection) -> rusqlite::Result<Connection> {
     Ok(memory)
 }
 
-/// All pages at once; a reader beside it makes it fail, and the next try copies anew.
+/// Copies all pages at once. A concurrent reader makes this fail, and the next attempt starts over.
 fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {
     match Backup::new(from, to)?.step(-1)? {
         StepResult::Done => Ok(()),
@@ -130,7 +130,7 @@ mod tests {
         store.apply_effect(&change(6, &long)).unwrap();
         store.apply_effect(&change(7, &long)).unwrap();
         assert_eq!((names(&store).len(), store.position().unwrap().checkpoint), (7, Some(cp(7))));
-        // A change that has to outlive the process is refused.
+        // A change that must be durable is rejected.
         assert_eq!(store.forget().err().unwrap().code(), "state_no_room");
         let reader = Store::open_to_read(folder.path()).unwrap().unwrap();
         assert_eq!((names(&reader).len(), reader.position().unwrap().checkpoint), (9, Some(cp(5))));

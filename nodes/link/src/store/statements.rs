@@ -4,7 +4,7 @@ use crate::store::Store;
 use std::fs;
 use std::path::Path;
 
-/// The string literals of a source file that begin a query or a change of rows.
+/// Returns the string literals in a source file that are SQL queries or row changes.
 fn statements(source: &str) -> Vec<String> {
     let starts = ["\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"DELETE "];
     let starts = starts.iter().flat_map(|start| source.match_indices(start));

@@ -5,24 +5,24 @@ use cvlan_core::sync::FRAME_MAX;
 use cvlan_proto::Message;
 use cvlan_proto::v1::SyncFrame;
 
-/// Bytes that a length may take: 1 MiB is 21 bits.
+/// Maximum size of the length varint: 1 MiB needs 21 bits.
 const LENGTH_BYTES_MAX: usize = 3;
-/// A buffer that a large frame has grown past this is given back.
+/// A buffer that a large frame has grown beyond this size is freed.
 const KEEP_BYTES: usize = 64 << 10;
 
-/// What is no frame.
+/// An invalid frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum CodecError {
     /// Longer than [`FRAME_MAX`].
-    #[error("a frame of more than {FRAME_MAX} bytes")]
+    #[error("frame exceeds {FRAME_MAX} bytes")]
     TooLong,
-    /// No protobuf `SyncFrame`.
+    /// Not a valid protobuf `SyncFrame`.
     #[error("malformed frame: {0}")]
     Malformed(String),
 }
 
 impl CodecError {
-    /// Stable name of the kind of error.
+    /// Returns the stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             CodecError::TooLong => "frame_too_long",
@@ -31,7 +31,7 @@ impl CodecError {
     }
 }
 
-/// The bytes of one frame.
+/// Encodes one frame.
 pub fn encode(frame: &SyncFrame) -> Result<Vec<u8>, CodecError> {
     if frame.encoded_len() > FRAME_MAX {
         return Err(CodecError::TooLong);
@@ -39,7 +39,7 @@ pub fn encode(frame: &SyncFrame) -> Result<Vec<u8>, CodecError> {
     Ok(frame.encode_length_delimited_to_vec())
 }
 
-/// Makes frames of bytes, however they are cut.
+/// Reassembles frames from arbitrarily split bytes.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
@@ -47,7 +47,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// More bytes have come.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         if self.taken == self.buffer.len() {
             self.buffer.clear();
@@ -62,7 +62,7 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame. After an error the stream is of no more use.
+    /// Returns the next complete frame. After an error the stream is unusable.
     pub fn next_frame(&mut self) -> Result<Option<SyncFrame>, CodecError> {
         let rest = self.buffer.get(self.taken..).unwrap_or_default();
         let Some((length, head)) = length_read(rest)? else { return Ok(None) };
@@ -74,7 +74,7 @@ impl Decoder {
     }
 }
 
-/// A varint and the bytes it took; None where there are not enough yet.
+/// Returns a varint and its encoded size, or `None` if it is incomplete.
 fn length_read(bytes: &[u8]) -> Result<Option<(usize, usize)>, CodecError> {
     let mut length = 0usize;
     for (at, byte) in bytes.iter().enumerate() {

@@ -1,15 +1,15 @@
-//! Follows the sync stream: connects, hands frames to the [`Session`], effects to the [`Sink`], and
-//! finds another controller when one goes.
+//! Follows the sync stream: connects, passes frames to the [`Session`] and effects to the [`Sink`],
+//! and fails over between controllers.
 //!
 //! ```text
 //!   ┌─── wait (up to 2 s; jittered, 200 ms … 10 s), next URL ◄─────┐
 //!   ▼                                                              │ broken, silent for 75 s, Redirect, Bye
 //!  connect ─► Hello{what is durable} ─► frames ─► Sink ─► …running ─► Ack
 //! ```
-//! Where somebody in between takes the upgrade away, it asks by polls (`poll.rs`), and tries the
-//! stream again from time to time. Tunnels go on whatever happens here: a controller that is away
-//! costs changes, never traffic. Which controllers there are is asked at each connection, once a
-//! day, and soon after a heartbeat says that there are others.
+//! If a middlebox strips the upgrade, it falls back to polling (`poll.rs`) and periodically retries
+//! the stream. Tunnels are unaffected: a controller outage delays changes but never stops traffic.
+//! Controllers are discovered on each connection, once a day, and soon after a heartbeat reports a
+//! change.
 
 use super::codec::{self, Decoder};
 use super::poll::is_in_between;
@@ -34,110 +34,110 @@ use uuid::Uuid;
 
 const PATH: &str = "/client/sync";
 const PROTOCOL: &str = "cvlan-sync/1";
-/// How long a frame may take to leave.
+/// Timeout for writing a frame.
 const WRITE_MAX: Duration = Duration::from_secs(10);
-/// The longest wait that a redirect may ask for.
+/// Maximum delay that a redirect may request.
 const REDIRECT_MAX: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 16 << 10;
 const PACE: Pace =
     Pace { heartbeat: Duration::from_millis(HEARTBEAT_MS), dead: Duration::from_millis(DEAD_MS) };
 
-/// Waits double so many times, to five minutes, where another machine has this one's identity, or
-/// the controller does not know it.
+/// Maximum number of times the delay doubles, up to five minutes, if another machine has this
+/// identity or the controller does not know the node.
 const RESTED_MAX: u32 = 5;
-/// After a stream that lasted so long the waits begin anew.
+/// A stream that lasts this long resets that backoff.
 const RESTED_LONG: Duration = Duration::from_secs(15 * 60);
 
-/// Between two questions which controllers there are; the last quarter is drawn, so that a fleet
-/// does not ask at once.
+/// Interval between controller discoveries. The last quarter is jittered, so that a fleet does not
+/// ask at once.
 const DISCOVER: Duration = Duration::from_secs(24 * 3600);
-/// All machines hear within a heartbeat's time that there are others: they ask within this.
+/// All machines learn of a controller change within one heartbeat. They spread their discovery
+/// requests over this period.
 const DISCOVER_SOON: Duration = Duration::from_secs(20);
 
-/// Where effects go. What it has taken is durable.
+/// The destination of sync effects. Applied effects are durable.
 pub trait Sink {
-    /// Up to where it has everything.
+    /// Returns the checkpoint up to which it is synced.
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError>;
-    /// True as long as it has that from an earlier version of this agent.
+    /// Returns true while the stored data comes from an older version of this agent.
     fn learns(&self) -> bool;
     /// The stored description of this machine; `None` before the first map.
     fn own(&self) -> Result<Option<v1::Self_>, StoreError>;
-    /// A peer, as the agent was told of it.
+    /// Returns a stored peer.
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError>;
-    /// Takes a map, a delta or a step forward.
+    /// Applies a map, a delta or a checkpoint advance.
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError>;
-    /// URLs of all controllers, as one of them says: to be kept for the next start.
+    /// Stores the URLs of all controllers for the next start.
     fn controllers(&self, urls: &[String]) -> Result<(), StoreError>;
-    /// Certificate authorities that count, as a controller says.
+    /// Stores the trusted certificate authorities that a controller reports.
     fn authorities(&self, pins: &v1::CaPins) -> Result<(), StoreError>;
-    /// Node doors that relay packets, in the order that all machines of the network share, and what the tunnel is to
-    /// do without.
+    /// Receives the relays, in the order that all machines of the CVLAN share, and the offloads to
+    /// disable.
     fn relays(&self, relays: v1::Relays);
-    /// The version that an administrator wants this machine to have, as each heartbeat says. Gateways are upgraded by hand.
+    /// Receives the desired version from each heartbeat. Gateways are upgraded manually.
     fn upgrade(&self, _wanted: Option<v1::Upgrade>) {}
-    /// The node is disabled or deleted: no peers, no checkpoint.
+    /// Clears the peers and the checkpoint, because the node is disabled or deleted.
     fn wipe(&self) -> Result<(), StoreError>;
 }
 
-/// How the stream is doing.
+/// The state of the sync stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Live {
     /// A stream is open.
     pub connected: bool,
-    /// The controller it goes to, or that was tried last.
+    /// The current controller, or the last one tried.
     pub url: String,
-    /// Why the last one ended, or was not made.
+    /// Why the last stream ended or could not be opened.
     pub error: Option<String>,
 }
 
-/// What following needs.
+/// The inputs of the sync loop.
 pub struct Follow {
-    /// With this machine's certificate.
+    /// A client with this machine's certificate.
     pub controller: ControllerClient,
     /// Controllers to try, in turn.
     pub urls: Vec<ControllerUrl>,
-    /// The tenant's slug: controllers are discovered by it.
+    /// The tenant's slug, which controller discovery requires.
     pub tenant: String,
-    /// Where this machine can be reached, as it changes.
+    /// This machine's current endpoints.
     pub endpoints: watch::Receiver<Vec<String>>,
-    /// What is durable *and* running, as it changes; it is acknowledged.
+    /// The checkpoint that is both durable *and* applied. It is acknowledged to the controller.
     pub running: watch::Receiver<Option<Checkpoint>>,
-    /// This machine's name and system.
+    /// This machine's name and operating system.
     pub about: Host,
-    /// How it reaches its peers, as that changes.
+    /// This machine's current health report.
     pub health: watch::Receiver<v1::Health>,
-    /// Told how it goes.
+    /// Publishes the state of the stream.
     pub live: watch::Sender<Live>,
 }
 
-/// What a machine is called, and what it runs.
+/// A machine's host name and operating system.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
-    /// Host name.
     pub name: String,
     /// Operating system and version.
     pub os: String,
 }
 
-/// Why following ended for good.
+/// Why the sync loop ended permanently.
 #[derive(Debug, thiserror::Error)]
 pub enum End {
     /// The controller has deleted this node.
     #[error("{0}")]
     Deleted(String),
-    /// The local state does not take what came.
+    /// The local state failed to store an update.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// How often to say something, and how long to hear nothing.
+/// The heartbeat interval, and the receive timeout after which a stream is dead.
 #[derive(Clone, Copy)]
 struct Pace {
     heartbeat: Duration,
     dead: Duration,
 }
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently: a newer controller may send more fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Discovered {
@@ -160,11 +160,11 @@ pub(super) enum Ended {
         error: String,
         heard: bool,
     },
-    /// Polled for long enough: the stream is tried again.
+    /// The polling period is over; retry the stream.
     Again,
 }
 
-/// Follows until the node is deleted or the local state fails; `sink` takes what comes.
+/// Syncs into `sink` until the node is deleted or the local state fails.
 pub async fn follow(mut follow: Follow, sink: &impl Sink) -> End {
     match follow.run(sink).await {
         Ok(end) => end,
@@ -207,11 +207,11 @@ impl Follow {
                     if code == DISABLED || code == DUPLICATE_IDENTITY {
                         sink.wipe()?;
                     }
-                    // The same controller again: it is there, and nothing will change soon. Who has this
-                    // machine's identity, too, would be sent away by it, and so on; and nobody
-                    // restores a backup twice a minute.
+                    // Retry the same controller slowly: it is up, and nothing will change soon. Two
+                    // machines with one identity would keep displacing each other, and backups are
+                    // not restored twice a minute.
                     let rest = code == SUPERSEDED || code == UNKNOWN;
-                    // Another one may be of the epoch that this machine knows.
+                    // Another controller may be in the epoch that this machine knows.
                     at = at.wrapping_add(usize::from(code == UNKNOWN));
                     let again = if rest { 1 << rested } else { 1 };
                     rested = RESTED_MAX.min(rested + u32::from(rest));
@@ -219,7 +219,7 @@ impl Follow {
                 }
                 Ended::Broken { error, heard } => {
                     if heard {
-                        // It may have told of others.
+                        // It may have reported other controllers.
                         backoff.reset(self.urls.len());
                         at = self.urls.iter().position(|known| *known == url).unwrap_or_default();
                     }
@@ -250,7 +250,7 @@ impl Follow {
                 if !is_in_between(&error) {
                     return Ok(Ended::Broken { error: error.to_string(), heard: false });
                 }
-                tracing::info!(%url, "sync: no upgrade, polling: {error}");
+                tracing::info!(%url, "sync: upgrade failed, falling back to polling: {error}");
                 let ended = tokio::select! {
                     ended = self.polls(url, sink) => ended,
                     failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
@@ -267,7 +267,7 @@ impl Follow {
             (hello.hostname, hello.os) = (self.about.name.clone(), self.about.os.clone());
             hello.features.extend(sink.learns().then(|| LEARNS.to_owned()));
             hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
-            // Polls do not report it.
+            // Polls do not report these features.
             hello.features.extend([HEALTH, ca::FEATURE, DUPLICATES].map(str::to_owned));
         }
         if let Err(error) = wire.send(hello).await {
@@ -283,9 +283,9 @@ impl Follow {
         ended
     }
 
-    /// Controllers as they were discovered, the one in use first, those known before last. The
-    /// others are in an order of this machine's own: when a member is lost, its machines do not all
-    /// come to the same next one.
+    /// Orders the controllers: the current one, then the discovered ones, then the previously known
+    /// ones. The discovered ones are shuffled, so that machines do not all fail over to the same
+    /// member.
     fn urls_take(&mut self, used: &ControllerUrl, mut learned: Vec<ControllerUrl>) {
         if learned.is_empty() {
             return;
@@ -313,7 +313,7 @@ impl Follow {
         let (mut heard, mut heard_at, mut said_at) = (false, Instant::now(), Instant::now());
         let mut acked = None;
         self.running.mark_changed();
-        // Also where nothing is wrong: the controller may know of faults.
+        // Send the health even if nothing is wrong: the controller may hold stale faults.
         self.health.mark_changed();
         loop {
             let sent = tokio::select! {
@@ -350,7 +350,7 @@ impl Follow {
                 () = sleep_until(said_at + pace.heartbeat) => {
                     wire.send(heartbeat(sink.checkpoint()?, None)).await
                 }
-                () = sleep_until(heard_at + pace.dead) => Err("silent for too long".to_owned()),
+                () = sleep_until(heard_at + pace.dead) => Err("heartbeat timed out".to_owned()),
             };
             said_at = Instant::now();
             if let Err(error) = sent {
@@ -366,32 +366,32 @@ fn heartbeat(have: Option<Checkpoint>, health: Option<v1::Health>) -> SyncFrame 
     SyncFrame { frame: Some(Frame::Heartbeat(beat)) }
 }
 
-/// With the epoch that this machine knows: a controller of another one cannot say that its node was
+/// Appends this machine's epoch, so that a controller in another epoch does not report the node as
 /// deleted.
 pub(super) fn asked(path: &str, have: Option<Checkpoint>) -> String {
     have.map_or_else(|| path.to_owned(), |have| format!("{path}?epoch={}", have.epoch))
 }
 
-/// A part of a time.
+/// Returns a random fraction of a duration.
 fn drawn(most: Duration) -> Duration {
     most.mul_f64(f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX))
 }
 
-/// Which controllers there are, as it was said on this connection.
+/// The controllers discovered on this connection.
 #[derive(Default)]
 struct Learned {
     urls: RefCell<Vec<ControllerUrl>>,
-    /// Of them; `None` before there was an answer.
+    /// Their checksum; `None` before the first response.
     sum: Cell<Option<u32>>,
-    /// There are others by now.
+    /// Signalled when the set of controllers has changed.
     others: Notify,
 }
 
 impl Learned {
-    /// With what a heartbeat said; a controller of before says nothing.
+    /// Compares with the checksum in a heartbeat. Older controllers send none.
     fn compare(&self, said: Option<u32>) {
         let said = said.filter(|sum| *sum != 0);
-        // Asked for once, whatever comes of it.
+        // Trigger discovery only once, regardless of its result.
         if said.is_some() && self.sum.get().is_some_and(|known| Some(known) != said) {
             self.sum.set(said);
             self.others.notify_one();
@@ -399,8 +399,8 @@ impl Learned {
     }
 }
 
-/// Asks which controllers there are, now, when there are others, and from time to time; ends only
-/// where the local state does not take it.
+/// Discovers controllers immediately, on each change, and periodically. Returns only if the local
+/// state fails.
 async fn discover(
     (controller, tenant): (&ControllerClient, &str),
     url: &ControllerUrl,
@@ -458,7 +458,7 @@ fn frames_take(
     }
 }
 
-/// Takes one frame, whichever way it came.
+/// Handles one frame, from the stream or from a poll.
 pub(super) fn frame_take(
     session: &mut Session,
     frame: SyncFrame,
@@ -483,9 +483,9 @@ pub(super) fn frame_take(
             for relabelled in std::mem::take(&mut session.relabelled) {
                 let id = Uuid::from_slice(&relabelled.node_id).unwrap_or_default();
                 let Some(peer) = sink.peer(&id)? else {
-                    // The next stream brings all of it.
+                    // The next stream delivers the complete peer.
                     let error =
-                        format!("the controller gave labels to {id}, which is no peer here");
+                        format!("the controller sent labels for unknown peer {id}");
                     return Ok(Some(Ended::Broken { error, heard: true }));
                 };
                 let labels = Some(relabelled.labels).filter(|labels| !labels.is_empty());
@@ -496,7 +496,8 @@ pub(super) fn frame_take(
         Ok(Some(effect @ (Effect::Replace { .. } | Effect::Advance(_)))) => {
             sink.apply_effect(effect)?;
         }
-        // Not heard: a controller that keeps breaking the rules is asked ever more slowly.
+        // This does not count as received, so a controller that keeps violating the protocol is
+        // retried with growing backoff.
         Err(error) => return Ok(Some(Ended::Broken { error: error.to_string(), heard: false })),
     }
     Ok(None)
@@ -513,7 +514,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         Self { stream, decoder: Decoder::default(), buffer: vec![0; READ_BYTES] }
     }
 
-    /// Reads what there is into the decoder. Cancel-safe.
+    /// Reads the available bytes into the decoder. Cancel-safe.
     async fn read(&mut self) -> Result<(), String> {
         match self.stream.read(&mut self.buffer).await {
             Ok(0) => Err("the controller closed the stream".to_owned()),
@@ -533,7 +534,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         };
         match timeout(WRITE_MAX, write).await {
             Ok(written) => written.map_err(|error| error.to_string()),
-            Err(_) => Err("the controller reads too slowly".to_owned()),
+            Err(_) => Err("write to the controller timed out".to_owned()),
         }
     }
 }
@@ -641,7 +642,7 @@ mod tests {
         builder.enable_all().start_paused(true).build().unwrap()
     }
 
-    /// Runs the agent's loop beside `controller`, which has the other end.
+    /// Runs the agent's loop against `controller`, which holds the other end of the stream.
     fn check<F: Future<Output = ()>>(
         have: Option<u64>,
         controller: impl FnOnce(Wire<DuplexStream>, Ends) -> F,
@@ -658,7 +659,7 @@ mod tests {
         })
     }
 
-    /// The next frame but for the health that each stream begins with.
+    /// Returns the next frame, skipping the health report that starts each stream.
     async fn next(wire: &mut Wire<DuplexStream>) -> Frame {
         let first = Some(v1::Health::default());
         loop {
@@ -731,7 +732,7 @@ mod tests {
             let labels = Some(labels).filter(|labels| !labels.is_empty());
             assert_eq!(fake.peer(&id).unwrap(), Some(v1::Peer { labels, ..peer.clone() }));
         }
-        // The next stream goes on from before the change that makes no sense.
+        // The next stream resumes from before the invalid change.
         let ended = take(relabel(8, Uuid::from_u128(3), vec![]));
         assert!(matches!(ended, Some(Ended::Broken { heard: true, .. })), "{ended:?}");
         assert_eq!(*fake.have.borrow(), Some(cp(7)));
@@ -745,7 +746,7 @@ mod tests {
                 let Frame::Heartbeat(heartbeat) = next(&mut wire).await else { panic!() };
                 assert_eq!(heartbeat.checkpoint, cp(7).to_string());
             }
-            // Reads on, says nothing.
+            // Keeps reading, but sends nothing.
             while wire.read().await.is_ok() {}
             assert_eq!(started.elapsed(), QUICK.dead);
         });

@@ -3,8 +3,8 @@
 //! ```text
 //!  bytes ─► Decoder ─► SyncFrame ─► Session::handle ─► Effect ─► Sink (one transaction) ─► … running ─► Ack
 //! ```
-//! [`session`] knows the rules and does no I/O; [`follow`] moves bytes, keeps time and finds
-//! another controller.
+//! [`session`] implements the protocol without I/O; [`follow`] handles I/O, timers and failover
+//! between controllers.
 
 pub mod codec;
 pub mod follow;

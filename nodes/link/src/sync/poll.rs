@@ -1,5 +1,5 @@
-//! The sync where a machine in between takes the upgrade away: one question after the other, each
-//! waits for its answer.
+//! Sync by long polling, the fallback if a middlebox strips the upgrade. Only one request is in
+//! flight at a time.
 //!
 //! ```text
 //!  upgrade not taken ─► POST poll {checkpoint, endpoints, wait} ─► answer ─► the same Session and Sink ─► again …
@@ -21,19 +21,19 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 const PATH: &str = "/client/poll";
-/// How long the controller may wait for something new, seconds: less than its own bound, and than
-/// proxies' usual minute.
+/// Long-poll duration in seconds. It is below the controller's own limit and the usual one-minute
+/// proxy timeout.
 const WAIT_S: u32 = 50;
-/// An answer must be there within this after [`WAIT_S`].
+/// Time allowed for the response in addition to [`WAIT_S`].
 const MARGIN: Duration = Duration::from_secs(20);
-/// The longest answer: a map of as many peers as an agent keeps.
+/// Maximum response size: a map with the maximum number of peers.
 const BODY_MAX: usize = 64 << 20;
-/// Questions begin so far apart at least.
+/// Minimum interval between the starts of two requests.
 const APART: Duration = Duration::from_secs(1);
-/// After so long the stream is tried again.
+/// The stream is retried after polling for this long.
 const AGAIN: Duration = Duration::from_secs(600);
 
-// Read leniently: a later controller may say more than this version knows.
+// Parsed leniently: a newer controller may send more fields.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Answer {
@@ -53,7 +53,7 @@ struct Relays {
 }
 
 impl Answer {
-    /// As the stream would have said it.
+    /// Converts the response to the equivalent stream frame.
     fn frame(self) -> Result<SyncFrame, serde_json::Error> {
         let Self { checkpoint, map, delta, redirect, relays: _, upgrade } = self;
         let frame = match (map, delta, redirect) {
@@ -69,8 +69,8 @@ impl Answer {
     }
 }
 
-/// True where the refusal of an upgrade is not a controller's own word on this node: somebody in
-/// between, or a controller that was not shown the upgrade.
+/// Returns true if a failed upgrade is not the controller's verdict on this node: a middlebox
+/// responded, or stripped the upgrade header.
 pub(super) fn is_in_between(error: &ControllerError) -> bool {
     match error {
         ControllerError::Answer(_) => true,
@@ -86,7 +86,7 @@ pub(super) fn is_in_between(error: &ControllerError) -> bool {
 }
 
 impl Follow {
-    /// Polls this controller until another one is due, or for [`AGAIN`].
+    /// Polls this controller until it is time to fail over, or for [`AGAIN`].
     pub(super) async fn polls(
         &mut self,
         url: &ControllerUrl,
@@ -95,7 +95,7 @@ impl Follow {
         let (mut heard, until) = (false, Instant::now() + AGAIN);
         loop {
             let began = Instant::now();
-            // What was taken is durable before the next question names it.
+            // Applied changes are durable before the next request acknowledges them.
             let have = sink.checkpoint()?.filter(|_| !sink.learns());
             let mut session = Session::new(have);
             let endpoints = self.endpoints.borrow_and_update().clone();
@@ -108,12 +108,12 @@ impl Follow {
             let health = self.health.borrow_and_update().clone();
             let answer = tokio::select! {
                 answer = ask(&controller, url, request, &health, features) => answer,
-                // The value would stay locked while this waits.
+                // Otherwise the value would stay locked during the wait.
                 true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off) != (&health.faults, health.ipv6_off)).await.is_ok() } => {
                     sleep_until(began + APART).await;
                     continue;
                 }
-                // Told at once, with another question in place of this one.
+                // Report the change immediately, by replacing this request with a new one.
                 Ok(()) = self.endpoints.changed() => {
                     sleep_until(began + APART).await;
                     continue;
@@ -136,7 +136,7 @@ impl Follow {
                 Err(error) => return Ok(broken(error, heard)),
             };
             if !std::mem::replace(&mut heard, true) {
-                tracing::info!(%url, "sync: connected, by polls");
+                tracing::info!(%url, "sync: connected (polling)");
                 self.live_set(url, true, None);
             }
             if let Some(ended) = frame_take(&mut session, frame, sink)? {
@@ -158,7 +158,7 @@ fn question(hello: v1::Hello) -> v1::PollRequest {
     v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait: WAIT_S }
 }
 
-/// For the header: earlier controllers refuse a body with fields that they do not know.
+/// Encodes the health for a header, because older controllers reject unknown fields in the body.
 fn reported(health: &v1::Health) -> String {
     let (faults, direct, relayed) = (health.faults.clone(), health.direct, health.relayed);
     let (rx_bytes, tx_bytes, ipv6_off) = (health.rx_bytes, health.tx_bytes, health.ipv6_off);

@@ -1,16 +1,15 @@
-//! The rules of one sync stream, on the agent's side; no I/O.
+//! The agent's side of the sync protocol for one stream. No I/O.
 //!
 //! ```text
 //!  Map part ─► gathered ─► last part ─► Replace       Delta part ─► gathered ─► last part ─► Patch
 //!  Heartbeat ─► Advance (or nothing)                  Redirect, Bye ─► as they say
 //! ```
-//! - The checkpoint never goes back within an epoch: a map or delta that would is an error, the
-//!   stream is dropped, and what the agent has stays.
-//! - A delta starts from what the agent has: same epoch. Another epoch comes as a full map only.
-//! - Parts are gathered and take effect together, at the last one; a stream that ends between them
-//!   changes nothing.
-//! - One peer that makes no sense is left out and logged; it does not cost the machine all the
-//!   others.
+//! - The checkpoint never regresses within an epoch. A map or delta that would regress it is an
+//!   error: the stream is dropped, and the agent keeps its state.
+//! - A delta must be in the agent's epoch. A new epoch only arrives as a full map.
+//! - Parts are buffered and take effect together with the last one. A stream that ends between
+//!   parts changes nothing.
+//! - An invalid peer is skipped and logged; the other peers are unaffected.
 
 use crate::PEERS_MAX;
 use cvlan_core::id::Checkpoint;
@@ -20,77 +19,76 @@ use cvlan_core::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use uuid::Uuid;
 
-/// What a frame leads to.
+/// The effect of a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Forget everything, this is all.
+    /// Replace the entire state.
     Replace {
-        /// Where it brings the agent.
+        /// The new checkpoint.
         checkpoint: Checkpoint,
-        /// About the machine itself.
+        /// This machine's own node.
         own: Option<v1::Self_>,
         /// All peers.
         peers: Vec<v1::Peer>,
     },
-    /// A change.
+    /// Apply a delta.
     Patch {
-        /// Where it brings the agent.
+        /// The new checkpoint.
         checkpoint: Checkpoint,
-        /// About the machine itself, where that changed.
+        /// This machine's own node, if it changed.
         own: Option<v1::Self_>,
         /// New and changed peers.
         upserts: Vec<v1::Peer>,
-        /// Peers that are gone.
+        /// Removed peers.
         removed: Vec<Uuid>,
     },
-    /// Nothing changed up to here.
+    /// Advance the checkpoint; nothing else changed.
     Advance(Checkpoint),
-    /// Go on there, after so many milliseconds.
+    /// Reconnect to one of these controllers after a delay.
     Redirect {
-        /// URLs of controllers; empty = any that is known.
+        /// Controller URLs; empty means any known controller.
         urls: Vec<String>,
-        /// How long to wait.
         after_ms: u32,
     },
     /// The stream ends.
     Bye {
         /// Stable problem code.
         code: String,
-        /// For people.
+        /// Human-readable detail.
         detail: String,
     },
 }
 
-/// A frame that breaks the rules; the stream is of no more use.
+/// A protocol violation, after which the stream is unusable.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SessionError {
-    /// A checkpoint that is none.
-    #[error("{0:?} is not a checkpoint")]
+    /// The checkpoint cannot be parsed.
+    #[error("{0:?} is not a valid checkpoint")]
     CheckpointMalformed(String),
-    /// Older than what the agent has.
-    #[error("the controller went back to {got} from {have}")]
+    /// The checkpoint is older than the agent's.
+    #[error("the controller's checkpoint regressed to {got} from {have}")]
     WentBack {
-        /// What the agent has.
+        /// The agent's checkpoint.
         have: Checkpoint,
-        /// What came.
+        /// The received checkpoint.
         got: Checkpoint,
     },
-    /// A delta without a map before it, or of another epoch.
-    #[error("a delta to {0} that does not start from what this machine has")]
+    /// A delta without a preceding map, or from another epoch.
+    #[error("received a delta to {0} that does not apply to this machine's state")]
     NoBase(Checkpoint),
-    /// Parts of two maps or deltas mixed.
-    #[error("another map or delta began before the last part of the one before")]
+    /// Parts of two maps or deltas were interleaved.
+    #[error("a new map or delta began before the previous one was complete")]
     PartsMixed,
-    /// More than an agent takes.
+    /// The peer limit was exceeded.
     #[error("more than {PEERS_MAX} peers")]
     TooManyPeers,
     /// A frame that only an agent sends.
-    #[error("a frame that a controller does not send")]
+    #[error("received a frame that only agents send")]
     Direction,
 }
 
 impl SessionError {
-    /// Stable name of the kind of error.
+    /// Returns the stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             SessionError::CheckpointMalformed(_) => "checkpoint_malformed",
@@ -112,22 +110,22 @@ struct Parts {
     relabelled: Vec<v1::RelabelledPeer>,
 }
 
-/// One stream.
+/// The protocol state of one stream.
 pub struct Session {
     have: Option<Checkpoint>,
     parts: Option<Parts>,
-    /// Which controllers there are, as a checksum that was heard last.
+    /// The last received checksum of the controller list.
     pub(super) controllers: Option<u32>,
-    /// The relays, as they were told last.
+    /// The last received relays.
     pub(super) relays: Option<v1::Relays>,
-    /// What the last heartbeat said of the version that this machine is to have.
+    /// The desired version from the last heartbeat.
     pub(super) upgrade: Option<Option<v1::Upgrade>>,
-    /// Peers that the last patch gives other labels; all else that the agent knows of them stays.
+    /// Peers whose labels the last patch changes. Their other fields stay unchanged.
     pub relabelled: Vec<v1::RelabelledPeer>,
 }
 
 impl Session {
-    /// A stream of an agent that has everything up to `have`.
+    /// Creates a session for an agent that is synced up to `have`.
     pub fn new(have: Option<Checkpoint>) -> Self {
         let (parts, controllers, relays, upgrade, relabelled) = Default::default();
         Self { have, parts, controllers, relays, upgrade, relabelled }
@@ -146,7 +144,7 @@ impl Session {
         SyncFrame { frame: Some(Frame::Hello(hello)) }
     }
 
-    /// Takes a frame. The effect counts as done when the next frame is handed in.
+    /// Handles a frame. The caller must apply its effect before passing the next frame.
     pub fn handle(&mut self, frame: SyncFrame) -> Result<Option<Effect>, SessionError> {
         match frame.frame {
             Some(Frame::Map(map)) => {
@@ -184,8 +182,8 @@ impl Session {
                 self.controllers = Some(heartbeat.controllers);
                 self.upgrade = Some(heartbeat.upgrade);
                 let checkpoint = parse(&heartbeat.checkpoint)?;
-                // Between parts, from another epoch, or from a member that is behind: a sign of
-                // life and no more.
+                // Between parts, from another epoch, or from a lagging member, a heartbeat is only
+                // a keepalive.
                 let ahead = self.have.is_some_and(|have| {
                     have.epoch == checkpoint.epoch && have.seq < checkpoint.seq
                 });
@@ -206,7 +204,7 @@ impl Session {
             Some(Frame::Hello(_) | Frame::Ack(_) | Frame::Endpoints(_)) => {
                 Err(SessionError::Direction)
             }
-            // A frame of a later version.
+            // A frame from a newer version.
             None => Ok(None),
         }
     }
@@ -261,7 +259,7 @@ fn parse(text: &str) -> Result<Checkpoint, SessionError> {
 fn peer_fits(peer: &v1::Peer) -> bool {
     let fits = Uuid::parse_str(&peer.node_id).is_ok() && peer.wg_public_key.len() == 32;
     if !fits {
-        tracing::warn!(node = %peer.node_id, "a peer that makes no sense is left out");
+        tracing::warn!(node = %peer.node_id, "skipping an invalid peer");
     }
     fits
 }

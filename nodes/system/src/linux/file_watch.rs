@@ -1,4 +1,4 @@
-//! Tells when a file is written or replaced (inotify(7)).
+//! Detects when a file is written or replaced (inotify(7)).
 
 use super::readable;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
@@ -7,20 +7,20 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use tokio::io::unix::AsyncFd;
 
-/// Opening and reading a file does not count. A file that another one replaces loses its name, and so a link.
+/// Opening and reading do not count. Replacing a file unlinks it, which changes its link count.
 const CHANGES: WatchFlags = WatchFlags::MODIFY
     .union(WatchFlags::ATTRIB)
     .union(WatchFlags::MOVE_SELF)
     .union(WatchFlags::DELETE_SELF);
 
-/// Looks at one file from its creation on, until the first change.
+/// Watches one file until its first change.
 pub struct FileWatch(Option<AsyncFd<OwnedFd>>);
 
 impl FileWatch {
-    /// Where the file is missing, or the system watches no more files, no change is seen.
+    /// If the file is missing or the inotify limit is reached, no change is ever reported.
     pub fn new(path: &Path) -> Self {
         let watch = subscribe(path)
-            .inspect_err(|error| tracing::debug!(%error, "{} is not watched", path.display()));
+            .inspect_err(|error| tracing::debug!(%error, "cannot watch {}", path.display()));
         Self(watch.ok())
     }
 

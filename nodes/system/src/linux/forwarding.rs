@@ -1,24 +1,24 @@
-//! The kernel's switches for packets that come in by one interface and leave by another (sysctl(8)).
+//! The kernel's IP forwarding settings (sysctl(8)).
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Forwarding of IPv4 for all interfaces, and of IPv6: that has no other switch.
+/// The global forwarding sysctls. IPv6 has no per-interface equivalent.
 const IPV4: &str = "/proc/sys/net/ipv4/ip_forward";
 const IPV6: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 
-/// True where packets of this family are forwarded, whichever interface they come in by.
+/// Returns true if forwarding is enabled globally for this family.
 pub fn is_forwarding(ipv6: bool) -> bool {
     is_on(Path::new(if ipv6 { IPV6 } else { IPV4 }))
 }
 
-/// True where IPv4 packets that come in by this interface are forwarded.
+/// Returns true if IPv4 packets received on this interface are forwarded.
 pub fn is_forwarding_from(interface: &str) -> bool {
     is_on(&switch(interface))
 }
 
-/// Switches that on or off. An error names the switch.
+/// Enables or disables IPv4 forwarding on this interface. An error names the sysctl.
 pub fn forwarding_set(interface: &str, on: bool) -> io::Result<()> {
     set(&switch(interface), on)
 }
@@ -49,7 +49,7 @@ mod tests {
             assert_eq!(is_on(&there), on);
         }
         assert!(!is_on(&gone));
-        // The interface may come later, or have gone again.
+        // The interface may appear later, or may have been removed.
         let error = set(&gone, true).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains("gone0/forwarding: "), "{error}");

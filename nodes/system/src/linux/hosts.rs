@@ -1,13 +1,13 @@
-//! The CVLAN's names in the system's hosts file, as a block of its own:
+//! Manages the CVLAN's names as a marked block in the system's hosts file:
 //!
 //! ```text
 //! # BEGIN cvlan0 - names of a CVLAN, kept by cvlan-ctrl
 //! 10.20.0.3 db.office.internal
 //! # END cvlan0
 //! ```
-//! Every resolver reads this file, also while no controller answers. All that others wrote stays, and
-//! after a crash at worst this block is out of date. The file is written over in place: it may be
-//! mounted, and then no other can take its place. What others wrote need not be UTF-8.
+//! Every resolver reads this file, even while no controller is reachable. Other content is
+//! preserved, and a crash at worst leaves this block stale. The file is rewritten in place, because
+//! it may be a bind mount that cannot be replaced. Other content need not be UTF-8.
 
 use crate::name_table::{NameEntry, NameTable};
 use cvlan_core::name::DOMAIN;
@@ -18,16 +18,16 @@ use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The longest file that is touched.
+/// Maximum size of a file that is modified.
 const FILE_MAX: u64 = 16 << 20;
-/// Named network namespaces that are looked at.
+/// Maximum number of named network namespaces that are searched.
 const NAMESPACES_MAX: usize = 4_096;
-/// What stands around the device's name in the marks of a block.
+/// The text before and after the device name in a block's markers.
 const BEGIN: [&str; 2] = ["# BEGIN ", " - names of a CVLAN, kept by cvlan-ctrl"];
 const END: &str = "# END ";
 
-/// The file in which programs on this machine look up names. Programs in a network namespace that has
-/// a name see a file of their own (ip-netns(8)).
+/// The hosts file that programs on this machine use. A named network namespace has its own
+/// (ip-netns(8)).
 pub fn file_of_system() -> PathBuf {
     let id = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
     let own = id(Path::new("/proc/self/ns/net"));
@@ -39,7 +39,7 @@ pub fn file_of_system() -> PathBuf {
     }
 }
 
-/// The names in the text of such a file, one at a time.
+/// Iterates over the names in a hosts file.
 pub fn entries(text: &[u8]) -> impl Iterator<Item = NameEntry> {
     let mut in_block = false;
     text.split(|byte| *byte == b'\n').map(String::from_utf8_lossy).flat_map(move |line| {
@@ -57,7 +57,7 @@ fn device_of(line: &str) -> Option<&str> {
     line.trim_end().strip_prefix(before)?.strip_suffix(after)
 }
 
-/// The block of one data daemon's device in one file.
+/// One device's block in one hosts file.
 pub struct NameBlock {
     path: PathBuf,
     device: String,
@@ -70,7 +70,7 @@ impl NameTable for NameBlock {
         is_old: impl Fn(&str, &[u8]) -> bool,
     ) -> io::Result<()> {
         let Some(mut file) = self.open(true)? else { return Ok(()) };
-        // Another control daemon may have its block there.
+        // Another control daemon may have a block in the same file.
         flock(&file, FlockOperation::LockExclusive)?;
         let old = read(&mut file)?;
         let mut others = self.without(&old);
@@ -85,7 +85,7 @@ impl NameTable for NameBlock {
     }
 
     fn remove(&self) -> io::Result<()> {
-        // Without the right to write there, there is nothing to be done unless there is a block.
+        // Open read-only first: write access is needed only if there is a block.
         let there = self.open(false)?.map(|mut file| read(&mut file)).transpose()?;
         match there.is_some_and(|text| self.without(&text) != text) {
             true => self.set(|_| Vec::new()),
@@ -95,7 +95,6 @@ impl NameTable for NameBlock {
 }
 
 impl NameBlock {
-    /// The names of `device` in the file `path`.
     pub fn new(path: PathBuf, device: &str) -> Self {
         Self { path, device: device.to_owned() }
     }
@@ -110,12 +109,12 @@ impl NameBlock {
         devices.try_for_each(|device| Self::new(path.to_owned(), device).remove())
     }
 
-    /// Makes the block what `lines` makes of the rest of the file.
+    /// Replaces the block with the result of `lines`, which receives the rest of the file.
     fn set(&self, lines: impl Fn(&[u8]) -> Vec<String>) -> io::Result<()> {
         self.set_alone(lines, |_, _| false)
     }
 
-    /// None where it is missing and nothing is to be written.
+    /// Returns `None` if the file is missing and `write` is false.
     fn open(&self, write: bool) -> io::Result<Option<File>> {
         match OpenOptions::new().read(true).write(write).open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && write => self.make().map(Some),
@@ -124,7 +123,8 @@ impl NameBlock {
         }
     }
 
-    /// A network namespace without a file of its own has the system's until then.
+    /// Creates a namespace's hosts file as a copy of the system's, which the namespace has used so
+    /// far.
     fn make(&self) -> io::Result<File> {
         if let Some(folder) = self.path.parent() {
             fs::create_dir_all(folder)?;
@@ -150,8 +150,8 @@ impl NameBlock {
         text
     }
 
-    /// The places of the two marks among the lines. The second one is missing where a crash cut off the
-    /// writing. Where a crash cut off a shorter one, the last of several counts.
+    /// The line indexes of the two markers. The END marker is missing if a crash interrupted a
+    /// write. A crash while shrinking leaves several, and the last one counts.
     fn marks(&self, lines: &[&[u8]]) -> Option<(usize, Option<usize>)> {
         let ([before, after], device) = (BEGIN, &self.device);
         let (begin, end) = (format!("{before}{device}{after}"), format!("{END}{device}"));
@@ -161,7 +161,7 @@ impl NameBlock {
         Some((begin, end.filter(|end| *end > begin)))
     }
 
-    /// From the first mark on.
+    /// The block's text, from the BEGIN marker on.
     fn inside<'a>(&self, text: &'a [u8]) -> &'a [u8] {
         let lines = lines_of(text);
         let Some((begin, end)) = self.marks(&lines) else { return &[] };
@@ -181,8 +181,9 @@ impl NameBlock {
         others.flat_map(|(_, line)| *line).copied().collect()
     }
 
-    /// Returns how many of the lines after the BEGIN mark belong to a block whose END mark is missing.
-    /// These are consecutive entries of one CVLAN. A crash may have truncated the last line of the file.
+    /// Returns how many of the lines after the BEGIN marker belong to a block whose END marker is
+    /// missing. These are consecutive entries of one CVLAN. A crash may have truncated the last
+    /// line of the file.
     fn count_unterminated(&self, lines: &[&[u8]]) -> usize {
         let end = format!("{END}{}", self.device);
         let suffix = format!(".{DOMAIN}");
@@ -209,7 +210,7 @@ impl NameBlock {
     }
 }
 
-/// Each with its end.
+/// Splits into lines, keeping the terminators.
 fn lines_of(text: &[u8]) -> Vec<&[u8]> {
     text.split_inclusive(|byte| *byte == b'\n').collect()
 }
@@ -218,12 +219,13 @@ fn read(file: &mut File) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     file.take(FILE_MAX + 1).read_to_end(&mut text)?;
     if text.len() as u64 > FILE_MAX {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long to be changed"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large to modify"));
     }
     Ok(text)
 }
 
-/// Writes what differs, and cuts the file last: what others wrote before the block is never touched.
+/// Writes from the first difference and truncates last, so content before the block is never
+/// touched.
 fn write_over(file: &File, old: &[u8], new: &[u8]) -> io::Result<()> {
     let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     if same == old.len() && same == new.len() {
@@ -278,7 +280,7 @@ mod tests {
         block("cvlan0").set(some(1)).unwrap();
         let one = text();
         assert!(one.starts_with(SYSTEM) && one.len() < three.len(), "{one}");
-        // A crash while it grew, and while it shrank.
+        // A crash while the block grew, and one while it shrank.
         for cut in [one.len() - 20, one.len(), three.len() - 20] {
             fs::write(
                 &path,
@@ -291,7 +293,7 @@ mod tests {
             block("cvlan0").set(some(1)).unwrap();
             assert_eq!(text(), one, "{cut}");
         }
-        // Others write behind it, and another tunnel has a block of its own.
+        // Other programs append after it, and another tunnel has its own block.
         fs::write(&path, format!("{one}10.0.0.9 mine\n")).unwrap();
         block("cvlan1").set(some(1)).unwrap();
         block("cvlan0").set(some(2)).unwrap();
@@ -340,7 +342,7 @@ mod tests {
         let path = folder.path().join("hosts");
         let block = |device| NameBlock::new(path.clone(), device);
         let names = |_: &[u8]| vec!["10.20.0.3 db.office.internal".to_owned()];
-        // Latin-1, and an editor that ends lines as on Windows.
+        // Latin-1, and an editor with CRLF line endings.
         let others = b"10.1.1.9 drucker # B\xfcro\r\n";
         fs::write(&path, others).unwrap();
         block("cvlan0").set(names).unwrap();
@@ -351,7 +353,7 @@ mod tests {
         block("cvlan0").remove().unwrap();
         assert_eq!(String::from_utf8_lossy(&fs::read(&path).unwrap()).lines().count(), 1);
 
-        // The block of an earlier name of the device goes, and that of another daemon stays.
+        // The block under the device's old name is removed; another daemon's block stays.
         for device in ["old0", "cvlan1"] {
             block(device).set(names).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The interfaces of Linux: addresses by getifaddrs(3), all else from sysfs and procfs.
+//! Reads Linux interfaces: addresses from getifaddrs(3), everything else from sysfs and procfs.
 
 use super::needs;
 use crate::interfaces::{InterfaceAddress, InterfaceKind, Interfaces};
@@ -12,20 +12,20 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
-/// Addresses that are looked at.
+/// Maximum number of addresses that are read.
 const ADDRESSES_MAX: usize = 1_024;
-/// Ports of a bridge that are looked at.
+/// Maximum number of bridge ports that are read.
 const PORTS_MAX: usize = 1_024;
-/// Flags of IPv6 addresses that others need not know: temporary, failed and deprecated ones
-/// (`IFA_F_*` in linux/if_addr.h).
+/// Flags of IPv6 addresses that are not advertised: temporary, DAD-failed and deprecated (`IFA_F_*`
+/// in linux/if_addr.h).
 const IPV6_PASSING: u8 = 0x01 | 0x08 | 0x20;
 /// Interface types (`ARPHRD_*` in linux/if_arp.h) of tunnels: IPv4, IPv6, SIT and GRE in IP, and
-/// those without a link layer, as WireGuard and TUN devices are.
+/// those without a link layer, such as WireGuard and TUN devices.
 const TUNNEL_TYPES: [u32; 6] = [768, 769, 776, 778, 823, 65_534];
-/// `IFF_BROADCAST` and `IFF_NOARP`: a network on which nobody can ask for an address.
+/// `IFF_BROADCAST` and `IFF_NOARP`: a broadcast network without address resolution.
 const MUTE: u32 = 0x02 | 0x80;
 
-/// The interfaces as they are at the moment.
+/// Reads a snapshot of the interfaces.
 pub fn interfaces_read() -> io::Result<Interfaces> {
     let routers = needs::routers();
     let passing = passing_read(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
@@ -70,13 +70,13 @@ pub fn host_addresses() -> io::Result<BTreeSet<IpAddr>> {
     Ok(addresses.collect())
 }
 
-/// True where a device of this name is in the network namespace of this process.
+/// Returns true if a device with this name exists in this process's network namespace.
 pub fn interface_exists(name: &str) -> bool {
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None);
     socket.and_then(|socket| name_to_index(&socket, name)).is_ok()
 }
 
-/// True where IPv6 is switched off for this interface, or in the whole kernel.
+/// Returns true if IPv6 is disabled on this interface or in the whole kernel.
 pub fn is_ipv6_off(interface: &str) -> bool {
     match fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6")) {
         Ok(switch) => switch.trim() != "0",
@@ -84,13 +84,13 @@ pub fn is_ipv6_off(interface: &str) -> bool {
     }
 }
 
-/// False where the kernel says that an interface has no cable, or no network.
+/// Returns false if the kernel reports no carrier on the interface.
 pub fn has_carrier(interface: &str) -> bool {
     let carrier = fs::read_to_string(format!("/sys/class/net/{interface}/carrier"));
     carrier.map_or(true, |carrier| carrier.trim() != "0")
 }
 
-/// Packets that an interface has sent and received.
+/// Total number of packets that an interface has sent and received.
 pub fn packets_of(interface: &str) -> u64 {
     let counted = ["rx_packets", "tx_packets"].map(|name| {
         let text = fs::read_to_string(format!("/sys/class/net/{interface}/statistics/{name}"));
@@ -99,8 +99,8 @@ pub fn packets_of(interface: &str) -> u64 {
     counted.iter().sum()
 }
 
-/// IPv6 addresses that others need not know, from lines of address, index, prefix length, scope,
-/// flags and name.
+/// Parses the transient IPv6 addresses from lines of address, index, prefix length, scope, flags
+/// and name.
 fn passing_read(text: &str) -> BTreeSet<IpAddr> {
     let lines = text.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -111,7 +111,8 @@ fn passing_read(text: &str) -> BTreeSet<IpAddr> {
     lines.collect()
 }
 
-/// From an interface's folder in sysfs; `uplink` = there is a router behind it.
+/// Classifies an interface by its sysfs directory. `uplink` is true if a router is reached through
+/// it.
 fn kind_read(folder: &Path, uplink: bool) -> InterfaceKind {
     let number = |file: &str| {
         let text = fs::read_to_string(folder.join(file)).unwrap_or_default();
@@ -138,7 +139,7 @@ fn kind_read(folder: &Path, uplink: bool) -> InterfaceKind {
     if is_host { InterfaceKind::Host } else { InterfaceKind::Network }
 }
 
-/// True where a port of the bridge is a network card, or is built on another interface.
+/// Returns true if a port of the bridge is a network card or is stacked on another interface.
 fn has_card(bridge: &Path) -> bool {
     let names = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten().take(PORTS_MAX);
@@ -154,7 +155,8 @@ fn has_card(bridge: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// Interfaces as sysfs shows them: files with their text; a path that ends with `/` is a folder.
+    /// Interfaces as sysfs shows them: files with their content. A path that ends with `/` is a
+    /// directory.
     #[test]
     fn interfaces_are_told_apart() {
         let sysfs = tempfile::tempdir().unwrap();

@@ -33,7 +33,7 @@ pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
 pub use watch::Watch;
 
-/// Waits for something to read there.
+/// Registers a file descriptor for read readiness.
 // Sound for an `OwnedFd`; the replacement is `unsafe`, which this workspace forbids.
 #[allow(deprecated)]
 fn readable(from: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {

@@ -1,22 +1,22 @@
-//! What this machine needs of the networks that it is on: routers and name servers. Read from text
-//! files of the system, which differ between network namespaces.
+//! Reads the routers and name servers that this machine depends on. The sources are system text
+//! files, which differ between network namespaces.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Routes that are looked at. The default route, which names the router, comes first.
+/// Maximum number of routes that are read. The default route, which names the router, comes first.
 const ROUTES_MAX: usize = 4_096;
-/// Name servers that are taken from one file.
+/// Maximum number of name servers read from one file.
 const SERVERS_MAX: usize = 16;
-/// The longest such file that is read.
+/// Maximum size of a resolv.conf that is read.
 const FILE_MAX: u64 = 64 << 10;
-/// A route through a router (`RTF_GATEWAY`), and one that refuses packets (`RTF_REJECT`).
+/// Route flags: via a router (`RTF_GATEWAY`), and reject (`RTF_REJECT`).
 const GATEWAY: u32 = 0x2;
 const REJECT: u32 = 0x200;
 
-/// Where name servers are listed. Where the first names a server on this machine, that one asks those
-/// of the others.
+/// Files that list name servers. If the first names a local stub resolver, the others list its
+/// upstream servers.
 const RESOLV_CONF: [&str; 4] = [
     "/etc/resolv.conf",
     "/run/systemd/resolve/resolv.conf",
@@ -32,13 +32,13 @@ fn lines(path: &str) -> impl Iterator<Item = String> {
     file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok).take(ROUTES_MAX))
 }
 
-/// Routers, each with the interface that it is reached by.
+/// Next-hop routers, each with its interface.
 pub(super) fn routers() -> Vec<(String, IpAddr)> {
     let ipv4 = lines(ROUTES_IPV4).filter_map(|line| router_ipv4(&line));
     ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| router_ipv6(&line))).collect()
 }
 
-/// True if this machine has a default route, but for those through `ifname`.
+/// Returns true if this machine has a default route that does not go through `ifname`.
 pub fn has_default_route(ipv6: bool, ifname: &str) -> bool {
     let default = |line: &String| match ipv6 {
         true => default_ipv6(line).is_some_and(|interface| interface != ifname),
@@ -47,7 +47,7 @@ pub fn has_default_route(ipv6: bool, ifname: &str) -> bool {
     lines(if ipv6 { ROUTES_IPV6 } else { ROUTES_IPV4 }).any(|line| default(&line))
 }
 
-/// The interface of a default route, or of one half of it.
+/// The interface of a default route or of a /1 half of one.
 fn default_ipv4(line: &str) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().take(8).collect();
     let [interface, _, _, flags, _, _, _, mask] = fields[..] else { return None };
@@ -64,7 +64,7 @@ fn default_ipv6(line: &str) -> Option<&str> {
     (number(flags)? & REJECT == 0 && number(length)? <= 1).then_some(interface)
 }
 
-/// Name servers of this machine's networks.
+/// The name servers of this machine's networks.
 pub fn name_servers() -> Vec<IpAddr> {
     let mut servers = Vec::new();
     for path in RESOLV_CONF {
@@ -89,7 +89,7 @@ fn servers_read(text: &str) -> Vec<IpAddr> {
     let lines = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = words.next().filter(|word| *word == "nameserver").and(words.next())?;
-        // A link-local one has its interface behind it.
+        // A link-local address has a zone suffix.
         address.split('%').next()?.parse().ok()
     });
     lines.take(SERVERS_MAX).collect()
@@ -104,7 +104,8 @@ fn router_ipv4(line: &str) -> Option<(String, IpAddr)> {
     (number(flags)? & GATEWAY != 0).then(|| (interface.to_owned(), address.into()))
 }
 
-/// Destination and source with their lengths, gateway, metric, use, flags, interface.
+/// Fields: destination and source with their prefix lengths, gateway, metric, use, flags,
+/// interface.
 fn router_ipv6(line: &str) -> Option<(String, IpAddr)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, _, _, _, gateway, _, _, _, flags, interface] = fields[..] else { return None };

@@ -1,5 +1,5 @@
-//! Asks the kernel to change addresses, routes and rules (rtnetlink(7)). Each call returns once the
-//! kernel has answered, which takes microseconds.
+//! Changes addresses, routes and rules through rtnetlink(7). Each call blocks until the kernel
+//! responds, which takes microseconds.
 
 use crate::routing::RouteTarget;
 use ipnet::IpNet;
@@ -24,15 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The kernel's own tables.
+/// The kernel's built-in routing tables.
 pub(crate) const MAIN: u32 = 254;
 pub(crate) const LOCAL: u32 = 255;
-/// Number of the protocol.
+/// IP protocol number.
 const UDP: i32 = 17;
 /// Metric that the kernel gives the route of an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
 const IPV6_METRIC: u32 = 256;
 
-/// A socket that only this end of the kernel answers.
+/// A connected rtnetlink socket.
 pub(crate) struct Netlink(Socket);
 
 /// A route of the tunnel's device.
@@ -43,39 +43,39 @@ pub(crate) struct KernelRoute {
     pub kind: RouteKind,
 }
 
-/// What becomes of packets for a range.
+/// What a route does with packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RouteKind {
     To(RouteTarget),
-    /// Packets for this address are for this machine.
+    /// A local route: the address belongs to this machine.
     Here,
 }
 
-/// Which packets look into a table, before the main one.
+/// A policy routing rule, which selects a table before the main one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub table: u32,
     pub priority: u32,
     pub selector: RuleSelector,
-    /// They do not see the table's routes with a prefix of this length or less.
+    /// Ignores the table's routes with a prefix of this length or less.
     pub suppress_length: Option<u8>,
 }
 
-/// The packets that a rule is for.
+/// The packets that a rule matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RuleSelector {
-    /// Those out of this device.
+    /// Packets received on this device.
     From(String),
-    /// All but those of sockets with this mark.
+    /// All packets without this firewall mark.
     Unmarked(u32),
-    /// Those with this source.
+    /// Packets with this source address.
     Source(IpAddr),
-    /// Those with this source, and exactly this mark.
+    /// Packets with this source address and exactly this mark.
     MarkedSource(IpAddr, u32),
-    /// UDP packets from this port without a mark. Where the kernel checks the source of packets that
-    /// come in, it looks so for the way back.
+    /// Unmarked UDP packets from this port. The kernel's reverse-path check looks up the return
+    /// route in this form.
     Back(u16),
-    /// The same, but no forwarded packets.
+    /// The same, excluding forwarded packets.
     LocalBack(u16),
 }
 
@@ -84,7 +84,7 @@ pub fn interface_to(to: IpAddr, from: IpAddr, mark: u32) -> io::Result<Option<u3
     Netlink::open()?.interface_to(to, from, mark)
 }
 
-/// The address that the system lets packets with this mark leave from.
+/// The source address that the kernel selects for packets with this mark.
 pub fn source_to(to: IpAddr, mark: u32) -> io::Result<Option<IpAddr>> {
     Netlink::open()?.source_to(to, mark)
 }
@@ -94,12 +94,12 @@ impl Netlink {
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
-        // An old kernel sends all tables where one is asked for.
+        // An old kernel ignores the filter and dumps all tables.
         let _ = socket.set_netlink_get_strict_chk(true);
         Ok(Self(socket))
     }
 
-    /// Switches a device on.
+    /// Brings a device up.
     pub fn up(&self, device: u32) -> io::Result<()> {
         let mut message = LinkMessage::default();
         message.header.index = device;
@@ -107,19 +107,19 @@ impl Netlink {
         self.change(Message::SetLink(message), 0)
     }
 
-    /// Gives a device an address, without a route; it may have it already.
+    /// Adds an address without a prefix route. Succeeds if it already exists.
     pub fn address_add(&self, device: u32, address: &IpNet) -> io::Result<()> {
         let message = Message::NewAddress(address_message(device, address));
         allow(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
     }
 
-    /// Takes an address away; it may be gone already.
+    /// Removes an address. Succeeds if it does not exist.
     pub fn address_remove(&self, device: u32, address: &IpNet) -> io::Result<()> {
         let message = Message::DelAddress(address_message(device, address));
         allow(self.change(message, 0), io::ErrorKind::AddrNotAvailable)
     }
 
-    /// Names of the other interfaces whose network has this address.
+    /// Names of the other interfaces whose network contains this address.
     pub fn interfaces_around(&self, address: IpAddr, device: u32) -> io::Result<BTreeSet<String>> {
         let mut message = AddressMessage::default();
         message.header.family = family(address.is_ipv6());
@@ -135,7 +135,7 @@ impl Netlink {
         Ok(around.collect())
     }
 
-    /// Adds a route; it may be there already.
+    /// Adds a route. Succeeds if it already exists.
     pub fn route_add(
         &self,
         device: u32,
@@ -148,10 +148,10 @@ impl Netlink {
         allow(added, io::ErrorKind::AlreadyExists)
     }
 
-    /// Removes a route; it may be gone already.
+    /// Removes a route. Succeeds if it does not exist.
     pub fn route_remove(&self, device: u32, route: &KernelRoute) -> io::Result<()> {
         let mut message = route_message(device, route);
-        // Of any.
+        // Match any scope and protocol.
         (message.header.scope, message.header.protocol) =
             (RouteScope::NoWhere, RouteProtocol::Unspec);
         match self.change(Message::DelRoute(message), 0) {
@@ -161,7 +161,7 @@ impl Netlink {
         }
     }
 
-    /// The routes of a table that are the tunnel's alone.
+    /// Lists the routes in a table that belongs to the tunnel.
     pub fn routes(&self, table: u32, ipv6: bool) -> io::Result<BTreeMap<IpNet, RouteTarget>> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(ipv6);
@@ -221,7 +221,7 @@ impl Netlink {
         Ok(routes.flatten().find_map(source))
     }
 
-    /// Adds a rule for one family; it may be there already.
+    /// Adds a rule for one family. Succeeds if it already exists.
     pub fn rule_add(&self, rule: &Rule, ipv6: bool) -> io::Result<()> {
         self.rule_create(rule, ipv6).map(drop)
     }
@@ -232,7 +232,7 @@ impl Netlink {
         has_changed(self.change(message, NLM_F_CREATE | NLM_F_EXCL), io::ErrorKind::AlreadyExists)
     }
 
-    /// Removes a rule; it may be gone already.
+    /// Removes a rule. Succeeds if it does not exist.
     pub fn rule_remove(&self, rule: &Rule, ipv6: bool) -> io::Result<()> {
         self.rule_delete(rule, ipv6).map(drop)
     }
@@ -243,7 +243,7 @@ impl Netlink {
         has_changed(removed, io::ErrorKind::NotFound)
     }
 
-    /// The source address of each rule that leads to this table.
+    /// The source address of each rule that selects this table.
     pub fn rule_sources(&self, table: u32, ipv6: bool) -> io::Result<Vec<IpAddr>> {
         let mut message = RuleMessage::default();
         message.header.family = family(ipv6);
@@ -280,7 +280,7 @@ impl Netlink {
         self.answers()
     }
 
-    /// All answers to one request.
+    /// Reads all responses to one request.
     fn answers(&self) -> io::Result<Vec<Message>> {
         let mut answers = Vec::new();
         loop {
@@ -297,9 +297,9 @@ impl Netlink {
                         Some(_) => return Err(error.to_io()),
                         None => return Ok(answers),
                     },
-                    // Nothing comes after it.
+                    // No further message follows.
                     Err(error) if is_last(rest) => return Err(io::Error::other(error.to_string())),
-                    // A later kernel says something that this version does not know.
+                    // A newer kernel sent a message that this version does not know.
                     Ok(_) | Err(_) => {}
                 }
                 // Messages are aligned to 4 bytes.
@@ -315,7 +315,7 @@ fn is_last(message: &[u8]) -> bool {
     kind.is_some_and(|kind| matches!(u16::from_ne_bytes(*kind), NLMSG_ERROR | NLMSG_DONE))
 }
 
-/// An error of this kind says that all is as it shall be.
+/// Treats an error of this kind as success.
 fn allow(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<()> {
     has_changed(result, kind).map(drop)
 }
@@ -349,7 +349,7 @@ fn network_read(found: &AddressMessage) -> Option<IpNet> {
     IpNet::new(address?, found.header.prefix_len).ok()
 }
 
-/// Marked as the kernel's own: programs that tidy up leave such routes and rules alone.
+/// Marked as kernel routes, so that network managers do not clean them up.
 fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
     let KernelRoute { table, range, kind } = route;
     let mut message = RouteMessage::default();
@@ -378,7 +378,7 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
 
 fn route_read(route: &RouteMessage, wanted: u32) -> Option<(IpNet, RouteTarget)> {
     let mut table = u32::from(route.header.table);
-    // The kernel does not say the address of a default route.
+    // The kernel omits the destination of a default route.
     let mut address: IpAddr = match route.header.address_family {
         AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,5 +1,5 @@
-//! Changes the kernel's packet filter with the program `nft`. Debian and Fedora have it, Alpine has a
-//! package of it, and it reads the text that people know from `nft list ruleset`.
+//! Programs the kernel's packet filter through `nft`. Debian and Fedora ship it, Alpine packages
+//! it, and it reads the familiar syntax of `nft list ruleset`.
 
 use crate::packet_filter::{Attempt, Families, Obstacle, PacketFilter};
 use serde::Deserialize;
@@ -12,23 +12,22 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long it may take. The kernel may have to load modules first.
+/// Timeout for `nft`. The kernel may have to load modules first.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Where it is, beside the folders in PATH.
+/// Directories searched for `nft` in addition to PATH.
 const FOLDERS: &str = "/usr/sbin:/sbin";
 
-/// Why rules are not there.
+/// Why the rules could not be applied or read.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
-    /// The program.
-    #[error("the program nft is missing: install the package nftables")]
+    #[error("nft not found; install the nftables package")]
     Missing,
-    /// The rights.
     #[error(
-        "cvland has no right to set packet filter rules: run it as root, or with its systemd unit"
+        "cvland lacks permission to set packet filter rules; run it as root or through its \
+         systemd unit"
     )]
     Forbidden,
-    /// Anything else, most likely the kernel.
+    /// Any other failure, most likely missing kernel support.
     #[error(
         "nft: {0}; the kernel needs nftables with the modules nft_ct, nft_chain_nat and nft_masq"
     )]
@@ -49,12 +48,11 @@ impl From<io::Error> for FilterError {
 pub struct FilterTable(String);
 
 impl FilterTable {
-    /// The table with this name, whether or not it is there.
+    /// Refers to the table with this name, which need not exist.
     pub fn new(name: String) -> Self {
         Self(name)
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.0
     }
@@ -100,7 +98,7 @@ impl PacketFilter for FilterTable {
             }
             let listed = run(&["-s", "list", "table", &chain.family, &chain.table], "").await;
             let text = listed.unwrap_or_default();
-            // Rules about the device are the operator's word.
+            // Rules that mention the device are the administrator's explicit choice.
             if !text.contains(&format!("\"{ifname}\"")) {
                 let advice = chain.advice(&text, ifname);
                 return Some(Obstacle { families: chain.families(), advice });
@@ -110,7 +108,7 @@ impl PacketFilter for FilterTable {
     }
 }
 
-/// A chain that packets go through by themselves, or another one.
+/// A base or regular chain, as listed by `nft -j`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Chain {
@@ -122,7 +120,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// The IP packets that go through it. Frames of a bridge are none.
+    /// The IP families that traverse the chain; none for a bridge chain.
     fn families(&self) -> Families {
         let is = |names: [&str; 2]| names.contains(&self.family.as_str());
         Families { ipv4: is(["ip", "inet"]), ipv6: is(["ip6", "inet"]) }
@@ -134,11 +132,12 @@ impl Chain {
         self.hook == "forward" && self.policy == "drop" && is_wanted
     }
 
-    /// Says that it drops packets from and to a device, and how to change that; `table` = its table as
-    /// text.
+    /// Describes how the chain drops the device's packets, and the fix. `table` is the text of the
+    /// chain's table.
     fn advice(&self, table: &str, ifname: &str) -> String {
         let Self { family, table: of, name, .. } = self;
-        // Chains of iptables have names in capitals. Docker has one for people, which it leaves alone.
+        // iptables chains have upper-case names. Docker provides DOCKER-USER for administrators and
+        // does not modify it.
         let chain = if table.contains("DOCKER-USER") { "DOCKER-USER" } else { name.as_str() };
         let program = if family == "ip6" { "ip6tables" } else { "iptables" };
         let rule = |option: &str| match name.as_str() {
@@ -146,8 +145,8 @@ impl Chain {
             name => format!("nft insert rule {family} {of} {name} {option}ifname {ifname} accept"),
         };
         format!(
-            "this machine's firewall drops forwarded packets (chain {name} of the table {family} {of}): accept \
-             those from and to {ifname}, with `{}` and `{}`",
+            "this machine's firewall drops forwarded packets (chain {name} in table {family} \
+             {of}); accept packets from and to {ifname} with `{}` and `{}`",
             rule("i"),
             rule("o")
         )
@@ -180,7 +179,7 @@ struct Item {
     counter: Option<Counter>,
 }
 
-/// The rules without a table of `cvland`.
+/// Removes `cvland`'s table from the ruleset text.
 fn of_others(rules: &str, table: &str) -> String {
     let own = format!("table inet {table} {{");
     let mut is_own = false;
@@ -193,13 +192,13 @@ fn of_others(rules: &str, table: &str) -> String {
     others.collect::<Vec<_>>().join("\n")
 }
 
-/// Later versions of `nft` write behind the size of a set how many elements it has.
+/// Newer versions of `nft` print a set's element count after its size.
 fn without_counts(text: &str) -> String {
     let lines = text.lines().map(|line| line.split("\t# count ").next().unwrap_or(line));
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The addresses of the machine and of the host come first in an element.
+/// An element starts with the machine's address, followed by the host's.
 fn attempt(element: &Value, remembered: Duration) -> Option<Attempt> {
     let element = element.get("elem")?;
     let key = element.pointer("/val/concat")?;
@@ -222,7 +221,7 @@ fn listed(json: &str) -> Result<Vec<Item>, FilterError> {
 
 async fn run(args: &[&str], input: &str) -> Result<String, FilterError> {
     let path = std::env::var("PATH").unwrap_or_default();
-    // Nothing else of the environment: it may have a proxy's password.
+    // Clear the rest of the environment, which may contain a proxy password.
     let mut child = Command::new("nft")
         .args(args)
         .env_clear()
@@ -234,28 +233,28 @@ async fn run(args: &[&str], input: &str) -> Result<String, FilterError> {
         .spawn()?;
     let answer = async {
         if let Some(mut stdin) = child.stdin.take() {
-            // A program that ended early says why.
+            // If `nft` exits early, its stderr gives the reason.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
     let output = timeout(ANSWER_MAX, answer)
         .await
-        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")))?;
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(refused(&String::from_utf8_lossy(&output.stderr)))
 }
 
-/// The first line says what is wrong, after the place in the script.
+/// Parses `nft`'s stderr. The first line has the script position, followed by the error.
 fn refused(text: &str) -> FilterError {
     if text.contains("Operation not permitted") {
         return FilterError::Forbidden;
     }
     let line = text.lines().next().unwrap_or_default();
     let why = line.rsplit_once("Error: ").map_or(line, |(_, why)| why);
-    FilterError::Failed(if why.is_empty() { "it failed".to_owned() } else { why.to_owned() })
+    FilterError::Failed(if why.is_empty() { "failed without an error message".to_owned() } else { why.to_owned() })
 }
 
 #[cfg(test)]

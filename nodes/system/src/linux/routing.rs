@@ -1,5 +1,5 @@
-//! Keeps the tunnel's addresses, routes and rules in the kernel, also where something else takes them
-//! away.
+//! Maintains the tunnel's addresses, routes and rules in the kernel, and restores them if another
+//! program removes them.
 //!
 //! ```text
 //!  rule 5179  packets out of the device ─► table INSIDE: own addresses that something else has, too
@@ -12,9 +12,9 @@
 //!  rule 5183  all packets               ─► table INTERNET: the exit, or else the plan's fallback
 //!  rule 32766 all packets               ─► main: the range, where the tunnel has it alone
 //! ```
-//! The table before the main one keeps packets for peers out of a network that comes later and has
-//! their addresses. The tunnel's own UDP packets carry a mark and do not look there: they never go
-//! into a tunnel.
+//! A table consulted before the main one keeps peer traffic from leaking into an overlapping
+//! network that appears later. The tunnel's own UDP packets carry a mark and skip that table, so
+//! they never enter a tunnel.
 //!
 //! Rules 5181 to 5183 outlive the device. Their packets are rejected until the device is back, or until
 //! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
@@ -32,28 +32,29 @@ use std::net::IpAddr;
 /// Mark of the tunnel's UDP socket (SO_MARK). It has no bit that Docker, Kubernetes or other tunnels
 /// use.
 pub const MARK: u32 = 0x1076;
-/// Before the rules of other tunnels.
+/// Rule priorities, ahead of those of other tunnels.
 const PRIORITY_INSIDE: u32 = 5179;
 const PRIORITY: u32 = 5180;
-/// Answers to the tunnel and packets out of it, networks of the machine, the internet.
+/// Priorities for the tunnel's reverse path and packets received on it, the machine's local
+/// networks, and the internet.
 const PRIORITIES_INTERNET: [u32; 3] = [5181, 5182, 5183];
-/// Numbers of the tables, less the UDP port: two tunnels of one machine have tables of their own.
+/// Base table ids. The UDP port is added, so that two tunnels on one machine have separate tables.
 const TABLE_INTERNET: u32 = 3_000_000;
 const TABLE_INSIDE: u32 = 2_000_000;
 const TABLE_SOURCE: u32 = 4_000_000;
 const TABLE: u32 = 1_000_000;
 
-/// What one device has in the kernel.
+/// The kernel routing state of one device.
 pub struct DeviceRouting {
     netlink: Netlink,
     ifname: String,
     device: u32,
     port: u16,
     plan: RoutingPlan,
-    /// False where the system has it switched off.
+    /// False if IPv6 is disabled on the system.
     ipv6: bool,
     switches: Switches,
-    /// Troubles that are in the log already.
+    /// Errors that have already been logged.
     said: BTreeSet<&'static str>,
 }
 
@@ -67,23 +68,23 @@ impl Routing for DeviceRouting {
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused> {
         let before = std::mem::replace(&mut self.plan, plan);
         let result = self.netlink.up(self.device);
-        self.note("it is down", result);
+        self.note("cannot bring it up", result);
         self.addresses_set(&before)?;
         let result = self.sources_set();
-        self.note("packets of ended connections may go elsewhere", result);
-        // First the table that comes first: packets for peers never go elsewhere in between.
+        self.note("packets of connections whose route was removed may leak", result);
+        // Update the highest-priority table first, so that peer traffic never leaks in between.
         let result = self.routes_set(false).and_then(|()| self.routes_set(true));
-        self.note("packets for the CVLAN may go elsewhere", result);
+        self.note("CVLAN traffic may be misrouted", result);
         let result = self.endpoint_rule_set();
         self.note("peers inside a routed subnet may fail the reverse-path check", result);
         let result = self.internet_set();
-        self.note("packets for the internet may not go through the exit", result);
+        self.note("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
-        self.note("it has no route", result);
+        self.note("cannot add its route", result);
         let result = self.yielded_set(&before);
-        self.note("an address that the machine needs elsewhere leads here", result);
+        self.note("an address that the machine needs on another network is delivered locally", result);
         let result = self.switches_set();
-        self.note("other machines with its address may not be reached", result);
+        self.note("other hosts with the same address may be unreachable", result);
         Ok(())
     }
 }
@@ -96,7 +97,7 @@ impl DeviceRouting {
             address: *address,
             source,
         };
-        // An address that counts everywhere again is made anew.
+        // An address that is no longer yielded is removed and added again.
         let anew = |address: &IpNet| {
             before.yielded.contains(&address.addr()) && !self.plan.yielded.contains(&address.addr())
         };
@@ -110,24 +111,24 @@ impl DeviceRouting {
         for address in &self.plan.addresses {
             match (self.netlink.address_add(self.device, address), address) {
                 (Ok(()), _) => {}
-                // A machine with IPv6 switched off is still a machine.
+                // Disabled IPv6 is not fatal.
                 (Err(error), IpNet::V6(_)) => {
                     ipv6 = false;
                     if self.ipv6 {
-                        tracing::warn!(%address, %error, "no IPv6 address on {}", self.ifname);
+                        tracing::warn!(%address, %error, "cannot add an IPv6 address to {}", self.ifname);
                     }
                 }
                 (Err(error), IpNet::V4(_)) => return Err(refused(address, error)),
             }
         }
-        // Later: connections live on while the address is there with another prefix.
+        // Remove old addresses last, so that connections survive a change of prefix length.
         let gone = before.addresses.iter().filter(|address| !self.plan.addresses.contains(address));
         gone.filter(|address| !anew(address)).try_for_each(remove)?;
         self.ipv6 = ipv6;
         Ok(())
     }
 
-    /// The table that comes before the main one.
+    /// Updates the table that is consulted before the main one.
     fn routes_set(&self, ipv6: bool) -> io::Result<()> {
         if ipv6 && !self.ipv6 {
             return Ok(());
@@ -136,7 +137,8 @@ impl DeviceRouting {
         if is_used { self.netlink.rule_add(&self.rule(), ipv6) } else { Ok(()) }
     }
 
-    /// Keeps the packets of existing connections in the tunnel. This comes before their routes are removed.
+    /// Keeps the packets of existing connections in the tunnel. This must run before their routes
+    /// are removed.
     fn sources_set(&self) -> io::Result<()> {
         let table = TABLE_SOURCE + u32::from(self.port);
         for_families(|ipv6| {
@@ -166,7 +168,7 @@ impl DeviceRouting {
         }
     }
 
-    /// The rules come after the routes: packets go by the old way or through the exit.
+    /// Rules are added after the routes, so packets use either the old path or the exit node.
     fn internet_set(&self) -> io::Result<()> {
         let (table, has_exit) =
             (TABLE_INTERNET + u32::from(self.port), !self.plan.internet.is_empty());
@@ -180,7 +182,7 @@ impl DeviceRouting {
             } else {
                 exit_rules_remove(&self.netlink, &self.ifname, self.port, ipv6)?;
             }
-            // Also where the device takes no route: packets are refused then.
+            // Even if the device accepts no route, so that packets are rejected.
             match wanted.is_empty() {
                 true => self.netlink.rule_remove(&internet_rule(self.port), ipv6)?,
                 false => self.netlink.rule_add(&internet_rule(self.port), ipv6)?,
@@ -189,7 +191,7 @@ impl DeviceRouting {
         })
     }
 
-    /// Brings a table to `wanted`. Returns whether there was or is something in it.
+    /// Reconciles a table with the desired routes. Returns true if it had or has any routes.
     fn table_set(
         &self,
         table: u32,
@@ -218,7 +220,7 @@ impl DeviceRouting {
         Ok(!wanted.is_empty() || !there.is_empty())
     }
 
-    /// The main table, where people and programs look.
+    /// Updates the main table, which users and other programs inspect.
     fn ranges_set(&self, before: &RoutingPlan) -> io::Result<()> {
         let route = |range: &IpNet| {
             let kind = RouteKind::To(RouteTarget::Tunnel);
@@ -263,13 +265,13 @@ impl DeviceRouting {
         Rule { table, priority: PRIORITY_INSIDE, selector, suppress_length: None }
     }
 
-    /// Where the CVLAN's range overlaps a network, a machine there may have this one's address.
+    /// If the CVLAN's range overlaps a local network, a host there may have this machine's address.
     fn switches_set(&mut self) -> io::Result<()> {
         let mut wanted = BTreeSet::new();
         let apart =
             |own: &&IpNet| !self.plan.ranges.iter().any(|range| range.contains(&own.addr()));
         for own in self.plan.addresses.iter().filter(apart).map(IpNet::addr) {
-            // An IPv4 address that leads elsewhere is not answered for.
+            // The kernel does not answer ARP for a yielded IPv4 address.
             if own.is_ipv6() == self.plan.yielded.contains(&own) {
                 let around = self.netlink.interfaces_around(own, self.device)?;
                 wanted.extend(around.iter().map(|interface| switch(interface, own)));
@@ -279,19 +281,20 @@ impl DeviceRouting {
         Ok(())
     }
 
-    /// Logs a trouble once, until it has passed: the next attempt is seconds away.
+    /// Logs an error once until it clears, because the next attempt follows within seconds.
     fn note(&mut self, what: &'static str, result: io::Result<()>) {
         match result {
             Ok(()) => _ = self.said.remove(what),
             Err(error) if self.said.insert(what) => {
-                tracing::error!("the device {}: {what}: {error}", self.ifname)
+                tracing::error!("device {}: {what}: {error}", self.ifname)
             }
             Err(_) => {}
         }
     }
 }
 
-/// The machine's own networks come before the exit, also those that are known only to the main table.
+/// The machine's local networks take precedence over the exit node, including those only in the
+/// main table.
 fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
     let [back, near, _] = PRIORITIES_INTERNET;
     let rule = |priority, selector| Rule { table: MAIN, priority, selector, suppress_length: None };
@@ -304,7 +307,7 @@ fn exit_rules(ifname: &str, port: u16) -> [Rule; 3] {
 
 fn exit_rules_remove(netlink: &Netlink, ifname: &str, port: u16, ipv6: bool) -> io::Result<()> {
     let [back, from_device, near] = exit_rules(ifname, port);
-    // All tunnels of a host share the last rule. A tunnel that used no exit leaves it alone.
+    // All tunnels of a host share the last rule. A tunnel that used no exit node leaves it alone.
     if netlink.rule_delete(&back, ipv6)? {
         netlink.rule_remove(&near, ipv6)?;
     }
@@ -329,8 +332,8 @@ fn internet_rule(port: u16) -> Rule {
     Rule { table, priority, selector, suppress_length: None }
 }
 
-/// Lets all packets leave by the machine's own network again, once the device is gone. This also removes the rules of a
-/// process that was killed.
+/// Restores normal routing once the device is gone. This also removes the rules of a killed
+/// process.
 pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
     let netlink = Netlink::open()?;
     netlink.rule_remove(&endpoint_rule(port), false)?;
@@ -340,7 +343,7 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
         exit_rules_remove(&netlink, ifname, port, ipv6)?;
         source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
         for table in [internet, source] {
-            // Routes into the tunnel end with the device.
+            // Routes into the tunnel are removed with the device.
             let routes = netlink.routes(table, ipv6)?.into_iter();
             for (range, target) in routes.filter(|(_, target)| *target != RouteTarget::Tunnel) {
                 netlink
@@ -351,7 +354,7 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
     })
 }
 
-/// Does it for IPv4, and for IPv6 where the kernel has that.
+/// Runs the action for IPv4, and for IPv6 if the kernel supports it.
 fn for_families(mut act: impl FnMut(bool) -> io::Result<()>) -> io::Result<()> {
     act(false)?;
     act(true).or_else(|error| match Errno::from_io_error(&error) {
@@ -361,7 +364,7 @@ fn for_families(mut act: impl FnMut(bool) -> io::Result<()>) -> io::Result<()> {
 }
 
 impl Drop for DeviceRouting {
-    /// Addresses and routes end with the device, rules do not.
+    /// The kernel removes addresses and routes with the device, but not rules.
     fn drop(&mut self) {
         for ipv6 in [false, true] {
             for rule in [self.rule(), self.rule_inside()] {

@@ -19,7 +19,8 @@ fn exceptions(source: IpAddr) -> [Rule; 2] {
         selector,
         suppress_length,
     };
-    // Replies still reach pods and virtual machines behind a narrow route. A wide route leads off the machine's network.
+    // Replies still reach pods and virtual machines behind a specific route. A shorter prefix leads
+    // off the machine's network.
     let wide = if source.is_ipv6() { 48 } else { 16 };
     [
         main(RuleSelector::MarkedSource(source, MARK), None),
@@ -27,7 +28,7 @@ fn exceptions(source: IpAddr) -> [Rule; 2] {
     ]
 }
 
-/// Makes `sources` the only addresses of this family whose packets look into `table`.
+/// Makes `sources` the only addresses of this family whose packets are looked up in `table`.
 pub(super) fn set(
     netlink: &Netlink,
     table: u32,

@@ -1,22 +1,22 @@
-//! Switches of other interfaces, which Linux needs where a CVLAN and a local network have the same
-//! addresses. Otherwise it
-//! - answers ARP requests for every address that it has, on every interface: a machine there with the
-//!   same address would lose its packets to this one;
-//! - sends IPv6 packets to an address that it has itself with that address as their source.
+//! Sysctls on other interfaces, which Linux needs if a CVLAN overlaps a local network. Without
+//! them, Linux
+//! - answers ARP requests for all its addresses on every interface, so a local host with the same
+//!   address would lose its packets to this machine;
+//! - sends IPv6 packets for an address that it also holds with that address as their source.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// As the kernel has them by default, and as they are needed.
+/// The kernel's default, and the required value.
 const OFF: &str = "0";
 const ON: &str = "1";
 
-/// Switches that this process has switched on.
+/// The sysctls that this process has enabled.
 #[derive(Default)]
 pub(crate) struct Switches(BTreeSet<PathBuf>);
 
-/// What an interface must not do with an address that it may share with others.
+/// The sysctl that stops an interface from using an address that another host may share.
 pub(crate) fn switch(interface: &str, address: IpAddr) -> PathBuf {
     match address {
         IpAddr::V4(_) => format!("/proc/sys/net/ipv4/conf/{interface}/arp_ignore"),
@@ -26,11 +26,11 @@ pub(crate) fn switch(interface: &str, address: IpAddr) -> PathBuf {
 }
 
 impl Switches {
-    /// These are on; those of before are as they were.
+    /// Enables exactly these sysctls, and restores those that are no longer needed.
     pub fn set(&mut self, wanted: BTreeSet<PathBuf>) {
         let read = |switch: &PathBuf| std::fs::read_to_string(switch).unwrap_or_default();
         for switch in self.0.difference(&wanted) {
-            // Unless people have set it, or the interface is gone.
+            // Unless an administrator has changed it, or the interface is gone.
             if read(switch).trim() == ON {
                 let _ = std::fs::write(switch, OFF);
             }

@@ -1,11 +1,10 @@
-//! The TUN device.
+//! The Linux TUN device.
 
 use crate::tun_device::TunDevice;
 use std::io;
 use std::sync::Arc;
 use tun_rs::{DeviceBuilder, SyncDevice};
 
-/// A TUN device of Linux.
 pub struct Tun(Arc<SyncDevice>);
 
 impl TunDevice for Tun {
@@ -23,7 +22,7 @@ impl TunDevice for Tun {
         self.0.if_index()
     }
 
-    /// The descriptor is then bound to no device.
+    /// After removal, the descriptor is bound to no device.
     fn is_gone(&self) -> bool {
         self.0.name().is_err()
     }

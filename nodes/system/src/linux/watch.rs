@@ -1,4 +1,4 @@
-//! Tells when something about this machine's network has changed (rtnetlink(7)).
+//! Detects changes to this machine's network through rtnetlink(7).
 
 use super::readable;
 use crate::network_watch::NetworkWatch;
@@ -9,29 +9,29 @@ use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// How long changes are gathered: an interface that comes up makes several.
+/// Debounce time, because an interface that comes up causes several messages.
 const SETTLE: Duration = Duration::from_millis(300);
-/// How often to look all the same: name servers change without a word from the kernel, and some
-/// systems have no netlink.
+/// Fallback poll interval. Name servers change without a kernel notification, and some systems have
+/// no netlink.
 const POLL: Duration = Duration::from_secs(30);
 /// Multicast groups of rtnetlink(7): links, IPv4 and IPv6 addresses.
 const ADDRESSES: u32 = 0x1 | 0x10 | 0x100;
-/// The same for routes and rules.
+/// Multicast groups for routes and rules.
 const ROUTES: u32 = 0x40 | 0x80 | 0x400 | 0x4_0000;
 
-/// A subscription to what the kernel says about the network.
+/// A subscription to the kernel's network notifications.
 pub struct Watch {
     socket: Option<AsyncFd<OwnedFd>>,
-    /// When it is time to look.
+    /// When to check next.
     due: Instant,
-    /// Something has changed; else `due` is only the next regular look.
+    /// True if a change is pending; otherwise `due` is the next regular poll.
     changed: bool,
 }
 
 impl Watch {
     fn of(groups: u32) -> Self {
         let socket = subscribe(groups)
-            .inspect_err(|error| tracing::debug!(%error, "no rtnetlink; looking now and then"));
+            .inspect_err(|error| tracing::debug!(%error, "rtnetlink is unavailable; falling back to polling"));
         Self { socket: socket.ok(), due: Instant::now() + POLL, changed: false }
     }
 }
@@ -65,7 +65,7 @@ fn subscribe(groups: u32) -> io::Result<AsyncFd<OwnedFd>> {
     readable(socket)
 }
 
-/// Waits for a message and throws away all there are: what they say is read from the system.
+/// Waits for a message and discards all queued ones. The caller rereads the state from the system.
 async fn drain(socket: &AsyncFd<OwnedFd>) -> io::Result<()> {
     let mut buffer = [0u8; 4096];
     let mut ready = socket.readable().await?;
@@ -77,7 +77,7 @@ async fn drain(socket: &AsyncFd<OwnedFd>) -> io::Result<()> {
         });
         match read {
             Err(_) => return Ok(()),
-            // Messages were lost: that is a change too.
+            // Lost messages also indicate a change.
             Ok(Err(error))
                 if error.raw_os_error() == Some(rustix::io::Errno::NOBUFS.raw_os_error()) => {}
             Ok(Err(error)) => return Err(error),

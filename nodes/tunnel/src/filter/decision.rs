@@ -1,4 +1,5 @@
-//! Decides about one packet, from the rules and the entry of its flow. The caller applies the result to the table.
+//! Evaluates one packet against the rules and the entry of its flow. The caller applies the result
+//! to the table.
 
 use super::flow::{Entry, Side};
 use crate::packet::{Content, Segment};

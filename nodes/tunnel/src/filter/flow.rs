@@ -14,7 +14,7 @@ const DATAGRAM_TIMEOUT_MS: i64 = 3 * MINUTE_MS;
 const ECHO_TIMEOUT_MS: i64 = MINUTE_MS;
 const FRAGMENT_TIMEOUT_MS: i64 = 5_000;
 
-/// An address with a port, or with the number that takes the place of one.
+/// An address with a port, or with the number that serves as one.
 pub(super) type Endpoint = (IpAddr, u16);
 
 /// What an entry tracks.
@@ -81,7 +81,7 @@ impl Key {
     }
 }
 
-/// The peer that leads to an address: the first 8 bytes of its public key.
+/// The peer through which an address is reached: the first 8 bytes of its public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PeerTag(pub u64);
 
@@ -156,7 +156,8 @@ impl Entry {
             (Segment::SynAck | Segment::Ack, true) => self.flags | Self::CONFIRMED,
             (Segment::SynAck | Segment::Ack, false) => self.flags | Self::ANSWERED,
         };
-        // Both ends went on after a reset, so its receiver has ignored it (RFC 9293, 3.10.7.4).
+        // Both ends kept sending after a reset, so its receiver has ignored it (RFC 9293,
+        // 3.10.7.4).
         let is_alive = flags & Self::ESTABLISHED == Self::ESTABLISHED;
         Self { flags: if is_alive { flags & !Self::RESET } else { flags }, ..self }
     }

@@ -1,4 +1,4 @@
-//! Maps the addresses of a packet to the rules that are about them.
+//! Maps the addresses of a packet to the rules that apply to them.
 
 use super::FastMap;
 use crate::PublicKey;
@@ -11,13 +11,11 @@ use std::net::IpAddr;
 /// A machine, as rules see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilterMember {
-    /// Which node.
     pub node: NodeId,
     /// Identifies the peer for packets from the subnets behind it.
     pub public_key: PublicKey,
-    /// Its own addresses.
     pub addresses: Vec<IpAddr>,
-    /// As a controller sent them.
+    /// Encoded as the controller sent them.
     pub labels: Vec<u8>,
 }
 
@@ -65,7 +63,7 @@ impl Hosts {
     pub fn local(&self, ip: IpAddr) -> Option<&Sides> {
         let (own, sides) = self.own.as_ref()?;
         match &self.externals {
-            // The public address of an exit node leads to its own ports, so it is not the internet.
+            // The public address of an exit node reaches its own ports, so it is not the internet.
             Some(externals) if !own.addresses.contains(&ip) && !externals.is_host(ip) => {
                 externals.local(ip, own.node)
             }
@@ -85,7 +83,8 @@ impl Hosts {
         }
     }
 
-    /// An address of a packet that a gateway forwards. `peer` finds the peer that leads to an external address.
+    /// An address of a packet that a gateway forwards. `peer` finds the peer that routes an
+    /// external address.
     pub fn forwarded(
         &self,
         ip: IpAddr,

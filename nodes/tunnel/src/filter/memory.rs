@@ -23,11 +23,11 @@ pub struct FilterMemory {
     table: Mutex<Table>,
     midstream_until_ms: AtomicU64,
     drops: Mutex<DropLog>,
-    /// By the number of the rule.
+    /// Keyed by rule number.
     counts: Mutex<BTreeMap<u32, Arc<Count>>>,
 }
 
-/// How often a rule has decided.
+/// The hit counters of a rule.
 #[derive(Default)]
 pub(super) struct Count {
     pub opened: AtomicU64,

@@ -38,54 +38,50 @@ pub use hosts::FilterMember;
 pub use memory::FilterMemory;
 pub use saved::{SAVED_TABLE_BYTES_MAX, SavedTableError};
 
-/// Looked up for every packet. Nothing depends on its order.
+/// Used for per-packet lookups. Nothing depends on its order.
 #[allow(clippy::disallowed_types)]
 type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 
-/// What the machines of a CVLAN may send each other.
+/// Enforces the access rules between the machines of a CVLAN.
 pub struct Filter {
     access: Access,
     /// Without rules the filter only tracks connections.
     has_rules: bool,
     hosts: Hosts,
-    /// By the place of the rule.
+    /// Indexed by the rule's position.
     counts: Vec<Arc<Count>>,
     passed: PassedFlows,
     memory: Arc<FilterMemory>,
 }
 
-/// Packets that did not pass.
+/// Dropped packets with the same addresses, port and rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// Who sent them.
     pub from: IpAddr,
-    /// Whom they were for.
     pub to: IpAddr,
     /// The protocol of their flow, and its responder's port.
     pub port: Port,
     /// The rule that denies them; `None`: no rule allows them.
     pub rule: Option<Arc<str>>,
-    /// How many there were.
     pub packets: u64,
-    /// For how long there was no other one.
+    /// Time since the last of these drops.
     pub quiet_ms: u64,
 }
 
-/// How often a rule decided.
+/// The hit counters of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleCount {
-    /// Its name.
     pub name: Arc<str>,
-    /// Connections, flows and pings that it let begin.
+    /// Connections, flows and pings that the rule allowed to start.
     pub opened: u64,
-    /// Packets that it held back.
+    /// Packets that the rule denied.
     pub dropped: u64,
 }
 
-/// What a filter has done.
+/// The statistics of a filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilterReport {
-    /// All that concern this machine, in the order of their numbers.
+    /// The rules that apply to this machine, ordered by number.
     pub rules: Vec<RuleCount>,
     /// The latest first.
     pub dropped: Vec<Dropped>,
@@ -100,7 +96,7 @@ pub struct FilterReport {
 enum Path<'p> {
     Out(Option<&'p PublicKey>),
     In(Option<&'p PublicKey>),
-    /// Through a gateway. The function finds the peer that leads to an address.
+    /// Through a gateway. The function finds the peer that routes an address.
     Through(&'p dyn Fn(IpAddr) -> Option<PublicKey>),
 }
 
@@ -135,8 +131,8 @@ impl Path<'_> {
 }
 
 impl Filter {
-    /// The rules for `own`, or those for a gateway, and all machines that they may be about. Of two machines with one
-    /// address the later one has it.
+    /// Builds the filter of `own`, or of a gateway if `None`. `members` are all machines that the
+    /// rules may refer to. If two have the same address, the later one wins.
     pub fn new<'m>(
         access: Access,
         own: Option<&FilterMember>,
@@ -168,7 +164,8 @@ impl Filter {
         self.lets(packet, Path::In(peer), now_ms)
     }
 
-    /// Returns true if a gateway may forward the packet. `peer` finds the peer that has an address, or leads to it.
+    /// Returns true if a gateway may forward the packet. `peer` finds the peer that has an address,
+    /// or routes it.
     pub fn lets_through(
         &self,
         packet: &[u8],
@@ -283,7 +280,7 @@ impl Filter {
             opened: count.opened.load(Relaxed),
             dropped: count.dropped.load(Relaxed),
         });
-        // Drops by rules that are gone would mislead.
+        // Drops by deleted rules would be misleading.
         let dropped = if self.has_rules { self.memory.dropped(now_ms) } else { Vec::new() };
         let mut table = self.memory.table();
         let tracked = table.count(now_ms as i64) as u64;

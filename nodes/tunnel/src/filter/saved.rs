@@ -25,7 +25,7 @@ const CLOCK_STEP_MAX_MS: u64 = 60_000;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SavedTableError {
     /// The length, the checksum or a field is wrong.
-    #[error("the file is damaged")]
+    #[error("the file is corrupt")]
     Damaged,
     /// Another version of the program wrote it.
     #[error("the file has format {0}, and this version reads format {VERSION}")]

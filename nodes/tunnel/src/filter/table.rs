@@ -18,7 +18,7 @@ pub(super) struct Table {
     entries: FastMap<Key, Entry>,
     capacity: usize,
     swept_ms: i64,
-    /// Live entries that were removed to make space.
+    /// Live entries that were removed to free capacity.
     pub evicted: u64,
 }
 
@@ -51,7 +51,7 @@ impl Table {
         self.entries.get(key).filter(|entry| !entry.is_expired(key.kind, now_ms)).copied()
     }
 
-    /// Adds or replaces an entry. A full table never refuses one.
+    /// Adds or replaces an entry. A full table never rejects one.
     pub fn insert(&mut self, key: Key, entry: Entry, now_ms: i64) {
         if let Some(known) = self.entries.get_mut(&key) {
             *known = entry;
@@ -94,7 +94,7 @@ impl Table {
         self.swept_ms = now_ms;
     }
 
-    /// Makes space, always at the cost of the peer that has the most entries.
+    /// Frees capacity, always at the cost of the peer that has the most entries.
     fn evict(&mut self, now_ms: i64) {
         self.entries.retain(|key, entry| {
             !matches!(key.kind, Kind::Fragments(_))

@@ -23,7 +23,7 @@ pub(super) const ME: [u8; 4] = [10, 0, 0, 1];
 pub(super) const CI: [u8; 4] = [10, 0, 0, 2];
 pub(super) const DB: [u8; 4] = [10, 0, 0, 3];
 
-/// A packet of IPv4 that carries this protocol.
+/// An IPv4 packet that carries this protocol.
 pub(super) fn ipv4(from: [u8; 4], to: [u8; 4], protocol: u8, own: &[u8]) -> Vec<u8> {
     let mut packet = vec![0; 20];
     (packet[0], packet[9]) = (0x45, protocol);
@@ -88,7 +88,7 @@ pub(super) fn filter(rules: &[v1::AccessRule], memory: &Arc<FilterMemory>) -> Fi
     Filter::new(Access::read(rules, 0), Some(&member(ME)), &members, memory.clone())
 }
 
-/// As the tunnel asks, for a packet of this machine and one for it.
+/// Calls the filter as the tunnel does, for an outbound or an inbound packet.
 pub(super) fn passes(filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
     let key = |at: usize| [packet[at]; 32];
     match packet[12..16] == ME {
@@ -157,7 +157,7 @@ fn a_new_rule_counts_for_the_next_packet_of_an_open_connection() {
     let after = filter(&[open.clone(), closed], &memory);
     assert!(!data.iter().any(|packet| passes(&after, packet, 2)));
     assert!(!passes(&after, &question, 2) && !passes(&after, &answer, 2));
-    // What was known is still known.
+    // Tracked connections survive the change.
     let again = filter(&[open], &memory);
     assert!(data.iter().all(|packet| passes(&again, packet, 3)) && passes(&again, &answer, 3));
     assert_eq!(again.report(3).rules[0].opened, 1);
@@ -190,7 +190,7 @@ fn a_closed_direction_ends_only_what_began_in_it() {
     assert!(
         !passes(&after, &udp(asked.0, asked.1), 2) && passes(&after, &udp(served.1, served.0), 2)
     );
-    // With the same ports the other end begins anew, once it has heard nothing for three minutes.
+    // The other end can start a new flow on the same ports after three idle minutes.
     assert!(
         passes(&after, &udp(asked.1, asked.0), 2) && !passes(&after, &udp(asked.0, asked.1), 2)
     );
@@ -208,7 +208,7 @@ fn an_answer_passes_for_three_minutes_after_its_question() {
         (1, &udp((CI, 53), (ME, 10)), false),
         (1, &udp((DB, 53), (ME, 9)), false),
         (180, &answer, true),
-        // An answer is a sign of life, too.
+        // A reply also counts as activity.
         (359, &answer, true),
         (539, &answer, false),
         (600, &question, true),
@@ -318,7 +318,7 @@ impl Tenant {
         events.iter().for_each(|event| Rules::apply(&mut self.state, event));
     }
 
-    /// Other tags, groups and rules.
+    /// Randomizes tags, groups and rules.
     fn shuffle(&mut self, rng: &mut Rng) {
         let tenant = tenant();
         for n in 1..=6 {
@@ -348,7 +348,7 @@ impl Tenant {
         self.ok(Command::Policy(PolicyCommand::Change { tenant, tested, change }));
     }
 
-    /// The filter of a machine, by what a controller tells it.
+    /// The filter of a machine, built from what a controller sends it.
     fn filter(&self, n: u32) -> Filter {
         let mut session = Session::new(node(n), 0);
         let features = vec![POLICY.to_owned()];
@@ -375,7 +375,7 @@ impl Tenant {
     }
 }
 
-/// As the log has it.
+/// A rule in the form that the log stores.
 fn random_rule(rng: &mut Rng, n: u32) -> v1::PolicyRule {
     let mut some = |of: &[String]| -> Vec<String> {
         (0..=rng.below(2)).filter_map(|_| rng.pick(of.iter()).cloned()).collect()
@@ -414,7 +414,7 @@ fn filters_at_both_ends_agree_with_the_explanations_at_scale() {
             let back = explain(&policy, &b, &a, 0).open;
             let ends = [from, to].map(|n| machine(n).ipv4.octets());
             let mut check = |what: &str, packet: Vec<u8>, expected: bool| {
-                // No machine has this key: one that was not told of another does not know it.
+                // No machine has this key: a peer that is missing from the network map is unknown.
                 let passes = filters[from].lets_out(&packet, &[1; 32], 1)
                     && filters[to].lets_in(&packet, None, 1);
                 let what = format!("seed {seed}: {what} from {from} to {to}");

@@ -32,7 +32,8 @@ fn carries(filter: &Filter, a: End, b: End, now_ms: u64) -> [bool; 2] {
     [tcp(a, b, ACK), tcp(b, a, ACK)].map(|packet| passes(filter, &packet, now_ms))
 }
 
-/// Everything is allowed between `ME` and `CI`, but for a deny from `CI`. Only an entry lets TCP data pass then.
+/// Everything is allowed between `ME` and `CI`, except for a deny from `CI`. Only an entry lets TCP
+/// data pass then.
 fn deny_inbound(memory: &Arc<FilterMemory>) -> Filter {
     let rules =
         [rule(1, "allow all", ME, CI), rule(2, "allow all", CI, ME), rule(3, "deny all", CI, ME)];

@@ -11,7 +11,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 struct Sessions {
     previous: Option<Arc<Session>>,
     current: Option<Arc<Session>>,
-    /// A session of which this side is the responder, until the initiator confirms it with a transport message.
+    /// A session in which this side is the responder, until the initiator confirms it with a
+    /// transport message.
     next: Option<Arc<Session>>,
     /// Deviation: the other session, if both sides initiated at once. The peer may send with either.
     /// The kernel discards one session here, and the packets in flight with it. This one expires like any other.
@@ -128,7 +129,7 @@ impl Channel {
         self.has_timed_out.load(Relaxed)
     }
 
-    /// When the oldest data was sent that has had no reply.
+    /// When the oldest unanswered data was sent.
     pub fn unanswered_ms(&self) -> Option<u64> {
         read(&self.unanswered_ms)
     }

@@ -15,13 +15,14 @@ use std::net::{IpAddr, SocketAddr};
 const LABEL_MAC1: &[u8] = b"mac1----";
 const LABEL_COOKIE: &[u8] = b"cookie--";
 
-/// The secret behind cookies changes this often.
+/// How often the cookie secret rotates.
 const COOKIE_LIFETIME_MS: u64 = 120_000;
-/// This side is under load while this many messages wait, and for [`LOAD_HOLD_MS`] afterwards.
-/// The queue measures what this computer can process, which a fixed rate cannot.
+/// This side is under load while this many messages are queued, and for [`LOAD_HOLD_MS`]
+/// afterwards. The queue measures what this host can process, which a fixed rate cannot.
 pub(super) const LOAD_QUEUE_LENGTH: usize = HANDSHAKE_QUEUE_MAX / 8;
 const LOAD_HOLD_MS: u64 = 1_000;
-/// Handshake messages per second and sender that are processed under load. Many machines may share one NAT address.
+/// Maximum number of handshake messages processed per second and sender under load. Many machines
+/// may share one NAT address.
 pub(super) const SENDER_RATE_MAX: u32 = 100;
 
 fn hash(label: &[u8], public_key: &PublicKey) -> [u8; 32] {
@@ -46,7 +47,7 @@ fn is_mac(key: &[u8], input: &[u8], expected: &Mac) -> bool {
 pub(super) struct CookieGenerator {
     mac1_key: [u8; 32],
     cookie_key: [u8; 32],
-    /// With the time at which it arrived.
+    /// The cookie and its arrival time.
     cookie: Option<(Mac, u64)>,
 }
 
@@ -91,7 +92,7 @@ impl CookieGenerator {
 pub(super) struct CookieChecker {
     mac1_key: [u8; 32],
     cookie_key: [u8; 32],
-    /// With the time at which it was generated.
+    /// The secret and its generation time.
     secret: Option<(SecretKey, u64)>,
 }
 

@@ -1,4 +1,5 @@
-//! The primitives that `snow` runs on. Its own accept a Diffie-Hellman result of zero, and never erase a key.
+//! The primitives that `snow` runs on. Its built-in ones accept a Diffie-Hellman result of zero,
+//! and never erase a key.
 
 use crate::{DropReason, PublicKey};
 use snow::params::{CipherChoice, DHChoice, HashChoice};

@@ -1,4 +1,4 @@
-//! The handshakes with all peers: it processes their messages and runs their timers (whitepaper, 5.4 and 6).
+//! Processes the handshake messages and runs the timers of all peers (whitepaper, 5.4 and 6).
 
 use super::cookie::{CookieChecker, CookieGenerator, RateLimiter, Sender};
 use super::crypto::{SecretKey, public_key_of, random};
@@ -18,19 +18,19 @@ use std::sync::Arc;
 /// Initiations of one peer that arrive closer together are dropped, as in the kernel and wireguard-go.
 const INITIATION_INTERVAL_MIN_MS: u64 = 20;
 
-/// A moment, by the monotonic clock and as an initiation carries it.
+/// The current time, as monotonic milliseconds and as an initiation's timestamp.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub ms: u64,
     pub timestamp: Tai64n,
 }
 
-/// A datagram that is no transport message.
+/// A datagram that is not a transport message.
 #[derive(Clone, Copy)]
 pub(crate) struct Incoming<'a> {
     pub datagram: &'a [u8],
     pub source: DatagramSource,
-    /// Messages that wait behind this one.
+    /// Number of messages queued behind this one.
     pub queue_length: usize,
 }
 
@@ -62,8 +62,8 @@ pub(crate) enum PeerEvent {
     TimedOut,
 }
 
-/// Call [`Self::receive`] for each datagram and [`Self::tick`] for each peer several times a second.
-/// After each call, carry out [`Self::take_events`].
+/// Call [`Self::receive`] for each datagram and [`Self::tick`] for each peer several times a
+/// second. After each call, process [`Self::take_events`].
 pub(crate) struct Handshakes {
     local: Local,
     checker: CookieChecker,
@@ -90,7 +90,7 @@ struct Peer {
     indices: Vec<u32>,
     attempt: Option<Attempt>,
     initiation_sent_ms: Option<u64>,
-    /// Of the last handshake that this side initiated.
+    /// Round-trip time of the last handshake that this side initiated.
     round_trip_ms: Option<u64>,
     greatest_timestamp: Tai64n,
     initiation_received_ms: Option<u64>,
@@ -143,7 +143,7 @@ impl Handshakes {
         self.peers.insert(id, peer);
     }
 
-    /// The caller forgets the peer's indices itself.
+    /// The caller must remove the peer's indices itself.
     pub fn remove(&mut self, id: PeerId) {
         let Some(peer) = self.peers.remove(&id) else { return };
         if self.ids.get(&peer.public_key) == Some(&id) {
@@ -258,7 +258,7 @@ impl Handshakes {
         peer.respond(&mut self.local, handshake, sender, now_ms)
     }
 
-    /// Gives a message the `mac1` without which this side reads nothing.
+    /// Adds the valid `mac1` that this side requires before it parses a message.
     #[cfg(any(test, feature = "fuzz"))]
     pub fn with_mac1(&self, message: &[u8]) -> Vec<u8> {
         let mut message =
@@ -269,7 +269,7 @@ impl Handshakes {
 }
 
 impl Peer {
-    /// An attempt of this side goes on: the peer's handshake may never be confirmed.
+    /// This side's own attempt continues, because the peer's handshake may never be confirmed.
     fn respond(
         &mut self,
         local: &mut Local,

@@ -1,4 +1,5 @@
-//! This implementation against gotatun, on a simulated link and clock. A seed fixes the link and the traffic.
+//! Interoperability tests against gotatun, on a simulated link and clock. A seed determines the
+//! link and the traffic.
 
 use super::cookie::LOAD_QUEUE_LENGTH;
 use super::kit::{Side, address, key};
@@ -37,11 +38,11 @@ struct Scenario {
     loss_percent: u64,
     /// Each datagram is delayed by up to this much more, which reorders them.
     jitter_ms: u64,
-    /// A stranger keeps this side under load.
+    /// An unauthenticated sender keeps this side under load.
     is_flooded: [bool; 2],
     /// When the second side starts to send. Within half a round trip the handshakes cross.
     second_starts_ms: u64,
-    /// Our sides retry fast and check their paths, as machines do.
+    /// The CVLAN sides retry quickly and probe their paths, as machines do.
     is_machine: bool,
 }
 
@@ -75,7 +76,7 @@ impl Endpoint for Side {
     }
 
     fn receive(&mut self, datagram: &[u8], port: u16, now_ms: u64) -> Option<Vec<u8>> {
-        // One message of the flood stands for a queue full of them.
+        // One flood message represents a full queue.
         let queue_length = if port == FLOOD_PORT { LOAD_QUEUE_LENGTH } else { 0 };
         Side::receive(self, Incoming { datagram, source: address(port), queue_length }, now_ms).ok()
     }
@@ -99,7 +100,7 @@ struct Gotatun {
 
 impl Gotatun {
     fn new(own: u8, peer: u8, is_flooded: bool) -> Self {
-        // It measures load by a rate, so a limit of zero is a flood without end.
+        // gotatun measures load as a rate, so a limit of zero simulates a permanent flood.
         let limit = if is_flooded { 0 } else { u64::MAX };
         let limiter = Arc::new(RateLimiter::new(&key(own).into(), limit));
         let indices = IndexTable::from_os_rng();
@@ -160,13 +161,13 @@ enum Kind {
     Theirs,
 }
 
-/// What one side saw.
+/// The observations of one side.
 #[derive(Debug, Default)]
 struct Outcome {
     first_packet_ms: Option<u64>,
     sent: usize,
     received: usize,
-    /// When the link delivered a transport message with data, and this side refused it.
+    /// When the link delivered a transport message with data, and this side dropped it.
     refused_ms: Vec<u64>,
     /// Those that gotatun sent before both sides were connected. It sends before its response has arrived.
     premature: usize,
@@ -210,7 +211,7 @@ fn run(scenario: Scenario, kinds: [Kind; 2]) -> [Outcome; 2] {
             Step::Tick => {
                 if scenario.is_flooded[n] && now_ms % 1_000 % 750 == 1 {
                     side.receive(&floods[n], FLOOD_PORT, now_ms);
-                    // The cookie reply goes to the stranger.
+                    // The cookie reply goes to the flooding sender.
                     assert_eq!(side.take_datagrams().len(), 1);
                 }
                 side.tick(now_ms);

@@ -6,9 +6,10 @@
 //!          ▲                                  │
 //!          └───────────── Activity ◄──────────┘
 //! ```
-//! It does no I/O and reads no clock. Times are milliseconds since the data plane started, and 0 means never.
-//! Every message that it discards returns a [`DropReason`](crate::DropReason).
-//! A comment that begins with "Deviation" marks each difference from the whitepaper, and explains why it is safe.
+//! It does no I/O and reads no clock. Times are milliseconds since the data plane started, and 0
+//! means never. Every message that it drops returns a [`DropReason`](crate::DropReason). A comment
+//! that begins with "Deviation" marks each difference from the whitepaper, and explains why it is
+//! safe.
 
 mod channel;
 mod cookie;

@@ -3,7 +3,7 @@
 use super::timers::REJECT_AFTER_MESSAGES;
 
 const WORDS: usize = 128;
-/// How far a counter may be behind the greatest one. The kernel's WireGuard has the same size.
+/// How far a counter may be behind the greatest one. The kernel's WireGuard uses the same size.
 const WINDOW_SIZE: u64 = (WORDS as u64 - 1) * 64;
 
 pub(super) struct ReplayWindow {
@@ -20,7 +20,8 @@ impl Default for ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// Records the counter of an authenticated message. Returns false for a duplicate, and behind the window.
+    /// Records the counter of an authenticated message. Returns false for a duplicate or a counter
+    /// behind the window.
     pub fn accept(&mut self, counter: u64) -> bool {
         if counter >= REJECT_AFTER_MESSAGES || counter.saturating_add(WINDOW_SIZE) < self.next {
             return false;

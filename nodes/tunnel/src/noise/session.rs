@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// The fields before the encrypted packet: type, reserved, receiver and counter.
 pub(crate) const HEADER_BYTES: usize = 16;
-/// The authentication tag after it.
+/// The authentication tag after the encrypted packet.
 pub(crate) const TAG_BYTES: usize = 16;
 
 /// The result of a handshake (whitepaper, 5.4.5).
@@ -20,7 +20,7 @@ pub(super) struct TransportKeys {
     pub receiving: SecretKey,
 }
 
-/// This side's part in the handshake of a session.
+/// This side's role in the handshake of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Initiator,
@@ -63,7 +63,7 @@ impl Session {
         })
     }
 
-    /// A session with fixed keys, which opens its own messages.
+    /// A session with fixed keys, which decrypts its own messages.
     #[cfg(any(test, feature = "fuzz"))]
     pub fn looped() -> Result<Self, DropReason> {
         let keys = TransportKeys { sending: [1; 32].into(), receiving: [1; 32].into() };

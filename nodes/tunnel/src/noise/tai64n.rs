@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-/// The TAI64 label of 1970. wireguard-go adds 10 seconds, and released versions of CVLAN add 37. With the smaller
-/// offset, peers would refuse a machine for half a minute after its upgrade.
+/// The TAI64 label of 1970. wireguard-go adds 10 seconds, and released versions of CVLAN add 37.
+/// With the smaller offset, peers would reject a machine for half a minute after its upgrade.
 const EPOCH: u64 = (1 << 62) + 37;
 /// A precise time would help timing attacks. The kernel and wireguard-go round to the same 17 ms.
 const GRANULARITY_NS: u32 = 1 << 24;
-/// While the system clock is behind the last timestamp, timestamps advance by one step in this time.
-/// That is slower than the clock, which so catches up, and faster than initiations to one peer.
+/// While the system clock is behind the last timestamp, timestamps advance by one step in this
+/// time. That is slower than the clock, which therefore catches up, and faster than initiations to
+/// one peer.
 const STEP_INTERVAL_MS: u64 = 100;
 
 /// Big-endian seconds and nanoseconds, so the bytes sort by time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tai64n(pub(super) [u8; 12]);
 
-/// Gives timestamps that never go back: a peer refuses an initiation that is not newer than the last one.
+/// Issues monotonic timestamps: a peer rejects an initiation that is not newer than the last one.
 #[derive(Default)]
 pub(crate) struct Tai64nClock {
     last: Duration,

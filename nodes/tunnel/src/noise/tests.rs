@@ -133,7 +133,7 @@ fn sessions_rotate_and_expire() {
     assert_eq!(deliver(&mut b, &sealed(&first, b"late"), 2_001), Err(UnknownSession));
     assert!(deliver(&mut b, &sealed(&second, b""), 180_999).is_ok());
     assert_eq!(deliver(&mut b, &sealed(&second, b""), 181_000), Err(UnknownSession));
-    // Nothing holds the keys after their time, also without an endpoint.
+    // The keys are erased when they expire, even without an endpoint.
     let keys = std::sync::Arc::downgrade(&b.channel.current(181_999).unwrap());
     b.handshakes.tick_unreachable(kit::PEER, 182_000);
     assert!(keys.upgrade().is_none());

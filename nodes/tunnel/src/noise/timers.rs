@@ -38,11 +38,11 @@ pub(super) struct Activity {
 /// What the layers above need from a peer's timers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
-    /// Packets wait for a session.
+    /// Packets are waiting for a session.
     pub has_staged_packets: bool,
     /// Keeps NAT mappings open; 0 is off.
     pub persistent_keepalive_ms: u64,
-    /// The path search is trying the peer's endpoints.
+    /// Path discovery is trying the peer's endpoints.
     pub is_searching: bool,
 }
 
@@ -111,13 +111,14 @@ pub(super) enum Retry {
 /// - A new initiation voids the response to the last one, but only it recovers from a lost response. Its timeout starts
 ///   at twice the last round trip, and doubles up to `REKEY_TIMEOUT`. So it soon exceeds any round trip that WireGuard allows.
 ///
-/// A request of the layers above also gets a new initiation. It follows a rare event, such as a failover or a clock step.
+/// A request from the layers above also triggers a new initiation. It follows a rare event, such as
+/// a failover or a clock step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryTimer {
     pub started_ms: u64,
     /// When the pending initiation was created.
     initiated_ms: Option<u64>,
-    /// When an initiation last left for this peer, also before this attempt.
+    /// When an initiation was last sent to this peer, including before this attempt.
     sent_ms: Option<u64>,
     response_timeout_ms: u64,
     jitter_ms: u64,
@@ -179,7 +180,8 @@ impl RetryTimer {
         let timeout_ms = if is_fast { self.response_timeout_ms } else { REKEY_TIMEOUT };
         match now_ms >= initiated_ms + timeout_ms + self.jitter_ms {
             true => Retry::Initiate,
-            // The path search counts unanswered initiations, so a slow path that works gets no needless copies.
+            // Path discovery counts unanswered initiations, so a slow path that works gets no
+            // needless copies.
             false if demand.is_searching || is_path_check && self.is_short_path => {
                 Retry::Retransmit
             }

@@ -77,7 +77,7 @@ pub(crate) fn transport_receiver(datagram: &[u8]) -> Option<u32> {
     (datagram.len() >= HEADER_BYTES + TAG_BYTES).then(|| u32::from_le_bytes(*index))
 }
 
-/// The unread rest of a message.
+/// The unread remainder of a message.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {

@@ -1,22 +1,23 @@
-//! What access rules see of a packet.
+//! Parses the packet fields that access rules match on.
 
 use super::*;
 
-/// Types of ICMP (RFC 792), and of ICMPv6 (RFC 4443), where those below the first are errors.
+/// ICMP types (RFC 792) and ICMPv6 types (RFC 4443). ICMPv6 types below the echo request are
+/// errors.
 const PONG: u8 = 0;
 const PING: u8 = 8;
 const ERRORS: [u8; 4] = [3, 4, 11, 12];
 const PING_IPV6: u8 = 128;
 const PONG_IPV6: u8 = 129;
 
-/// Headers of IPv6 that may be before the transport's (RFC 8200, section 4): options, routing, fragment, options; and
-/// that of IPsec.
+/// IPv6 extension headers that may precede the transport header (RFC 8200, section 4), including
+/// the IPsec authentication header.
 const HOP_OPTIONS: u8 = 0;
 const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const OPTIONS: u8 = 60;
 const AUTHENTICATION: u8 = 51;
-/// Such headers of one packet that are looked at.
+/// Maximum number of extension headers that are parsed in one packet.
 const HEADERS_MAX: usize = 8;
 
 /// The fragment offset and the flag "more fragments".
@@ -25,7 +26,7 @@ const IPV6_FRAGMENT_BITS: u16 = 0xfff9;
 /// Protocols that carry bulk traffic and are tracked without ports: IP-in-IP, IPv6-in-IP, GRE, ESP and SCTP.
 const PORTLESS: [u8; 5] = [4, 41, 47, 50, 132];
 
-/// Of an ICMP message, before what it carries.
+/// Length of the ICMP header.
 const ICMP_BYTES: usize = 8;
 
 /// The fields of a packet that the filter reads, apart from its addresses.
@@ -37,7 +38,7 @@ pub(crate) enum Content {
     Udp { from: u16, to: u16 },
     /// An echo request or reply, with its identifier.
     Ping { id: u16, is_answer: bool },
-    /// An ICMP error: it quotes the packet that it is about.
+    /// An ICMP error, which quotes the offending packet.
     Error,
     /// A fragment other than the first. `protocol` is 0 for IPv6, where it does not identify the datagram.
     Fragment { protocol: u8, id: u32 },
@@ -75,7 +76,7 @@ struct Headers {
     protocol: u8,
     /// Where the payload starts.
     at: usize,
-    /// Of a fragment, in units of 8 bytes.
+    /// The fragment offset, in units of 8 bytes.
     offset: u16,
     /// For any fragment: the content of its datagram's later fragments.
     fragment: Option<Content>,
@@ -148,7 +149,8 @@ impl Headers {
     }
 }
 
-/// The protocol that a packet carries, where that begins, and the offset of a fragment in units of 8 bytes.
+/// Returns the transport protocol, the offset of its header, and the fragment offset in units of 8
+/// bytes.
 pub(super) fn carried(packet: &[u8]) -> Option<(u8, usize, u16)> {
     headers(packet).map(|headers| (headers.protocol, headers.at, headers.offset))
 }
@@ -214,7 +216,8 @@ pub(crate) fn quoted(packet: &[u8]) -> Option<(IpAddr, IpAddr, Content)> {
 mod tests {
     use super::*;
 
-    /// A packet of IPv4 or IPv6 with these headers between, the last of which says what follows.
+    /// An IPv4 or IPv6 packet with these extension headers, the last of which names the next
+    /// protocol.
     fn packet(is_ipv6: bool, protocol: u8, between: &[u8], own: &[u8]) -> Vec<u8> {
         let mut packet = vec![0; if is_ipv6 { IPV6_BYTES } else { IPV4_BYTES }];
         packet[0] = if is_ipv6 { 0x60 } else { 0x45 };

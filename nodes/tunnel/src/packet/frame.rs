@@ -1,9 +1,10 @@
-//! What the kernel gives in one piece, and the packets that it stands for.
+//! Splits a GSO packet from the kernel into the individual packets that it represents.
 
 use super::mss::is_signed;
 use super::*;
 
-/// A packet from the TUN device, or many of one connection.
+/// A packet from the TUN device: a single one, or a GSO packet with many segments of one
+/// connection.
 pub(crate) struct Frame<'a> {
     packet: &'a mut [u8],
     /// `None` for a single packet.
@@ -11,16 +12,16 @@ pub(crate) struct Frame<'a> {
 }
 
 struct Many {
-    /// Where the TCP or UDP header begins, and what it carries.
+    /// The offsets of the TCP or UDP header and of its payload.
     transport: usize,
     payload: usize,
-    /// Payload of each packet but the last.
+    /// Payload length of every segment except the last.
     each: usize,
     is_tcp: bool,
 }
 
 impl<'a> Frame<'a> {
-    /// `frame`: with the header of [`VNET_BYTES`]. `None` where it makes no sense.
+    /// `frame` starts with the header of [`VNET_BYTES`]. Returns `None` if it is malformed.
     pub fn new(frame: &'a mut [u8]) -> Option<Self> {
         let (header, packet) = frame.split_first_chunk_mut::<VNET_BYTES>()?;
         let [flags, kind, _, _, each_low, each_high, start_low, start_high, at_low, at_high] =
@@ -95,7 +96,7 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// How many packets there are.
+    /// The number of packets.
     pub fn count(&self) -> usize {
         let count = |many: &Many| (self.packet.len() - many.payload).div_ceil(many.each);
         self.many.as_ref().map_or(1, count)
@@ -108,7 +109,7 @@ impl<'a> Frame<'a> {
         many.payload + many.each.min(rest)
     }
 
-    /// Writes the `n`th packet into `to`, which has its length.
+    /// Writes the `n`th packet into `to`, which must have exactly its length.
     pub fn write(&self, n: usize, to: &mut [u8]) -> Option<()> {
         let Some(many) = &self.many else {
             to.get_mut(..self.packet.len())?.copy_from_slice(&*self.packet);
@@ -145,8 +146,9 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Writes the header of `frame` for a packet of this process, as the kernel does it for its own. The checksum of TCP is
-/// still to be made. `each`: the payload of each packet that this one stands for.
+/// Writes the virtio-net header of `frame` for a packet from this process, as the kernel does for
+/// its own. The TCP checksum is left partial. `segment_size` is the payload length of each GSO
+/// segment.
 pub(crate) fn header_write(frame: &mut [u8], each: Option<u16>) -> Option<()> {
     let (header, packet) = frame.split_first_chunk_mut::<VNET_BYTES>()?;
     header.fill(0);
@@ -171,12 +173,12 @@ pub(crate) fn header_write(frame: &mut [u8], each: Option<u16>) -> Option<()> {
     Some(())
 }
 
-/// UDP says by 0 that there is no checksum (RFC 768).
+/// In UDP, 0 means that there is no checksum (RFC 768).
 fn checksum_value(sum: u16, is_tcp: bool) -> u16 {
     if sum == 0 && !is_tcp { u16::MAX } else { sum }
 }
 
-/// Finishes the checksum of a packet in which the kernel has written that of the pseudo header alone.
+/// Completes a partial checksum, in which the kernel has summed only the pseudo header.
 fn checksum_finish(packet: &mut [u8], transport: usize, checksum: usize) -> Option<()> {
     let own = packet.get_mut(transport..)?;
     let sum = !folded(checksum_no_fold(own, 0));

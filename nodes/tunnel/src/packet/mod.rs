@@ -1,10 +1,11 @@
-//! IP packets as the kernel gives and takes them: many packets of one connection in one piece. No I/O.
+//! IP packets as they are exchanged with the kernel, including GSO and GRO packets that batch many
+//! packets of one connection. No I/O.
 //!
 //! ```text
 //!  TUN device ─► 64 KB and a header ─► Frame ─► packets ─► … ─► packets ─► Run ─► 64 KB and a header ─► TUN device
 //! ```
-//! [`Content`] is what access rules see of a packet.
-//! Peers may send anything. So each access to a packet may fail, and none panics.
+//! [`Content`] holds the fields that access rules match on. Peers may send anything, so every
+//! access to a packet is fallible and none panics.
 
 mod content;
 mod frame;
@@ -22,22 +23,22 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tun_rs::checksum_no_fold;
 
-/// Length of `struct virtio_net_hdr`, which is before each packet of the TUN device.
+/// Length of `struct virtio_net_hdr`, which precedes each packet of the TUN device.
 pub(crate) const VNET_BYTES: usize = 10;
-/// Its flag for a checksum that is still to be made, and its kinds of pieces (linux/virtio_net.h).
+/// The virtio-net flag for a partial checksum, and the GSO types (linux/virtio_net.h).
 const NEEDS_CHECKSUM: u8 = 1;
 const SINGLE: u8 = 0;
 const TCP_IPV4: u8 = 1;
 const TCP_IPV6: u8 = 4;
 const UDP: u8 = 5;
-/// Set beside the kind where packets carry congestion marks.
+/// Set in addition to the GSO type if packets carry ECN marks.
 const ECN: u8 = 0x80;
 
 const PROTOCOL_ICMP: u8 = 1;
 const PROTOCOL_TCP: u8 = 6;
 const PROTOCOL_UDP: u8 = 17;
 const PROTOCOL_ICMPV6: u8 = 58;
-/// Where the checksum is in the header of each.
+/// Offset of the checksum in the TCP and UDP headers.
 const CHECKSUM_TCP: usize = 16;
 const CHECKSUM_UDP: usize = 6;
 
@@ -54,7 +55,7 @@ const ACK: u8 = 0x10;
 const URGENT: u8 = 0x20;
 const CWR: u8 = 0x80;
 
-/// Source and destination of an IP packet, and its length by its own header; `None` where it is none.
+/// The source, destination and declared length of an IP packet; `None` if it is not an IP packet.
 pub(crate) fn addresses(packet: &[u8]) -> Option<(IpAddr, IpAddr, usize)> {
     match packet.first()? >> 4 {
         4 => {
@@ -69,7 +70,7 @@ pub(crate) fn addresses(packet: &[u8]) -> Option<(IpAddr, IpAddr, usize)> {
     }
 }
 
-/// The network of this address with this prefix length; `None` where it is too long.
+/// The network of this address with this prefix length; `None` if the prefix is too long.
 pub(crate) fn network(ip: IpAddr, prefix: u8) -> Option<IpAddr> {
     match ip {
         IpAddr::V4(ip) => Ipv4Net::new(ip, prefix).ok().map(|net| Ipv4Addr::into(net.network())),
@@ -90,7 +91,7 @@ fn u16_set(bytes: &mut [u8], at: usize, value: u16) -> Option<()> {
     Some(())
 }
 
-/// The Internet checksum (RFC 1071) of what was summed, before it is inverted.
+/// Folds a sum into the Internet checksum (RFC 1071), without inverting it.
 fn folded(mut sum: u64) -> u16 {
     while sum >> 16 != 0 {
         sum = (sum & 0xffff) + (sum >> 16);
@@ -104,7 +105,7 @@ fn pseudo_sum(ip: &[u8], protocol: u8, length: usize) -> Option<u64> {
     Some(checksum_no_fold(addresses, u64::from(protocol) + length as u64))
 }
 
-/// Writes the length of a whole packet into its IP header, and an IPv4 header's identification and checksum.
+/// Writes the total length into the IP header, and for IPv4 also the identification and checksum.
 fn ip_length_set(ip: &mut [u8], length: usize, identification: Option<u16>) -> Option<()> {
     if ip.first()? >> 4 == 6 {
         return u16_set(ip, 4, u16::try_from(length.checked_sub(IPV6_BYTES)?).ok()?);
@@ -122,7 +123,7 @@ fn ip_length_set(ip: &mut [u8], length: usize, identification: Option<u16>) -> O
 mod tests {
     use super::*;
 
-    /// Gives a packet without options the checksums that it needs.
+    /// Sets the checksums of a packet without options.
     fn checksums_set(packet: &mut [u8]) -> Option<()> {
         let length = packet.len();
         ip_length_set(packet.get_mut(..IPV4_BYTES)?, length, None)?;
@@ -145,7 +146,7 @@ mod tests {
         };
         let (mut buffer, mut merged) = (vec![0_u8; 2_000], 0);
         for _ in 0..100_000 {
-            // Packets that are much alike, so that some are merged.
+            // Similar packets, so that some are merged.
             let size = IPV4_BYTES + random(80);
             let first = [0x45, 0x60, 0x46][random(3)];
             let protocol = [PROTOCOL_TCP, PROTOCOL_UDP][random(2)];
@@ -187,7 +188,7 @@ mod tests {
         assert!(merged > 100, "{merged}");
     }
 
-    /// A stack of this process leaves the checksums of TCP to the tunnel.
+    /// The userspace network stack leaves TCP checksums to the tunnel.
     #[test]
     fn packets_of_this_process_get_their_checksums() {
         for (is_ipv4, each) in [(true, None), (true, Some(400)), (false, None), (false, Some(400))]
@@ -211,7 +212,7 @@ mod tests {
         }
     }
 
-    /// What the kernel gives in one piece goes back to it in one piece, and is the same.
+    /// A GSO packet from the kernel is unchanged after segmentation and coalescing.
     #[test]
     fn cut_and_merged_is_the_same() {
         for (is_ipv6, is_tcp, each) in
@@ -259,7 +260,7 @@ mod tests {
             assert_eq!((head[0], head[1]), (NEEDS_CHECKSUM, kind), "{what}");
             let whole: Vec<u8> = run.parts(&buffer).flatten().copied().collect();
             assert_eq!(whole[payload..], text, "{what}");
-            // A kernel that refuses them gets them one by one.
+            // If the kernel rejects the GRO packet, the packets are written one by one.
             let single = run.split(&mut buffer);
             assert_eq!((single, buffer == before), (places, true), "{what}");
 

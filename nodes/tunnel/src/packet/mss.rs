@@ -113,7 +113,7 @@ mod tests {
                 joined.extend_from_slice(&tcp[TCP_BYTES..]);
             }
             assert_eq!(joined, payload);
-            // Splitting computes new checksums, which would hide the damage.
+            // Splitting computes new checksums, which would hide the corruption.
             bytes[VNET_BYTES + 100] ^= 1;
             assert!(!Frame::new(&mut bytes).unwrap().fit(1_280));
             let signed = packet(is_ipv4, ACK, &[29, 4, 1, 1], &payload);

@@ -1,5 +1,5 @@
-//! What a program on this machine hears of a packet that does not leave. Where rules hold it back, the connection ends at
-//! once, in the place of a wait for an answer that never comes. Where it is too long for its way, shorter ones follow.
+//! Builds the reply that a local program gets for a dropped packet. A denied connection fails
+//! immediately instead of timing out, and the sender of an oversized packet learns the path MTU.
 
 use super::content::carried;
 use super::*;
@@ -11,11 +11,11 @@ const PROHIBITED_IPV6: [u8; 2] = [1, 1];
 const TOO_LONG: [u8; 2] = [3, 4];
 const TOO_LONG_IPV6: [u8; 2] = [2, 0];
 const HOPS: u8 = 64;
-/// How much of a packet is quoted: its ports are there, whatever options it has.
+/// How much of a packet is quoted: enough to include its ports with any options.
 const QUOTE_BYTES: usize = 128;
 
-/// The answer to a packet that does not leave, as if it came from its destination: a reset for TCP, an error for UDP.
-/// Other packets have none.
+/// The reply to a denied packet, as if from its destination: a reset for TCP, an ICMP error for
+/// UDP. Other packets get none.
 pub(crate) fn refusal(packet: &[u8]) -> Option<Vec<u8>> {
     let is_ipv4 = packet.first()? >> 4 == 4;
     match (content(packet)?, is_ipv4) {
@@ -28,7 +28,8 @@ pub(crate) fn refusal(packet: &[u8]) -> Option<Vec<u8>> {
             let mut reset = [0; TCP_BYTES];
             reset.get_mut(..2)?.copy_from_slice(own.get(2..4)?);
             reset.get_mut(2..4)?.copy_from_slice(own.get(..2)?);
-            // RFC 9293, section 3.10.7.1: what the packet waits for, or its own number.
+            // RFC 9293, section 3.10.7.1: use the segment's acknowledgment number, or else
+            // acknowledge its sequence number.
             if flags & ACK != 0 {
                 reset.get_mut(4..8)?.copy_from_slice(own.get(8..12)?);
                 *reset.get_mut(13)? = RESET;
@@ -38,7 +39,7 @@ pub(crate) fn refusal(packet: &[u8]) -> Option<Vec<u8>> {
                 *reset.get_mut(8..)?.first_chunk_mut()? = number.to_be_bytes();
                 *reset.get_mut(13)? = RESET | ACK;
             }
-            // Its length, in units of 4 bytes.
+            // The data offset, in units of 4 bytes.
             *reset.get_mut(12)? = 0x50;
             answer(packet, PROTOCOL_TCP, &reset, CHECKSUM_TCP)
         }
@@ -56,7 +57,8 @@ pub(crate) fn refusal(packet: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// The answer of a reject route: a reset for TCP, and an ICMP error for all packets that may cause one (RFC 1122, 3.2.2).
+/// The reply from a reject route: a reset for TCP, and an ICMP error for all packets that may cause
+/// one (RFC 1122, 3.2.2).
 pub(crate) fn rejection(packet: &[u8]) -> Option<Vec<u8>> {
     if matches!(content(packet)?, Content::Tcp { .. } | Content::Error | Content::Fragment { .. }) {
         return refusal(packet);
@@ -68,10 +70,11 @@ pub(crate) fn rejection(packet: &[u8]) -> Option<Vec<u8>> {
     answer(packet, protocol, &[&kind[..], &[0; 6], quote].concat(), 2)
 }
 
-/// The answer to a packet that is too long: packets of `mtu` bytes pass.
+/// The ICMP error for an oversized packet, which reports `mtu`.
 pub(crate) fn too_long(packet: &[u8], mtu: u16) -> Option<Vec<u8>> {
     let quote = packet.get(..QUOTE_BYTES).unwrap_or(packet);
-    // Its last two bytes are the MTU, of two or of four.
+    // The MTU field has two bytes in ICMP and four in ICMPv6. Either way the value is in the last
+    // two.
     let rest = [&[0; 4][..], &mtu.to_be_bytes()].concat();
     if packet.first()? >> 4 == 4 {
         answer(packet, PROTOCOL_ICMP, &[&TOO_LONG[..], &rest, quote].concat(), 2)
@@ -80,7 +83,8 @@ pub(crate) fn too_long(packet: &[u8], mtu: u16) -> Option<Vec<u8>> {
     }
 }
 
-/// A packet back to the sender, whose own checksum is at `checksum`.
+/// Builds a packet back to the sender. `checksum` is the offset of the checksum in its transport
+/// header.
 fn answer(packet: &[u8], protocol: u8, own: &[u8], checksum: usize) -> Option<Vec<u8>> {
     let is_ipv4 = packet.first()? >> 4 == 4;
     let start = if is_ipv4 { IPV4_BYTES } else { IPV6_BYTES };
@@ -100,7 +104,7 @@ fn answer(packet: &[u8], protocol: u8, own: &[u8], checksum: usize) -> Option<Ve
     let length = answer.len();
     let (ip, own) = answer.split_at_mut_checked(start)?;
     ip_length_set(ip, length, None)?;
-    // ICMP of IPv4 has no pseudo header.
+    // ICMPv4 has no pseudo header.
     let sum = if protocol == PROTOCOL_ICMP { 0 } else { pseudo_sum(ip, protocol, own.len())? };
     u16_set(own, checksum, !folded(checksum_no_fold(own, sum)))?;
     Some(answer)
@@ -119,7 +123,7 @@ mod tests {
         [&packet[..], own].concat()
     }
 
-    /// True if the checksum of what the packet carries is right.
+    /// Returns true if the transport checksum is valid.
     fn is_right(packet: &[u8]) -> bool {
         let is_ipv4 = packet[0] == 0x45;
         let start = if is_ipv4 { IPV4_BYTES } else { IPV6_BYTES };

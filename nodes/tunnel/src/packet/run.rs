@@ -1,21 +1,21 @@
-//! Packets of one connection that come one after the other, and go to the kernel in one piece.
+//! Coalesces consecutive packets of one connection into a single GRO packet for the kernel.
 
 use super::*;
 use crate::bounds::InBounds;
 use std::ops::Range;
 
-/// Packets in one piece, which Linux takes at most.
+/// Maximum number of segments that Linux accepts in one GRO packet.
 pub(crate) const PACKETS_MAX: usize = 64;
 const BYTES_MAX: usize = u16::MAX as usize;
 
-/// Which packets are merged.
+/// The protocols whose packets are coalesced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Merges {
     pub tcp: bool,
     pub udp: bool,
 }
 
-/// Where the parts of a packet are.
+/// The offsets of a packet's transport header and payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Shape {
     transport: usize,
@@ -26,24 +26,25 @@ struct Shape {
 /// Packets of one connection. Add some, write [`Run::finish`] and [`Run::parts`], then [`Run::clear`].
 #[derive(Default)]
 pub(crate) struct Run {
-    /// Where they are in the buffer.
+    /// The ranges of the packets in the buffer.
     packets: Vec<Range<usize>>,
-    /// `None` where the first packet is of a kind that stays alone.
+    /// `None` if the first packet cannot be coalesced.
     shape: Option<Shape>,
     /// Another packet may follow.
     is_open: bool,
-    /// Payload of each packet but the last.
+    /// Payload length of every packet except the last.
     each: usize,
-    /// Of all headers and payloads in one piece.
+    /// Total length of the coalesced packet, including its headers.
     length: usize,
     next_sequence: u32,
     push: u8,
-    /// The first packet's headers, as they came.
+    /// The first packet's original headers.
     headers: Vec<u8>,
 }
 
 impl Run {
-    /// Adds the packet at `place`. False where it does not continue the run, which is to be written first.
+    /// Adds the packet at `range`. Returns false if it does not continue the batch, which must then
+    /// be written first.
     pub fn add(&mut self, buffer: &[u8], place: Range<usize>, merges: Merges) -> bool {
         let packet = buffer.in_bounds(place.clone());
         let shape = Shape::of(packet, merges);
@@ -93,8 +94,8 @@ impl Run {
             && (!shape.is_tcp || u32_at(packet, shape.transport + 4) == Some(self.next_sequence))
     }
 
-    /// Makes one header of the packets' headers. Returns what the TUN device needs before it; `None` where the
-    /// run is empty.
+    /// Rewrites the first packet's headers to cover the whole batch. Returns the virtio-net header,
+    /// or `None` if the batch is empty.
     pub fn finish(&mut self, buffer: &mut [u8]) -> Option<[u8; VNET_BYTES]> {
         let first = self.packets.first()?.clone();
         let Some(shape) = self.shape.filter(|_| self.packets.len() > 1) else {
@@ -113,7 +114,7 @@ impl Run {
             u16_set(own, 4, u16::try_from(length).ok()?)?;
             (PROTOCOL_UDP, CHECKSUM_UDP)
         };
-        // The kernel adds the rest.
+        // The kernel completes the checksum.
         u16_set(own, checksum, folded(pseudo_sum(ip, protocol, length)?))?;
         let kind = match (shape.is_tcp, shape.transport) {
             (true, IPV4_BYTES) => TCP_IPV4,
@@ -125,7 +126,7 @@ impl Run {
         Some([NEEDS_CHECKSUM, kind, a[0], a[1], b[0], b[1], c[0], c[1], d[0], d[1]])
     }
 
-    /// The piece: the first packet, and the payloads of the others.
+    /// The slices of the GRO packet: the first packet, then the payloads of the others.
     pub fn parts<'a>(&'a self, buffer: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let payload = self.shape.map_or(0, |shape| shape.payload);
         self.packets.iter().enumerate().map(move |(n, place)| {
@@ -134,7 +135,7 @@ impl Run {
         })
     }
 
-    /// Undoes [`Run::finish`], for a kernel that refuses the piece. Returns the single packets.
+    /// Undoes [`Run::finish`] if the kernel rejects the GRO packet. Returns the individual packets.
     pub fn split(&mut self, buffer: &mut [u8]) -> Vec<Range<usize>> {
         let first = self.packets.first().and_then(|first| buffer.get_mut(first.clone()));
         if let Some(headers) = first.and_then(|first| first.get_mut(..self.headers.len())) {
@@ -143,7 +144,7 @@ impl Run {
         self.packets.clone()
     }
 
-    /// True where the run has several packets of TCP.
+    /// Returns true if the batch holds TCP packets that can be coalesced.
     pub fn is_tcp(&self) -> bool {
         self.shape.is_some_and(|shape| shape.is_tcp)
     }
@@ -155,10 +156,11 @@ impl Run {
 }
 
 impl Shape {
-    /// `None` where the packet is one that stays alone: options, fragments, urgent data, a wrong checksum.
+    /// Returns `None` if the packet cannot be coalesced: options, fragments, urgent data or a bad
+    /// checksum.
     fn of(packet: &[u8], merges: Merges) -> Option<Self> {
         let (transport, protocol) = match packet.first()? {
-            // No options; neither the first nor another fragment.
+            // No options, and not a fragment.
             0x45 if packet.get(6)? & 0x3f == 0 && *packet.get(7)? == 0 => {
                 (IPV4_BYTES, *packet.get(9)?)
             }
@@ -178,7 +180,7 @@ impl Shape {
         };
         let is_whole =
             shape.payload >= transport + if shape.is_tcp { TCP_BYTES } else { UDP_BYTES };
-        // The kernel would make right checksums of wrong ones.
+        // The kernel would replace a bad checksum with a valid one.
         let ip = packet.get(..transport)?;
         let is_right = own.len() <= BYTES_MAX
             && (transport == IPV6_BYTES || folded(checksum_no_fold(ip, 0)) == u16::MAX)
@@ -191,7 +193,8 @@ impl Shape {
         flags.map_or(0, |flags| flags & PUSH)
     }
 
-    /// True where all headers say the same, but for lengths, checksums and numbers.
+    /// Returns true if the headers are equal, except for lengths, checksums, sequence numbers and
+    /// identifications.
     fn is_same_connection(self, a: &[u8], b: &[u8]) -> bool {
         let same = |from: usize, to: usize| a.get(from..to) == b.get(from..to);
         let ip = if self.transport == IPV4_BYTES {

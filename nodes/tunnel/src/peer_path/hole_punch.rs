@@ -1,36 +1,38 @@
-//! Opens a direct path through the routers between two machines, in rounds:
+//! Hole punching: opens a direct path through the NATs between two machines, in rounds.
 //!
 //! ```text
 //!   A: how am I seen? ─► Invite ═ relay ═► B: how am I seen? ─► Answer ═ relay ═► A
 //!                                          └─ half the way's time ─► pings ◄──────┘
 //! ```
-//! Both ping at the same moments, so that each router takes the other's pings for answers. Some
-//! Linux routers choose another port for an address whose ping came in before one went out. They
-//! forget it within half a minute of silence. So rounds are short, and pauses between them long.
+//! Both sides ping at the same time, so that each NAT treats the other's pings as replies. Some
+//! Linux NATs choose another port if a ping arrives before one was sent to that address. That
+//! mapping expires within 30 seconds of silence, so rounds are short and the pauses between them
+//! long.
 
 use super::*;
 use crate::message::HolePunch;
 use crate::public_address::LookupStep;
 
-/// When addresses are pinged, from the start of a round.
+/// Ping times, as offsets from the start of a round.
 pub(super) const ROUND_MS: [u64; 8] = [0, 100, 300, 600, 1_000, 1_500, 2_000, 2_500];
-/// From the start of a round to the start of the next one; the last holds for all later ones.
+/// Intervals between the starts of consecutive rounds. The last one repeats.
 const PAUSES_S: [u64; 4] = [35, 120, 600, 1_800];
 /// An invitation that comes so soon after this machine's own has crossed it.
 const CROSSING: Duration = Duration::from_secs(1);
-/// The peer that sends first invites first. The other one invites after this time, if it was not invited.
+/// The peer that sends data first also invites first. The other side invites after this delay,
+/// unless it was invited.
 pub(super) const INVITE_WAIT: Duration = Duration::from_secs(1);
-/// Invitations of one peer are answered no more often.
+/// Minimum interval between responses to the invitations of one peer.
 const ANSWERS_APART: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
     pub began: Instant,
-    /// The next of [`ROUND_MS`].
+    /// Index of the next entry in [`ROUND_MS`].
     pub step: usize,
 }
 
-/// What a peer is to be told through the relay, once this machine knows how others see it.
+/// A message to send to the peer through the relay, once this machine knows its public endpoints.
 #[derive(Clone, Debug)]
 pub(super) enum PendingMessage {
     Invite,
@@ -44,7 +46,7 @@ impl Round {
 }
 
 impl PeerPath {
-    /// Looks for a direct path from `after` on.
+    /// Schedules hole punching to start after the delay `after`.
     pub(super) fn schedule_rounds(&mut self, now: Instant, after: Duration) {
         (self.next_round, self.rounds) = (Some(now + after), 0);
     }
@@ -56,7 +58,7 @@ impl PeerPath {
         }
     }
 
-    /// Takes a message that came through the relay.
+    /// Handles a message that arrived through the relay.
     pub fn receive_relayed_message(&mut self, message: Message, now: Instant) {
         self.mark_present();
         match message {
@@ -74,12 +76,12 @@ impl PeerPath {
                     self.begin_round(theirs.seen, now);
                 }
             }
-            // These come by UDP.
+            // These arrive over UDP.
             Message::Ping(_) | Message::LongPing(_) | Message::Pong { .. } => {}
         }
     }
 
-    /// Begins to ping at the moment at which the peer does, too.
+    /// Starts pinging at the same moment as the peer.
     pub(super) fn begin_round(&mut self, seen: Vec<SocketAddr>, began: Instant) {
         self.seen = seen;
         self.seen.retain(|at| {
@@ -89,7 +91,7 @@ impl PeerPath {
         self.round = Some(Round { began, step: 0 });
     }
 
-    /// Begins a round of this machine's own, if it is time.
+    /// Starts a locally initiated round, if one is due.
     pub(super) fn begin_due_round(&mut self, now: Instant) {
         if self.next_round.is_none_or(|at| now < at) {
             return;
@@ -109,7 +111,7 @@ impl PeerPath {
         self.rounds += 1;
     }
 
-    /// Pings all addresses of the peer, if it is time.
+    /// Pings all candidate endpoints of the peer, if a ping is due.
     pub(super) fn ping_candidates(&mut self, context: &mut StepContext) {
         let due = self.round.as_mut().filter(|round| round.due() <= context.now);
         let Some(round) = due else { return };
@@ -122,12 +124,12 @@ impl PeerPath {
         }
     }
 
-    /// Tells the peer how others see this machine, once that is known.
+    /// Sends this machine's public endpoints to the peer, once they are known.
     pub(super) fn send_pending(&mut self, context: &mut StepContext) {
         let now = context.now;
         let Some((message, _)) = self.pending.take_if(|(_, at)| *at <= now) else { return };
         if !self.has_relay {
-            // The next relay begins the search anew.
+            // The next relay connection restarts hole punching.
             return;
         }
         match context.public_address.step(now) {
@@ -154,7 +156,7 @@ impl PeerPath {
             PendingMessage::Answer(theirs) => {
                 let id = theirs.id;
                 self.send_message(Message::Answer(HolePunch { id, relay_ms, seen }), to, context);
-                // The peer begins when it has the answer.
+                // The peer starts when it receives the response.
                 let way_ms = (u64::from(theirs.relay_ms) + u64::from(relay_ms)) / 2;
                 let begin = now + Duration::from_millis(way_ms);
                 self.begin_round(theirs.seen, begin);
@@ -166,7 +168,7 @@ impl PeerPath {
         }
     }
 
-    /// Tries a message again that waited for this machine's address.
+    /// Retries a message that was waiting for this machine's public address.
     pub fn retry_pending(&mut self, now: Instant) {
         if let Some((_, at)) = &mut self.pending {
             *at = now;

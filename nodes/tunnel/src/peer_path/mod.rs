@@ -1,4 +1,4 @@
-//! How datagrams get to one peer: through the relay, or straight to it. No I/O, no clock.
+//! Path selection for one peer: direct or relayed. No I/O, no clock.
 //!
 //! ```text
 //!            data           a ping is answered
@@ -7,12 +7,13 @@
 //!    │ 45 s without     │   3 pings in vain       │  └─ answered ─┴► Doubtful: both ways
 //!    └─ data            └─────────────────────────┴────────────────┘
 //! ```
-//! An idle peer costs the relay nothing, and a direct path to it a ping now and then.
+//! An idle peer causes no relay traffic, and its direct path needs only an occasional ping.
 //!
-//! A path is doubtful, too, until WireGuard's packets are known to arrive on it, and after a
-//! silence in which routers forget. WireGuard drops copies, so no packet is lost by a change of way.
+//! A path is also suspect until WireGuard packets are known to arrive on it, and after a silence
+//! long enough for NAT mappings to expire. Packets then take both paths. WireGuard drops
+//! duplicates, so a path change loses no packet.
 //!
-//! While data is relayed, machines look for a direct path: see `hole_punch.rs`.
+//! While data is relayed, machines try to open a direct path: see `hole_punch.rs`.
 
 mod hole_punch;
 
@@ -26,19 +27,20 @@ use hole_punch::{INVITE_WAIT, PendingMessage, Round};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Without data for so long a peer is idle.
+/// A peer is idle after this long without data.
 const IDLE: Duration = Duration::from_secs(45);
-/// A peer that sends from another address, and not on the path for so long, is followed there.
+/// The path roams to a peer's new address once the current one has been silent for this long.
 const FOLLOW: Duration = Duration::from_millis(250);
-/// Another path takes over after so many answers in a row that were clearly faster.
+/// Another path takes over after this many consecutive pongs that were clearly faster.
 const FASTER: u32 = 3;
-/// A network that lets pings through and drops WireGuard is tried again after this time.
+/// A network that passes pings but drops WireGuard is retried after this time.
 const BLOCKED: Duration = Duration::from_secs(600);
-/// Pings of one peer that wait for an answer.
+/// Maximum number of outstanding pings per peer.
 const PINGS_MAX: usize = 128;
-/// An address is not pinged again within this.
+/// Minimum interval between pings to one address.
 const APART: Duration = Duration::from_millis(50);
-/// Packets still go to the relay for a peer that left it so recently: it may be changing networks.
+/// Packets are still relayed for this long after a peer has left the relay, because it may be
+/// changing networks.
 const GONE_GRACE: Duration = Duration::from_secs(10);
 
 /// Whether a peer is connected to the relay.
@@ -46,13 +48,13 @@ const GONE_GRACE: Duration = Duration::from_secs(10);
 enum Presence {
     #[default]
     Unknown,
-    /// Its packets came from there.
+    /// Packets from the peer have arrived through the relay.
     Here,
-    /// The relay does not know it, since then.
+    /// The peer has been disconnected from the relay since this time.
     Gone(Instant),
 }
 
-/// Another address that has answered.
+/// An alternative endpoint that has answered a ping.
 #[derive(Clone, Copy, Debug)]
 struct Rival {
     at: SocketAddr,
@@ -69,13 +71,13 @@ struct Ping {
     is_long: bool,
 }
 
-/// What the paths to all peers share, lent to one of them for a step.
+/// State that the paths to all peers share, borrowed by one of them for a step.
 pub(crate) struct StepContext<'a> {
     pub public_address: &'a mut PublicAddress,
     pub next_id: &'a mut u64,
     /// Messages to send.
     pub out: &'a mut Vec<OutgoingMessage>,
-    /// Set where a direct path was lost.
+    /// Set if a direct path was lost.
     pub has_lost_path: &'a mut bool,
     pub now: Instant,
 }
@@ -83,26 +85,26 @@ pub(crate) struct StepContext<'a> {
 /// The path to one peer.
 pub(crate) struct PeerPath {
     key: PublicKey,
-    /// Of two invitations that cross, that of the lower key counts.
+    /// If two invitations cross, the one from the lower key wins.
     invites_first: bool,
-    /// There is a connection to a relay.
+    /// A relay is connected.
     has_relay: bool,
     keys: Option<PeerKeys>,
-    /// The addresses of the peer's interfaces, and those under which others see it.
+    /// The addresses of the peer's interfaces, and its public endpoints.
     endpoints: Vec<SocketAddr>,
     seen: Vec<SocketAddr>,
     probed: Option<SocketAddr>,
     presence: Presence,
-    /// It has been at the relay, or answered a ping, so it is of a version that can.
+    /// The peer has used the relay or answered a ping, so its version supports path discovery.
     capable: bool,
-    /// The last data.
+    /// When data was last exchanged.
     used: Option<Instant>,
-    /// Since when the relay has taken packets to it without a word.
+    /// Since when the relay has accepted packets for the peer without an error.
     relayed: Option<Instant>,
-    /// Since when packets that it should answer have had no answer.
+    /// Since when packets that expect a reply have gone unanswered.
     unanswered: Option<Instant>,
     direct: Option<DirectPath>,
-    /// Of the direct path.
+    /// The MTU state of the direct path.
     width: PathWidth,
     rival: Option<Rival>,
     blocked: Option<Instant>,
@@ -110,13 +112,13 @@ pub(crate) struct PeerPath {
     /// When the next round begins, and how many there have been.
     next_round: Option<Instant>,
     rounds: usize,
-    /// What is to be said, and when to try.
+    /// The message to send, and when to try.
     pending: Option<(PendingMessage, Instant)>,
-    /// This machine's own invitation without an answer yet, and when it last answered one.
+    /// This machine's outstanding invitation, and when it last responded to one.
     invited: Option<(u64, Instant)>,
     answered: Option<Instant>,
     pings: Vec<Ping>,
-    /// It is among those that are looked after.
+    /// The path is in the set that is stepped.
     pub is_active: bool,
 }
 
@@ -150,12 +152,12 @@ impl PeerPath {
         }
     }
 
-    /// The keys cost a multiplication on the curve, which few of many peers need.
+    /// Deriving the keys costs a scalar multiplication, which most peers never need.
     pub fn keys(&mut self, own: &OwnKey, key: &PublicKey) -> &PeerKeys {
         self.keys.get_or_insert_with(|| own.peer_keys(key))
     }
 
-    /// Packets of the peer come from `at`, which no message of its has told yet.
+    /// Probes `at`, an endpoint that the peer sends from but has not announced.
     pub fn probe(&mut self, at: SocketAddr, now: Instant) {
         if self.direct_address() != Some(at) && self.probed.replace(at) != Some(at) {
             if let Some(direct) = &mut self.direct {
@@ -170,22 +172,23 @@ impl PeerPath {
         self.direct.as_ref().map(|direct| direct.at)
     }
 
-    /// True where the direct path loses long packets.
+    /// Returns true if the direct path is an MTU black hole.
     pub fn is_narrow(&self) -> bool {
         self.width.is_narrow
     }
 
-    /// Since when the relay has taken packets to the peer.
+    /// Since when the relay has accepted packets for the peer.
     pub fn relayed_since(&self) -> Option<Instant> {
         self.relayed
     }
 
-    /// True where it has answered within `limit`, or was asked nothing.
+    /// Returns true unless a packet has gone unanswered for `limit`.
     pub fn answers(&self, limit: Duration, now: Instant) -> bool {
         self.unanswered.is_none_or(|since| within(now, since, limit))
     }
 
-    /// True where packets have a way; `relay` = there is a relay, or will soon be one again.
+    /// Returns true if packets have a path. `relay` means that a relay is connected, or will
+    /// reconnect soon.
     pub fn carries(&self, relay: bool, now: Instant) -> bool {
         self.direct.is_some() || relay && self.is_at_relay(now)
     }
@@ -201,7 +204,7 @@ impl PeerPath {
         self.used.is_some_and(|at| within(now, at, IDLE))
     }
 
-    /// The peer's interfaces have other addresses.
+    /// Updates the addresses of the peer's interfaces.
     pub fn endpoints_set(&mut self, endpoints: Vec<SocketAddr>, now: Instant) {
         if self.endpoints == endpoints {
             return;
@@ -215,7 +218,7 @@ impl PeerPath {
         }
     }
 
-    /// The relay is connected, or has gone.
+    /// Records that the relay has connected or disconnected.
     pub fn relay_set(&mut self, connected: bool, now: Instant) {
         self.has_relay = connected;
         if connected {
@@ -230,7 +233,8 @@ impl PeerPath {
         self.direct.as_ref().is_some_and(|direct| !direct.doubted)
     }
 
-    /// This machine is on other networks: paths may be gone, and peers do not know its address.
+    /// Handles a change of this machine's networks: paths may be broken, and peers do not know its
+    /// new address.
     pub fn host_network_changed(&mut self, now: Instant) {
         let used = self.is_used(now);
         self.blocked = None;
@@ -242,7 +246,7 @@ impl PeerPath {
         }
     }
 
-    /// The relay does not know the peer.
+    /// Records that the peer is not connected to the relay.
     pub fn mark_absent(&mut self, now: Instant) {
         self.relayed = None;
         if !matches!(self.presence, Presence::Gone(_)) {
@@ -250,19 +254,19 @@ impl PeerPath {
         }
     }
 
-    /// The relay knows the peer.
+    /// Records that the peer is connected to the relay.
     pub fn mark_present(&mut self) {
         (self.presence, self.capable) = (Presence::Here, true);
     }
 
-    /// How a packet is to be sent.
+    /// Selects the path for a packet.
     pub fn send_via(&mut self, kind: DatagramKind, now: Instant) -> SendVia {
         if kind != DatagramKind::Keepalive {
             self.unanswered.get_or_insert(now);
         }
         if kind == DatagramKind::Data {
             if !self.is_used(now) {
-                // A path of before is asked first: it may still work.
+                // Probe the previous path first: it may still work.
                 let known = self.direct.is_some();
                 self.schedule_rounds(now, if known { ANSWER_LEAST } else { Duration::ZERO });
             }
@@ -284,17 +288,18 @@ impl PeerPath {
         if doubtful && relay { SendVia::Both(direct.at) } else { SendVia::Direct(direct.at) }
     }
 
-    /// A packet of the peer came, whatever way it took.
+    /// Records a packet from the peer on any path.
     pub fn record_answer(&mut self) {
         self.unanswered = None;
     }
 
-    /// A packet of the peer came from `from`.
+    /// Records a packet that the peer sent directly from `from`.
     pub fn record_direct_packet(&mut self, from: SocketAddr, now: Instant) {
         self.unanswered = None;
         let Some(direct) = &mut self.direct else { return };
         if direct.at != from {
-            // The peer may have moved. Its new address has answered, and the path is silent since.
+            // The peer may have roamed: its new address has answered, and the current path has been
+            // silent since.
             let moved = |rival: &Rival| {
                 rival.at == from && rival.heard > direct.heard && !within(now, direct.heard, FOLLOW)
             };
@@ -307,7 +312,7 @@ impl PeerPath {
         self.end_rounds();
     }
 
-    /// A packet of the peer came through the relay.
+    /// Records a packet that the peer sent through the relay.
     pub fn record_relayed_packet(&mut self, kind: DatagramKind, now: Instant) {
         self.mark_present();
         self.unanswered = None;
@@ -318,14 +323,14 @@ impl PeerPath {
             self.used = Some(now);
             self.schedule_rounds(now, INVITE_WAIT);
         }
-        // The peer has found the path wanting.
+        // The peer uses the relay, so it suspects the direct path.
         let silent = self.direct.as_mut().filter(|direct| !within(now, direct.heard, QUIET));
         if let Some(direct) = silent {
             direct.doubt(now);
         }
     }
 
-    /// Takes a message that came by UDP.
+    /// Handles a message that arrived over UDP.
     pub fn receive_message(
         &mut self,
         message: Message,
@@ -342,8 +347,8 @@ impl PeerPath {
                 if let Some(direct) = self.direct.as_mut().filter(|direct| direct.at == from) {
                     direct.record_ping(now);
                 }
-                // It may come from an address that this machine does not know yet, and be the first
-                // sign that the peer has left the one before.
+                // A ping from a new address may be the first sign that the peer has left the
+                // previous one.
                 let other = self.direct.as_mut().filter(|direct| direct.at != from);
                 if let Some(direct) = other.filter(|direct| !within(now, direct.heard, QUIET)) {
                     direct.doubt(now);
@@ -368,12 +373,12 @@ impl PeerPath {
                     }
                 }
             }
-            // These come through the relay.
+            // These arrive through the relay.
             Message::Invite(_) | Message::Answer(_) => {}
         }
     }
 
-    /// A ping to `at` was answered.
+    /// Records a pong from `at`.
     fn record_pong(&mut self, at: SocketAddr, round_trip: Duration, packets: u32, now: Instant) {
         self.capable = true;
         if self.blocked.is_some_and(|since| within(now, since, BLOCKED)) {
@@ -382,7 +387,7 @@ impl PeerPath {
         match &mut self.direct {
             Some(direct) if direct.at == at => {
                 if !direct.record_pong(round_trip, packets, now) {
-                    tracing::info!(%at, "this path lets pings through, and drops WireGuard");
+                    tracing::info!(%at, "this path passes pings but drops WireGuard packets");
                     (self.direct, self.round, self.blocked) = (None, None, Some(now));
                     self.width = PathWidth::default();
                     self.schedule_rounds(now, BLOCKED);
@@ -390,7 +395,7 @@ impl PeerPath {
                 }
             }
             Some(direct) if !direct.doubted => {
-                // Two that are alike do not take turns.
+                // Hysteresis: two similar paths must not flap.
                 let faster = round_trip + Duration::from_millis(5) < direct.round_trip.mul_f64(0.8);
                 let before = self.rival.filter(|rival| rival.at == at && faster);
                 let count = before.map_or(0, |rival| rival.faster) + u32::from(faster);
@@ -406,12 +411,12 @@ impl PeerPath {
     }
 
     fn direct_set(&mut self, at: SocketAddr, round_trip: Duration, now: Instant) {
-        tracing::debug!(%at, ?round_trip, "a direct path");
+        tracing::debug!(%at, ?round_trip, "direct path established");
         self.direct = Some(DirectPath::new(at, round_trip, now));
         self.width = PathWidth::default();
     }
 
-    /// Does what is due, and returns when something is due again.
+    /// Runs the actions that are due, and returns the next deadline.
     pub fn step(&mut self, context: &mut StepContext) -> Option<Instant> {
         self.check_direct(context);
         self.check_width(context);
@@ -421,7 +426,7 @@ impl PeerPath {
         self.due()
     }
 
-    /// When something is due; None where nothing is.
+    /// The next deadline, if any.
     pub fn due(&self) -> Option<Instant> {
         let direct = self.direct.as_ref().map(DirectPath::due);
         let round = self.round.map(|round| round.due());
@@ -429,7 +434,8 @@ impl PeerPath {
         [direct, self.width.due(), round, pending, self.next_round].into_iter().flatten().min()
     }
 
-    /// Asks whether long packets arrive. A short ping beside the long one tells whether anything does.
+    /// Sends an MTU probe if one is due. A small ping beside it shows whether the path works at
+    /// all.
     fn check_width(&mut self, context: &mut StepContext) {
         let now = context.now;
         let (path, is_used) = (self.direct.as_ref(), self.is_used(now));
@@ -443,7 +449,7 @@ impl PeerPath {
         }
     }
 
-    /// Asks on the direct path where nothing is heard.
+    /// Probes the direct path if it has been silent.
     fn check_direct(&mut self, context: &mut StepContext) {
         let now = context.now;
         let Some(direct) = &mut self.direct else { return };
@@ -461,10 +467,10 @@ impl PeerPath {
                     self.width = PathWidth::default();
                     *direct = DirectPath::new(rival.at, rival.round_trip, rival.heard);
                     direct.doubt(now);
-                    // The ping below.
+                    // Accounts for the ping below.
                     direct.step(now);
                 } else if need == PathNeed::End {
-                    tracing::debug!(%at, "the direct path is lost");
+                    tracing::debug!(%at, "direct path lost");
                     *context.has_lost_path = true;
                     (self.direct, self.width) = Default::default();
                 }

@@ -1,4 +1,4 @@
-//! Two machines behind all kinds of routers, on virtual time.
+//! Two machines behind all kinds of NATs, in virtual time.
 
 use super::hole_punch::ROUND_MS;
 use super::*;
@@ -7,7 +7,8 @@ use Router::{
     AddressRestricted, Firewall, FullCone, NoUdp, None as Public, PortRestricted, Symmetric,
 };
 
-/// With the first packet: how do I look, Invite, how do I look, Answer.
+/// The exchange after the first packet: public address lookup, invitation, public address lookup,
+/// response.
 const MET: Duration = Duration::from_millis(240);
 
 fn at(text: &str) -> SocketAddr {
@@ -43,7 +44,7 @@ fn both_machines_ping_at_the_same_moments_and_are_silent_between_rounds() {
     let mut lab = Lab::new([PortRestricted, Symmetric]);
     lab.run(170 * S);
     let rounds = [0, 35_000, 155_000].map(|began| {
-        // The address that the relay sees is fresh for 25 s.
+        // The public address that the relay reports is cached for 25 s.
         ROUND_MS.map(|ms| began + MET.as_millis() as u64 + ms)
     });
     for n in [0, 1] {
@@ -145,7 +146,7 @@ fn a_path_that_loses_long_datagrams_is_narrow_until_it_takes_them() {
     lab.longest = usize::MAX;
     lab.run(65 * S);
     assert_eq!(is_narrow(&lab), [false; 2]);
-    // At rest nothing is asked.
+    // An idle path is not probed.
     lab.interval = None;
     lab.run(IDLE + 65 * S);
     let before = lab.messages.len();
@@ -190,7 +191,7 @@ fn without_a_relay_paths_are_kept_open() {
     lab.run(S);
     lab.interval = None;
     lab.run(3_600 * S);
-    // Nothing but the path itself leads to the peer now.
+    // The direct path is now the only one to the peer.
     lab.relay_set(false);
     lab.run(3_600 * S);
     lab.interval = Some(100 * MS);

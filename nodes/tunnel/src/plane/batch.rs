@@ -1,19 +1,19 @@
-//! Sealed datagrams for one peer that leave with one call of the kernel.
+//! Encrypted datagrams for one peer, sent with one system call (UDP GSO).
 
 use super::peers::PeerState;
 use std::sync::Arc;
 
-/// Linux cuts no more segments out of one piece, which is a UDP datagram of IPv6 at most.
+/// Linux limits a GSO packet to this many segments and to the size of an IPv6 UDP datagram.
 const DATAGRAMS_MAX: usize = 64;
 pub(super) const BYTES_MAX: usize = 65_487;
 
-/// All datagrams are as long as the first, but for the last.
+/// All datagrams except the last have the size of the first.
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     end: usize,
     each: usize,
     count: usize,
-    /// A shorter datagram was the last.
+    /// The last datagram was shorter, so no more can follow.
     is_closed: bool,
     peer: Option<Arc<PeerState>>,
 }
@@ -26,7 +26,7 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// True where a datagram of this length may leave together with those before.
+    /// Returns true if a datagram of this length can join the batch.
     pub fn fits(&self, peer: &PeerState, length: usize) -> bool {
         self.peer.as_ref().is_none_or(|known| {
             known.id == peer.id
@@ -37,7 +37,7 @@ impl Batch {
         })
     }
 
-    /// Room for a datagram that fits; `None` where it is longer than any datagram.
+    /// Reserves space for a datagram that fits; `None` if it exceeds the maximum datagram size.
     pub fn add(&mut self, peer: &Arc<PeerState>, length: usize) -> Option<&mut [u8]> {
         let room = self.bytes.get_mut(self.end..self.end + length)?;
         if self.peer.is_none() {
@@ -49,7 +49,7 @@ impl Batch {
         Some(room)
     }
 
-    /// Takes the last datagram back.
+    /// Removes the last datagram.
     pub fn take_back(&mut self, length: usize) {
         self.end = self.end.saturating_sub(length);
         self.count = self.count.saturating_sub(1);
@@ -59,7 +59,7 @@ impl Batch {
         }
     }
 
-    /// The peer, its datagrams and the length of each; the batch is empty then.
+    /// Empties the batch and returns the peer, the datagrams and the segment size.
     pub fn take_datagrams(&mut self) -> Option<(Arc<PeerState>, &[u8], usize)> {
         let peer = self.peer.take()?;
         let end = std::mem::take(&mut self.end);

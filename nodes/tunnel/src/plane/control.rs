@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// Maximum number of requested handshakes that start in one tick. Each costs 0.2 ms.
 const INITIATIONS_MAX: usize = 64;
 
-/// A request of another thread, or of the daemon.
+/// A request from another thread or from the daemon.
 pub(crate) enum Command {
     Added(Arc<PeerState>),
     Removed(PeerId),
@@ -71,11 +71,11 @@ impl Plane {
         }
     }
 
-    /// Sends messages about paths.
+    /// Sends path messages.
     fn send_messages(&self, messages: Vec<OutgoingMessage>) {
         for (to, message) in messages {
             match (to, &self.transport) {
-                // An endpoint that there is no way to, most likely.
+                // An error most likely means that the endpoint is unreachable.
                 (MessageTarget::Address(at), _) => {
                     _ = self.socket.send(at, &message, message.len())
                 }
@@ -168,7 +168,7 @@ impl Control<'_> {
         {
             return self.plane.send_messages(replies);
         }
-        // Machines probe the path to a gateway too, which takes no part in the path search.
+        // Machines also probe the path to a gateway, which does not take part in path discovery.
         if crate::message::sender(incoming.datagram).is_some() {
             return;
         }

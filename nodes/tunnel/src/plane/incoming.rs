@@ -1,4 +1,4 @@
-//! From the peers to the TUN device, or to other peers.
+//! The receive path: from the peers to the TUN device, or on to other peers.
 
 use super::batch::BYTES_MAX;
 use super::peers::PeerState;
@@ -14,20 +14,21 @@ use std::io::IoSlice;
 use std::net::IpAddr;
 use std::ops::Range;
 
-/// What the TUN device says once it was taken away (EBADFD), and of a piece that it does not take (EINVAL).
+/// The TUN device's errors after its removal (EBADFD), and for a GRO packet that it rejects
+/// (EINVAL).
 const DEVICE_GONE: i32 = 77;
 const PIECE_REFUSED: i32 = 22;
-/// Datagrams from the relay that are opened together.
+/// Maximum number of relayed datagrams decrypted in one batch.
 const TOGETHER_MAX: usize = 64;
 
-/// An opened packet in the memory that it came in.
+/// A packet decrypted in place.
 struct Opened {
     packet: Range<usize>,
-    /// With what fills it up.
+    /// The plaintext, including padding.
     text: Range<usize>,
 }
 
-/// Datagrams of one session that came one after the other from one place.
+/// Consecutive datagrams of one session from one source.
 struct Series {
     session: Arc<Session>,
     peer: Arc<PeerState>,
@@ -35,11 +36,11 @@ struct Series {
     bytes: usize,
     datagrams: u32,
     has_data: bool,
-    /// The last source address of a packet, and whether it is the peer's.
+    /// The last inner source address, and whether the peer may use it.
     source: Option<(IpAddr, bool)>,
 }
 
-/// What the packets of a connection have in common.
+/// The flow key shared by a connection's packets.
 type Connection = (IpAddr, IpAddr, Content);
 
 impl Plane {
@@ -49,12 +50,12 @@ impl Plane {
             match self.socket.receive(&mut inbox, &self.stop) {
                 Ok(true) => self.deliver_packets(&mut inbox, &mut run),
                 Ok(false) => return,
-                Err(error) => return self.fail("the UDP socket cannot be read", &error),
+                Err(error) => return self.fail("cannot read from the UDP socket", &error),
             }
         }
     }
 
-    /// Ends with the sender of `queue`.
+    /// Receives relayed packets until the sender of `queue` is dropped.
     pub(super) fn relayed(&self, queue: &Receiver<(PublicKey, Bytes)>) {
         let (mut inbox, mut run) = (Inbox::default(), Run::default());
         while let Ok(first) = queue.recv() {
@@ -75,19 +76,20 @@ impl Plane {
         }
     }
 
-    /// Takes a packet from the relay. True where it was a message about paths, which is dealt with.
+    /// Records a relayed packet. Returns true if it was a path message, which is then consumed.
     fn is_path_message(&self, packet: &[u8], key: &PublicKey) -> bool {
         self.transport.as_ref().is_some_and(|transport| transport.receive_relayed(packet, key))
     }
 
-    /// Opens what came, and passes it on.
+    /// Decrypts the received datagrams and delivers them.
     fn deliver_packets(&self, inbox: &mut Inbox, run: &mut Run) {
         let opened = self.open(inbox);
         match &self.output {
             Output::Device(device) => {
                 let (filter, now_ms) = (self.peers().filter.clone(), self.now_ms());
                 for Opened { packet, .. } in opened {
-                    // What goes on with a run was judged with its first packet.
+                    // A packet that joins a GRO batch shares the filter verdict of the batch's
+                    // first packet.
                     if !run.is_empty() && run.add(&inbox.bytes, packet.clone(), self.merges()) {
                         continue;
                     }
@@ -207,7 +209,7 @@ impl Plane {
         }
     }
 
-    /// Datagrams of this peer's came from there: answers go there.
+    /// Roaming: directs replies to the source of this peer's datagrams.
     pub(super) fn follow_peer(&self, peer: &PeerState, from: DatagramSource, datagrams: u32) {
         let is_routed = |at| {
             let transport = self.transport.as_ref();
@@ -220,7 +222,7 @@ impl Plane {
         });
     }
 
-    /// Writes the packets of a run to the TUN device, and empties the run.
+    /// Writes a GRO batch to the TUN device and clears it.
     fn write(&self, device: &SyncDevice, buffer: &mut [u8], run: &mut Run) {
         let Some(header) = run.finish(buffer) else { return };
         let mut slices = [IoSlice::new(&[]); PACKETS_MAX + 1];
@@ -234,16 +236,17 @@ impl Plane {
         let written = device.send_vectored(slices.in_bounds(..count));
         match written.map_err(|error| (error.raw_os_error(), error)) {
             Err((Some(DEVICE_GONE), error)) => {
-                self.fail("the TUN device cannot be written", &error)
+                self.fail("cannot write to the TUN device", &error)
             }
-            // Some kernels refuse pieces that they said to take.
+            // Some kernels reject GRO packets although they advertise support.
             Err((Some(PIECE_REFUSED), error)) if count > 2 => {
                 let (what, merges) = match run.is_tcp() {
                     true => ("TCP", &self.merges_tcp),
                     false => ("UDP", &self.merges_udp),
                 };
                 tracing::warn!(
-                    "the TUN device takes {what} packets one by one from now on: {error}"
+                    "the TUN device rejected coalesced {what} packets; writing them individually \
+                     from now on: {error}"
                 );
                 merges.store(false, Relaxed);
                 for packet in run.split(buffer) {
@@ -261,8 +264,8 @@ impl Plane {
         run.clear();
     }
 
-    /// Asks a hub's switch, seals packets anew where they lie, and sends them on from there: what came
-    /// together leaves together.
+    /// Asks the hub's switch for a verdict, re-encrypts the packets in place and forwards them.
+    /// Packets that arrived in one batch leave in one batch.
     fn forward(&self, pass: &dyn Fn(&[u8]) -> Verdict, buffer: &mut [u8], opened: &[Opened]) {
         let now_ms = self.now_ms();
         let mut known: Option<(Option<Connection>, Arc<PeerState>)> = None;
@@ -270,7 +273,8 @@ impl Plane {
         for Opened { packet, text } in opened {
             let bytes = buffer.in_bounds(packet.clone());
             let Some((source, to, _)) = addresses(bytes) else { continue };
-            // The switch has said where the others of a connection go. The filter must see each error and first fragment.
+            // Reuse the switch's verdict for further packets of a connection. The filter must see
+            // each error and first fragment.
             let is_repeatable =
                 |content: &Content| *content != Content::Error && later_fragments(bytes).is_none();
             let about = content(bytes).filter(is_repeatable);
@@ -308,7 +312,7 @@ impl Plane {
         self.ready_send(ready, buffer, now_ms);
     }
 
-    /// The peer that a packet goes on to, if it goes on.
+    /// The peer to forward a packet to, if any.
     fn peer_of(
         &self,
         pass: &dyn Fn(&[u8]) -> Verdict,

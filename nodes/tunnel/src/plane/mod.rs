@@ -1,4 +1,5 @@
-//! The data plane: WireGuard between a UDP socket and a TUN device, a stack of this process, or a hub's switch.
+//! The data plane: WireGuard between a UDP socket and a TUN device, an in-process stack, or a hub's
+//! switch.
 //!
 //! ```text
 //!  TUN ─read─► outgoing: address → peer ─► Filter ─► cut, seal into one buffer ───sendmsg─► UDP, relay
@@ -8,8 +9,9 @@
 //!                             ▼
 //!               control: handshakes, timers, messages about paths
 //! ```
-//! Each has a thread of its own, and one more takes packets from the relay. They share [`PeerTable`], which
-//! they lock once a batch. Changes of peers take effect at once, and touch no other peer.
+//! Each has its own thread, and one more receives packets from the relay. They share [`PeerTable`],
+//! which they lock once per batch. A peer change takes effect immediately and affects no other
+//! peer.
 
 mod batch;
 mod control;
@@ -54,44 +56,43 @@ use tun_rs::SyncDevice;
 use uapi::Tools;
 use wait::Stop;
 
-/// Packets from the relay that wait to be opened; more are dropped.
+/// Maximum number of relayed packets queued for decryption; more are dropped.
 const RELAYED_MAX: usize = 512;
 
-/// What becomes of a packet in a hub.
+/// A hub's verdict on a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes to the peer that has its destination address.
+    /// Forward to the peer that owns the destination address.
     Forward,
-    /// It goes to this peer, whatever its destination is.
+    /// Forward to this peer, regardless of the destination.
     ForwardTo(PublicKey),
-    /// This packet goes out in its place.
+    /// Send this reply instead.
     Answer(Vec<u8>),
-    /// It is lost.
     Drop,
 }
 
-/// Where opened packets go.
+/// Where decrypted packets go.
 pub(crate) enum Output {
     Device(Arc<SyncDevice>),
-    /// A machine without a TUN device.
+    /// Userspace mode, without a TUN device.
     Stack(Arc<dyn UserStack>),
     /// A hub: back to the peers.
     Switch(Pass),
 }
 
-/// Decides about a packet.
+/// Returns the verdict for a packet.
 pub(crate) type Pass = Box<dyn Fn(&[u8]) -> Verdict + Send + Sync>;
 
-/// What the threads share.
+/// The state shared by the threads.
 pub(crate) struct Plane {
     began: Instant,
-    /// Longest packet in the tunnel.
+    /// The tunnel's MTU.
     mtu: usize,
     peers: RwLock<PeerTable>,
     pub socket: Socket,
     pub drops: DropCounters,
     output: Output,
-    /// `None` for a hub: its peers are where they call from.
+    /// `None` for a hub, which follows its peers' source addresses.
     transport: Option<Arc<PeerTransport>>,
     commands: Sender<Command>,
     messages: AtomicUsize,
@@ -103,22 +104,22 @@ pub(crate) struct Plane {
     merges_udp: AtomicBool,
 }
 
-/// A running data plane. Dropping it ends its threads.
+/// A running data plane. Dropping it stops its threads.
 pub(crate) struct RunningPlane {
     pub plane: Arc<Plane>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// How a peer is doing.
+/// A snapshot of a peer's state.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerView {
     pub key: PublicKey,
     pub destination: Destination,
-    /// When its session began; `None` where there is none.
+    /// When its session began; `None` if there is none.
     pub session_at: Option<Instant>,
-    /// Since when data that went to it has had no answer.
+    /// When the oldest unanswered data was sent.
     pub unanswered_at: Option<Instant>,
-    /// Since when handshakes have had no answer.
+    /// When the oldest unanswered initiation was sent.
     pub called_at: Option<Instant>,
     pub initiations: u64,
     pub is_kept_open: bool,
@@ -126,7 +127,7 @@ pub(crate) struct PeerView {
     pub sent_bytes: u64,
 }
 
-/// What [`Plane::start`] needs.
+/// The parameters of [`Plane::start`].
 pub(crate) struct Start {
     pub private_key: [u8; 32],
     pub mtu: u16,
@@ -134,12 +135,12 @@ pub(crate) struct Start {
     pub output: Output,
     pub transport: Option<Arc<PeerTransport>>,
     pub offloads: Offloads,
-    /// As `wg show` is to call it.
+    /// The interface name shown by `wg show`.
     pub name: String,
 }
 
 impl PeerView {
-    /// How the peer is doing; by which way it is reached is not in it.
+    /// The peer's statistics, without the kind of path.
     pub fn stats(&self, now: Instant) -> PeerStats {
         let endpoint = match self.destination {
             Destination::Address(at) => Some(at),
@@ -219,7 +220,7 @@ impl Plane {
         self.peers.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It cannot go on.
+    /// Marks the data plane as permanently failed.
     fn fail(&self, what: &str, error: &io::Error) {
         tracing::error!("{what}: {error}");
         self.is_failed.send_replace(true);
@@ -229,12 +230,12 @@ impl Plane {
         *self.is_failed.borrow()
     }
 
-    /// Returns once it cannot go on.
+    /// Returns once the data plane has failed.
     pub async fn failed(&self) {
         let _ = self.is_failed.subscribe().wait_for(|is_failed| *is_failed).await;
     }
 
-    /// Which packets the kernel passes on in one piece.
+    /// Sets the active GSO and GRO offloads.
     pub fn offloads_set(&self, offloads: Offloads) {
         self.socket.joined_set(offloads.udp_receive);
         self.sends_segments.store(offloads.udp_send, Relaxed);
@@ -246,7 +247,7 @@ impl Plane {
         self.merges_udp.store(offloads.tun_udp && takes_udp, Relaxed);
     }
 
-    /// By what packets are judged, beginning with the next one.
+    /// Sets the packet filter, starting with the next packet.
     pub fn filter_set(&self, filter: Option<Arc<Filter>>) {
         self.peers_write().filter = filter;
     }
@@ -264,7 +265,8 @@ impl Plane {
         Merges { tcp: self.merges_tcp.load(Relaxed), udp: self.merges_udp.load(Relaxed) }
     }
 
-    /// Removes peers and their sessions, and adds others or gives them other addresses. Returns the new ones.
+    /// Removes peers with their sessions, and adds peers or updates their addresses. Returns the
+    /// new peers.
     pub fn patch(
         &self,
         removed: &[PublicKey],
@@ -288,26 +290,26 @@ impl Plane {
         self.peers().by_key(key).cloned()
     }
 
-    /// Sends each of these peers a handshake, also where there is a session.
+    /// Initiates a handshake with each of these peers, even if it has a session.
     pub fn initiate(&self, keys: impl Iterator<Item = PublicKey>) {
         let table = self.peers();
         let ids = keys.filter_map(|key| Some(table.by_key(&key)?.id)).collect();
         let _ = self.commands.send(Command::Initiate(ids));
     }
 
-    /// Sends each of these peers an empty packet, from which it learns where this machine is.
+    /// Sends each of these peers a keepalive, from which it learns this machine's endpoint.
     pub fn greet(&self, keys: impl Iterator<Item = PublicKey>) {
         let table = self.peers();
         let ids = keys.filter_map(|key| Some(table.by_key(&key)?.id)).collect();
         let _ = self.commands.send(Command::Greet(ids));
     }
 
-    /// Something is due earlier than `peer_paths.rs` had said.
+    /// Wakes the control thread because a deadline of `peer_paths.rs` has moved earlier.
     pub fn wake(&self) {
         let _ = self.commands.send(Command::Wake);
     }
 
-    /// A packet came from the relay.
+    /// Queues a packet received from the relay.
     pub fn relayed_add(&self, from: PublicKey, packet: Bytes) {
         let relayed = self.relayed.lock().unwrap_or_else(PoisonError::into_inner);
         if relayed.as_ref().is_some_and(|queue| queue.try_send((from, packet)).is_err()) {
@@ -315,12 +317,12 @@ impl Plane {
         }
     }
 
-    /// How the peers are doing, ordered by key.
+    /// Snapshots of all peers, ordered by key.
     pub fn views(&self) -> Vec<PeerView> {
         self.views_of(&self.peers())
     }
 
-    /// How this peer is doing; `None` where there is no such peer.
+    /// A snapshot of this peer; `None` if it is unknown.
     pub fn view(&self, key: &PublicKey) -> Option<PeerView> {
         self.peers().by_key(key).map(|peer| self.view_of(peer, self.now_ms()))
     }
@@ -350,7 +352,7 @@ impl Plane {
         }
     }
 
-    /// A message for the control thread.
+    /// Queues a message for the control thread.
     fn message_add(&self, message: &[u8], from: DatagramSource) {
         if self.messages.fetch_add(1, Relaxed) >= HANDSHAKE_QUEUE_MAX {
             self.messages.fetch_sub(1, Relaxed);
@@ -359,7 +361,7 @@ impl Plane {
         let _ = self.commands.send(Command::Message(message.to_vec(), from));
     }
 
-    /// Sends datagrams of `each` bytes to a peer, as the peer is reached now; the last may be shorter.
+    /// Sends equal-sized datagrams to a peer over its current path. The last may be shorter.
     fn send(&self, peer: &PeerState, datagrams: &[u8], each: usize, kind: DatagramKind) {
         let via = match peer.destination() {
             Destination::Nowhere => SendVia::Nowhere,
@@ -390,7 +392,7 @@ impl Plane {
         if is_one || self.sends_segments.load(Relaxed) && !peer.is_single.load(Relaxed) {
             match self.socket.send(at, datagrams, each) {
                 Err(error) if !is_one && is_segments_refused(&error) => {
-                    tracing::debug!(%at, "single datagrams from now on, as segments fail: {error}");
+                    tracing::debug!(%at, "UDP GSO failed; sending single datagrams from now on: {error}");
                     peer.is_single.store(true, Relaxed);
                 }
                 Err(_) => {
@@ -410,7 +412,7 @@ impl Plane {
 }
 
 impl RunningPlane {
-    /// Returns once the threads have ended, so that the port and the device are free.
+    /// Returns once the threads have exited, so that the port and the device are free.
     pub async fn stop(mut self) {
         let threads = std::mem::take(&mut self.threads);
         self.plane.end();

@@ -1,4 +1,4 @@
-//! From the TUN device to the peers.
+//! The transmit path: from the TUN device to the peers.
 
 use super::batch::Batch;
 use super::peers::PeerState;
@@ -11,9 +11,10 @@ use crate::packet::{Frame, VNET_BYTES, addresses, refusal, rejection, too_long};
 use rustix::event::PollFlags;
 use std::io::{ErrorKind, IoSlice};
 
-/// Packets that are longer leave at once. Behind a short one there may be more, which leave with it.
+/// A longer packet is sent immediately. A shorter one may be followed by more, which are batched
+/// with it.
 const SHORT_BYTES: usize = 2_000;
-/// Longest packet of the kernel, and more.
+/// A buffer size that fits the kernel's largest GSO packet.
 const FRAME_BYTES: usize = VNET_BYTES + (1 << 16);
 
 impl Plane {
@@ -34,13 +35,13 @@ impl Plane {
                         return;
                     }
                 }
-                Err(error) => return self.fail("the TUN device cannot be read", &error),
+                Err(error) => return self.fail("cannot read from the TUN device", &error),
             }
         }
     }
 
-    /// Seals the packets of a frame for the peer that has their destination. They are of one connection, so they are
-    /// judged together.
+    /// Encrypts a GSO packet's segments for the peer that owns their destination. They belong to
+    /// one connection, so the filter evaluates them once.
     pub(super) fn seal(&self, frame: &mut [u8], batch: &mut Batch) {
         let packet = frame.get(VNET_BYTES..).unwrap_or_default();
         let Some((_, to, _)) = addresses(packet) else {
@@ -55,7 +56,7 @@ impl Plane {
             let (is_gone, filter) = (table.is_gone(to), table.filter.clone());
             let is_rejected = table.is_rejected(to);
             drop(table);
-            // The filter does not know the peer either, and remembers the drop.
+            // The filter does not know the peer either, and records the drop.
             let lets = |filter: Arc<Filter>| filter.lets_out(packet, &[0; 32], self.now_ms());
             let filter = filter.filter(|filter| filter.has_rules());
             if is_rejected {
@@ -75,13 +76,13 @@ impl Plane {
         }
     }
 
-    /// Tells the program that sent the packet that rules hold it back.
+    /// Drops a packet that the access rules deny, and notifies its sender.
     fn refuse(&self, packet: &[u8]) {
         self.drops.add(DropReason::Filtered, 1);
         self.answer(refusal(packet));
     }
 
-    /// Tells the sender of packets that would be lost on the way how long they may be.
+    /// Tells the sender of an oversized packet the path MTU.
     fn shorten(&self, frame: &Frame) -> Option<()> {
         let mut packet = vec![0; frame.length(0)];
         frame.write(0, &mut packet)?;
@@ -92,7 +93,7 @@ impl Plane {
     fn answer(&self, answer: Option<Vec<u8>>) {
         match (&self.output, answer) {
             (Output::Device(device), Some(answer)) => {
-                // A device with a full queue loses it, as any other packet.
+                // A device with a full queue drops it, like any other packet.
                 let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(&answer)];
                 let _ = device.send_vectored(&parts);
             }
@@ -153,12 +154,12 @@ impl Plane {
         session.seal(counter, datagram).ok()
     }
 
-    /// Packets are filled up to 16 bytes (whitepaper, 5.4.6), but not beyond what the path takes.
+    /// Pads to a multiple of 16 bytes (whitepaper, 5.4.6), but not beyond the MTU.
     fn padded(&self, length: usize) -> usize {
         length.next_multiple_of(16).min(self.mtu).max(length)
     }
 
-    /// Sends what was sealed.
+    /// Sends the batched datagrams.
     pub(super) fn flush(&self, batch: &mut Batch) {
         if let Some((peer, datagrams, each)) = batch.take_datagrams() {
             self.send(&peer, datagrams, each, DatagramKind::Data);
@@ -166,7 +167,7 @@ impl Plane {
         }
     }
 
-    /// Sends a packet of this machine's own making to the peer that has its destination, or to `peer`.
+    /// Sends a locally generated packet to the peer that owns its destination, or to `peer`.
     pub fn inject(&self, packet: &[u8], peer: Option<&Arc<PeerState>>) {
         let mut frame = vec![0; VNET_BYTES + packet.len()];
         if let Some(room) = frame.get_mut(VNET_BYTES..) {

@@ -1,5 +1,5 @@
-//! What the threads of the data plane share about peers. A change touches one peer's entries, and sessions
-//! outlive it.
+//! Per-peer state shared by the data plane's threads. A change touches only one peer's entries, and
+//! sessions survive it.
 
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
@@ -12,14 +12,13 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-/// Maximum number of frames, and of their bytes, that wait for a session with a peer.
+/// Maximum number of frames, and of bytes, queued while waiting for a session with a peer.
 const STAGED_MAX: usize = 128;
 const STAGED_BYTES_MAX: usize = 256 << 10;
 
-/// Addresses of earlier peers that the table keeps.
+/// Maximum number of removed peers' addresses that the table keeps.
 const GONE_MAX: usize = 4_096;
 
-/// One peer.
 #[derive(Default)]
 pub(crate) struct PeerState {
     pub id: PeerId,
@@ -36,9 +35,10 @@ pub(crate) struct PeerState {
     initiated_ms: AtomicU64,
     pub keepalive_ms: AtomicU64,
     pub is_searched: AtomicBool,
-    /// Its path takes no segments: datagrams are longer than the first link, for example.
+    /// The path does not support UDP GSO, for example because datagrams exceed the first link's
+    /// MTU.
     pub is_single: AtomicBool,
-    /// Its path loses long datagrams.
+    /// The path is an MTU black hole.
     pub is_narrow: AtomicBool,
 }
 
@@ -77,7 +77,8 @@ impl PeerState {
         std::mem::take(&mut *self.staged()).into_iter().map(|(_, frame)| frame).collect()
     }
 
-    /// Discards the frames that have waited as long as a handshake attempt lasts, and returns their number.
+    /// Drops frames that have waited as long as a handshake attempt lasts, and returns their
+    /// number.
     pub fn expire_staged(&self, now_ms: u64) -> usize {
         self.staged().extract_if(.., |(at_ms, _)| now_ms >= *at_ms + REKEY_ATTEMPT_TIME).count()
     }
@@ -117,7 +118,7 @@ type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 
 type ByAddress = FastMap<IpAddr, Arc<PeerState>>;
 
-/// Who has which address, and which session.
+/// The cryptokey routing table: peers by address and by session index.
 #[derive(Default)]
 pub(crate) struct PeerTable {
     peers: BTreeMap<PeerId, Arc<PeerState>>,
@@ -126,14 +127,14 @@ pub(crate) struct PeerTable {
     /// By the receiver index of transport messages.
     indices: FastMap<u32, Arc<PeerState>>,
     hosts: ByAddress,
-    /// By prefix length, the longest first.
+    /// By prefix length, longest first.
     networks: Vec<(u8, ByAddress)>,
     last_id: PeerId,
-    /// Addresses that peers had before.
+    /// Addresses of removed peers.
     gone: BTreeSet<IpAddr>,
     /// All prefixes of the CVLAN, including those without a peer.
     pub prefixes: PrefixTable,
-    /// Judges packets; `None`: all pass.
+    /// The packet filter; `None` allows everything.
     pub filter: Option<Arc<Filter>>,
 }
 
@@ -150,7 +151,7 @@ impl PeerTable {
         self.peers.get(self.ids.get(key)?)
     }
 
-    /// The networks whose packets go to a peer.
+    /// A peer's AllowedIPs.
     pub fn allowed(&self, key: &PublicKey) -> &[IpNet] {
         let known = self.ids.get(key).and_then(|id| self.allowed.get(id));
         known.map(Vec::as_slice).unwrap_or_default()
@@ -166,8 +167,8 @@ impl PeerTable {
         })
     }
 
-    /// True where packets from this address may come from the peer. Each exit may send what comes from the
-    /// internet.
+    /// Returns true if the peer may send packets with this source address. Any exit node may send
+    /// from internet addresses.
     pub fn is_source_of(&self, ip: IpAddr, peer: &PeerState) -> bool {
         match self.by_address(ip) {
             Some(owner) if owner.id == peer.id => true,
@@ -179,7 +180,7 @@ impl PeerTable {
         }
     }
 
-    /// True where only 0.0.0.0/0 or ::/0 of this peer has the address.
+    /// Returns true if the address matches only this peer's 0.0.0.0/0 or ::/0.
     fn is_exit(&self, id: PeerId, ip: IpAddr) -> bool {
         let mut having =
             self.allowed.get(&id).into_iter().flatten().filter(|net| net.contains(&ip));
@@ -198,7 +199,7 @@ impl PeerTable {
         self.indices.remove(&index);
     }
 
-    /// Adds a peer, or gives a known one other addresses. Returns it, and whether it is new.
+    /// Adds a peer or updates its addresses. Returns the peer, and whether it is new.
     pub fn upsert(&mut self, key: PublicKey, allowed: Vec<IpNet>) -> (Arc<PeerState>, bool) {
         let known = self.by_key(&key).cloned();
         let peer = known.clone().unwrap_or_else(|| {
@@ -227,7 +228,8 @@ impl PeerTable {
         (peer, known.is_none())
     }
 
-    /// Returns true for an address that a peer had, unless another peer has it now. Packets for it need not wait.
+    /// Returns true for a removed peer's address, unless another peer has it now. Packets for it
+    /// can be rejected at once.
     pub fn is_gone(&self, ip: IpAddr) -> bool {
         self.gone.contains(&ip) && self.by_address(ip).is_none()
     }
@@ -250,7 +252,7 @@ impl PeerTable {
         Some(id)
     }
 
-    /// An address that another peer has by now stays with that one.
+    /// An address that has already moved to another peer stays with that peer.
     fn addresses_remove(&mut self, id: PeerId) {
         for net in self.allowed.remove(&id).unwrap_or_default() {
             if net.prefix_len() == net.max_prefix_len() {
@@ -298,7 +300,7 @@ mod tests {
         check(&table, "192.168.7.1", Some(2));
         check(&table, "203.0.113.1", Some(2));
         check(&table, "2001:db8::1", None);
-        // An address goes from one peer to another.
+        // An address moves from one peer to another.
         table.upsert([3; 32], nets(&["10.0.0.1/32"]));
         let (_, is_new) = table.upsert([1; 32], nets(&["10.0.0.9/32"]));
         check(&table, "10.0.0.1", Some(3));
@@ -343,9 +345,9 @@ mod tests {
             ("192.168.5.1", false, true),
             ("192.168.6.1", false, true),
             ("203.0.113.9", false, true),
-            // A route that has ended.
+            // A route that was removed.
             ("fd05::9", false, true),
-            // Its router arrives with the next change, so its connections survive.
+            // Its subnet router arrives with the next change, so its connections survive.
             ("192.168.7.1", false, false),
             ("ff02::2", false, false),
         ] {

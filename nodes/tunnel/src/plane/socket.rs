@@ -1,5 +1,5 @@
-//! The UDP socket: many datagrams with one call of the kernel, both ways, on all addresses of this
-//! machine. Answers leave from the address that was called (`called_address.rs`).
+//! The UDP socket, with batched I/O in both directions on all local addresses. Replies leave from
+//! the address that the peer sent to (`called_address.rs`).
 
 use super::wait::{Stop, Waited, wait};
 use crate::bounds::InBounds;
@@ -20,13 +20,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The kernel joins datagrams of one sender to one read of up to so many bytes.
+/// Maximum size of one read, into which the kernel coalesces a sender's datagrams (GRO).
 const READ_BYTES: usize = 1 << 16;
-/// Both buffers of the socket, as wireguard-go has them.
+/// Size of the send and receive buffers, as in wireguard-go.
 const BUFFER_BYTES: usize = 7 << 20;
-/// How long datagrams wait for a full socket; then they are lost, as on a full link.
+/// How long to wait for a full send buffer before dropping, as a congested link would.
 const FULL_MOST: Duration = Duration::from_millis(100);
-/// EIO, EINVAL and EMSGSIZE: what the kernel and its drivers say of segments that a path does not take.
+/// EIO, EINVAL and EMSGSIZE: the errors with which the kernel and drivers reject GSO on a path.
 const SEGMENTS_REFUSED: [i32; 3] = [5, 22, 90];
 
 pub(crate) struct Socket {
@@ -37,14 +37,14 @@ pub(crate) struct Socket {
     pub called: CalledAddresses,
 }
 
-/// Datagrams of one sender that came together: all as long as the first, but for the last.
+/// Coalesced datagrams from one sender. All except the last have the size of the first.
 pub(crate) struct Arrival {
     pub from: DatagramSource,
     pub place: Range<usize>,
     pub each: usize,
 }
 
-/// Memory for datagrams, and where they are in it.
+/// A receive buffer and the positions of its datagrams.
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub bytes: Vec<u8>,
@@ -52,7 +52,7 @@ pub(crate) struct Inbox {
 }
 
 impl Socket {
-    /// For both families, where the kernel has IPv6. Packets with a mark are routed past the tunnel.
+    /// Binds for both families if the kernel has IPv6. Marked packets bypass the tunnel's routes.
     pub fn bind(port: u16, mark: Option<u32>, called: CalledAddresses) -> io::Result<Self> {
         let open = |domain, at: SocketAddr| -> io::Result<UdpSocket> {
             let socket = socket2::Socket::new(domain, Type::DGRAM, None)?;
@@ -72,14 +72,14 @@ impl Socket {
             Err(_) => (open(Domain::IPV4, (Ipv4Addr::UNSPECIFIED, port).into())?, false),
         };
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
-        // As the kernel's WireGuard does: routers cut packets that are too long for their next link.
-        // Otherwise they drop them, and the ICMP messages that say so are often dropped, too.
+        // Allow fragmentation, as the kernel's WireGuard does. Otherwise routers drop oversized
+        // packets, and the resulting ICMP errors are often dropped too.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
         if is_ipv6 {
             set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::DONT)?;
             setsockopt(&socket, Ipv6DontFrag, &false)?;
         }
-        // Without the right to do so, the system's limit counts.
+        // Without the privilege to force the size, the system's limit applies.
         if set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).is_err() {
             let _ = set_socket_recv_buffer_size(&socket, BUFFER_BYTES);
         }
@@ -93,26 +93,26 @@ impl Socket {
         self.socket.local_addr().map_or(0, |at| at.port())
     }
 
-    /// Whether the kernel joins datagrams.
+    /// Enables or disables UDP GRO.
     pub fn joined_set(&self, is_joined: bool) {
         if let Err(error) = setsockopt(&self.socket, UdpGroSegment, &is_joined) {
-            tracing::debug!("joined datagrams: {error}");
+            tracing::debug!("cannot set UDP GRO: {error}");
         }
     }
 
-    /// Sends datagrams of `each` bytes; the last may be shorter.
+    /// Sends equal-sized datagrams; the last may be shorter.
     pub fn send(&self, to: SocketAddr, bytes: &[u8], each: usize) -> io::Result<()> {
         let source = self.called.calls().source(bytes, to, self.mark);
         let destination = match to {
             SocketAddr::V4(at) if self.is_ipv6 => (at.ip().to_ipv6_mapped(), at.port()).into(),
             at => at,
         };
-        // One datagram needs no segments, and some paths take none.
+        // A single datagram needs no GSO, which some paths do not support.
         let segment_size = (bytes.len() > each).then_some(each);
         let mut transmit =
             Transmit { destination, ecn: None, contents: bytes, segment_size, src_ip: source };
         match self.transmit(&transmit) {
-            // The address may have left this machine.
+            // The source address may have been removed from this machine.
             Err(error) if source.is_some() && error.kind() != ErrorKind::WouldBlock => {
                 transmit.src_ip = None;
                 self.transmit(&transmit)?;
@@ -134,11 +134,11 @@ impl Socket {
         }
     }
 
-    /// Waits for datagrams. False once `stop` says so.
+    /// Waits for datagrams. Returns false once `stop` is signalled.
     pub fn receive(&self, inbox: &mut Inbox, stop: &Stop) -> io::Result<bool> {
         inbox.arrivals.clear();
         if inbox.bytes.len() < BATCH_SIZE * READ_BYTES {
-            // Memory that no datagram needs is never touched so.
+            // A fresh zeroed allocation leaves unused pages untouched.
             inbox.bytes = vec![0; BATCH_SIZE * READ_BYTES];
         }
         let mut reads = inbox.bytes.chunks_exact_mut(READ_BYTES);
@@ -173,7 +173,7 @@ impl Socket {
     }
 }
 
-/// True where a path takes single datagrams, most likely, and no segments.
+/// Returns true if the error suggests that the path accepts single datagrams but not GSO.
 pub(crate) fn is_segments_refused(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| SEGMENTS_REFUSED.contains(&code))
 }
@@ -184,7 +184,7 @@ mod tests {
     use crate::called_address::HubPlace;
     use std::net::IpAddr;
 
-    /// A peer that takes answers from this address only, as one behind a router does.
+    /// A peer that accepts replies only from this address, as one behind NAT does.
     fn peer(called: SocketAddr) -> UdpSocket {
         let any: IpAddr =
             if called.is_ipv4() { [127, 0, 0, 1].into() } else { Ipv6Addr::LOCALHOST.into() };

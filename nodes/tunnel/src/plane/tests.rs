@@ -1,4 +1,4 @@
-//! A running data plane, with the other side of the tunnel played over UDP.
+//! Tests of a running data plane, with the other side of the tunnel simulated over UDP.
 
 use super::*;
 use crate::called_address::CalledAddresses;
@@ -43,7 +43,7 @@ fn every_discarded_datagram_is_counted_under_its_reason() {
     socket.send(&keepalive).unwrap();
 
     let probe = OwnKey::new([1; 32]).peer_keys(&key(2)).seal(&Message::Ping(1)).unwrap();
-    // A path probe counts under no reason.
+    // A path probe is not counted as a drop.
     socket.send(&probe).unwrap();
 
     let flipped = |message: &[u8], at: usize| {

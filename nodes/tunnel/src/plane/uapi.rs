@@ -1,5 +1,5 @@
-//! Answers `wg show`, as wireguard-go does (<https://www.wireguard.com/xplatform/>): the protocol's `get`, and no
-//! `set`, since controllers say what the peers are. The private key stays here.
+//! Serves `wg show` like wireguard-go (<https://www.wireguard.com/xplatform/>). Only `get` is
+//! supported, because controllers configure the peers. The private key is never returned.
 
 use super::wait::{Waited, wait};
 use super::*;
@@ -11,24 +11,24 @@ use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-/// Where `wg` looks.
+/// The directory in which `wg` looks for sockets.
 const FOLDER: &str = "/var/run/wireguard";
-/// How long a tool may take for its question.
+/// Timeout for reading a request and for writing the response.
 const QUESTION_MOST: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
 /// EOPNOTSUPP.
 const NOT_SUPPORTED: i32 = 95;
 
-/// The socket; its file goes with it.
+/// The UAPI socket. Dropping it removes its file.
 pub(super) struct Tools {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl Tools {
-    /// `name`: as `wg show` is to call the tunnel. `None` where another process has it, or where this one may not
-    /// write.
+    /// `name` is the interface name that `wg show` lists. Returns `None` if another process owns
+    /// the socket, or if this one may not create it.
     pub fn listen(name: &str) -> Option<Self> {
         let path = Path::new(FOLDER).join(format!("{name}.sock"));
         let bind = || -> io::Result<UnixListener> {
@@ -36,7 +36,7 @@ impl Tools {
             if UnixStream::connect(&path).is_ok() {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
-            // Of a process that was killed.
+            // A stale socket of a killed process.
             let _ = fs::remove_file(&path);
             let listener = bind_private(&path)?;
             listener.set_nonblocking(true)?;
@@ -45,7 +45,7 @@ impl Tools {
         match bind() {
             Ok(listener) => Some(Self { listener, path }),
             Err(error) => {
-                tracing::debug!("`wg show` does not list {name}: {}: {error}", path.display());
+                tracing::debug!("`wg show` will not list {name}: {}: {error}", path.display());
                 None
             }
         }
@@ -139,7 +139,7 @@ mod tests {
     use cvlan_testkit::{skip, until_blocking};
     use std::process::Command;
 
-    /// Two planes that know each other, each with the key `[n; 32]` and the address 10.0.0.n.
+    /// Two peered data planes, each with the key `[n; 32]` and the address 10.0.0.n.
     fn pair(name: &str) -> [RunningPlane; 2] {
         let start = |n: u8| {
             let socket = Socket::bind(0, None, CalledAddresses::default()).unwrap();

@@ -1,4 +1,5 @@
-//! The TCP/IP stack of a machine without a TUN device. It runs in this process, and has the place of the kernel's.
+//! The interface to the userspace TCP/IP stack, which replaces the kernel's on a machine without a
+//! TUN device.
 
 use super::batch::Batch;
 use super::*;
@@ -7,24 +8,25 @@ use crate::packet::{VNET_BYTES, header_write};
 use cvlan_system::routing::RoutingPlan;
 use std::sync::Weak;
 
-/// Takes the packets for this machine. The tunnel calls it from several threads.
+/// Receives the packets for this machine. The tunnel calls it from several threads.
 pub trait UserStack: Send + Sync + 'static {
-    /// Takes packets of peers that the access rules let pass.
+    /// Receives packets from peers that the access rules allow.
     fn receive(&self, packets: &[&[u8]]);
 
-    /// Takes the answer to a packet that does not leave. [`PacketPort::send`] calls this, so it must not wait for the
-    /// stack.
+    /// Receives the error reply to a dropped outbound packet. [`PacketPort::send`] calls this, so
+    /// it must not block on the stack.
     fn refused(&self, answer: Vec<u8>);
 
-    /// The tunnel is up. Packets leave through this port until the next one comes.
+    /// Called when the tunnel is up. Packets are sent through this port until another one replaces
+    /// it.
     fn connect(&self, port: PacketPort);
 
-    /// The machine's addresses in the CVLAN, and which packets belong into the tunnel. Connections of an address that the
-    /// machine does not have any more end. `networks`: those that the machine is on without the tunnel.
+    /// Sets the machine's CVLAN addresses and the routes into the tunnel. Connections on a removed
+    /// address are closed. `networks` are the machine's local networks.
     fn routing_set(&self, plan: RoutingPlan, networks: &[IpNet]);
 }
 
-/// Takes packets of this machine into the tunnel. Those for one peer leave together.
+/// Injects this machine's packets into the tunnel. Packets for one peer are batched.
 pub struct PacketPort {
     plane: Weak<Plane>,
     frame: Vec<u8>,
@@ -36,8 +38,9 @@ impl PacketPort {
         Self { plane: Arc::downgrade(plane), frame: Vec::new(), batch: Batch::default() }
     }
 
-    /// Sends an IP packet of `length` bytes that `write` writes, without the checksum of TCP. The tunnel cuts a TCP packet
-    /// into packets with a payload of `each` bytes. What does not leave is lost, as on a full link.
+    /// Sends an IP packet of `length` bytes, which `write` fills in except for the TCP checksum.
+    /// The tunnel splits a TCP packet into segments of `segment_size` payload bytes. Unsendable
+    /// packets are dropped, as on a congested link.
     pub fn send<R>(
         &mut self,
         length: usize,
@@ -56,7 +59,7 @@ impl PacketPort {
         written
     }
 
-    /// Sends what still waits for more packets.
+    /// Sends the pending batch.
     pub fn flush(&mut self) {
         if let Some(plane) = self.plane.upgrade() {
             plane.flush(&mut self.batch);

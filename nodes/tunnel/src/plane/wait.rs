@@ -1,4 +1,4 @@
-//! How threads wait for files and sockets, and hear that they are to end.
+//! Blocking waits on files and sockets that a stop signal can interrupt.
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
@@ -6,12 +6,12 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-/// Ends threads that wait.
+/// A signal that stops waiting threads.
 pub(crate) struct Stop(OwnedFd);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waited {
-    /// There is something to do, or the time is over.
+    /// The file is ready, or the timeout has expired.
     Ready,
     Stopped,
 }
@@ -21,9 +21,9 @@ impl Stop {
         Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 
-    /// Ends them now, and all that wait later.
+    /// Stops the threads that are waiting now, and all that wait later.
     pub fn now(&self) {
-        // It fails only where it was called 2^64 times.
+        // This fails only after 2^64 calls.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 }
@@ -45,7 +45,7 @@ pub(crate) fn wait(
     loop {
         match poll(&mut files, most.as_ref()) {
             Err(Errno::INTR) => {}
-            // What is wrong shows at the next read.
+            // The next read reports the error.
             Err(_) => return Waited::Ready,
             Ok(_) => {
                 let [_, stopped] = &files;

@@ -1,4 +1,4 @@
-//! Which function answers which message.
+//! Dispatches messages to their handlers.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use crate::code::Code;
 use crate::define::{Call, Definition, Done, Dump, Event, PageEnd};
 use crate::wire::{Invalid, Malformed, Reader, Wire};
 
-/// How many objects a page has. VPP's pages are larger; a small one makes tests see several.
+/// Objects per page. VPP's pages are larger; a small size makes tests exercise pagination.
 const PAGE: usize = 2;
 
-/// Messages to the client: id, and fields after the context.
+/// Messages to the client: the id, and the fields after the context.
 pub(super) type Answers = Vec<(u16, Vec<u8>)>;
 
 type Handler = Box<dyn Fn(&mut Model, &[u8]) -> Result<Answers, String> + Send + Sync>;
 
-/// All messages that the fake knows, with numbers as VPP would give them.
+/// All messages that the fake supports, with ids like those that VPP assigns.
 #[derive(Default)]
 pub(super) struct Handlers {
     ids: BTreeMap<&'static str, u16>,
@@ -24,7 +24,7 @@ pub(super) struct Handlers {
 
 impl Handlers {
     pub(super) fn id(&mut self, message: Definition) -> u16 {
-        // VPP's first plugin messages have numbers of this size.
+        // VPP's first plugin messages have ids in this range.
         let next = 100 + self.ids.len() as u16;
         *self.ids.entry(message.key).or_insert(next)
     }
@@ -53,7 +53,7 @@ impl Handlers {
         });
     }
 
-    /// A request whose reply says nothing but whether it worked.
+    /// Registers a request whose reply carries only a status.
     pub(super) fn act<C: Call<Reply = Done> + 'static>(
         &mut self,
         act: fn(&mut Model, C) -> Result<(), Code>,
@@ -71,7 +71,7 @@ impl Handlers {
         });
     }
 
-    /// A dump in pages; `cursor` is the request's own.
+    /// Registers a paginated dump. `cursor` extracts the request's cursor.
     pub(super) fn get<D: Dump + 'static>(
         &mut self,
         cursor: fn(&D) -> Option<u32>,
@@ -116,19 +116,19 @@ impl Handlers {
         self.handlers.insert(id, handler);
     }
 
-    /// The answers to a request, or what is wrong with it.
+    /// Returns the replies to a request, or why it is invalid.
     pub(super) fn answer(
         &self,
         model: &mut Model,
         id: u16,
         fields: &[u8],
     ) -> Result<Answers, String> {
-        let handler = self.handlers.get(&id).ok_or_else(|| format!("{id} is no request"))?;
+        let handler = self.handlers.get(&id).ok_or_else(|| format!("{id} is not a request id"))?;
         handler(model, fields)
     }
 }
 
-/// The return value of a reply: zero, or the number of the error.
+/// Returns the `retval` of a reply: zero or the error code.
 pub(super) fn retval<T>(result: &Result<T, Code>) -> i32 {
     result.as_ref().err().map_or(0, |code| code.0)
 }

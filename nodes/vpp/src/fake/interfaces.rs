@@ -1,4 +1,4 @@
-//! Interfaces, their addresses, tables, tags and segment sizes.
+//! Fake handlers for interfaces: addresses, tables, tags and MSS clamping.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ pub(super) fn register(handlers: &mut Handlers) {
             model.interface(request.sw_if_index).map(|found| found.table(request.is_ipv6).1);
         SwInterfaceGetTableReply { retval: retval(&table), vrf_id: table.unwrap_or(u32::MAX) }
     });
-    // No message that the crate knows tells of the next two settings.
+    // No message in this crate reads back the next two settings.
     handlers.act::<SwInterfaceSetUnnumbered>(|model, request| {
         let tables = model.interface(request.unnumbered_sw_if_index)?.tables;
         match model.interfaces.get(request.sw_if_index).filter(|_| request.is_add) {
@@ -173,7 +173,7 @@ fn add_del_address(model: &mut Model, request: SwInterfaceAddDelAddress) -> Resu
     let same_table = model.interfaces.iter().filter(|(_, each)| each.table(table.0) == table);
     for (index, other) in same_table {
         let conflict = other.addresses.iter().any(|each| {
-            // An interface may have several addresses of one network.
+            // An interface may have several addresses in one subnet.
             let neighbour = index == request.sw_if_index
                 && each.len == prefix.len
                 && each.address != prefix.address;

@@ -1,4 +1,4 @@
-//! IP-in-IP tunnels, and IKE's profiles of their other ends. No router can call the fake, so all
+//! Fake handlers for IP-in-IP tunnels and IKEv2 profiles. No router can connect to the fake, so all
 //! tunnels stay down.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -30,7 +30,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         }
         let name = interface.name.clone();
         if model.profiles.iter().any(|profile| profile.tun_itf == Some(request.sw_if_index)) {
-            model.mistakes.push(format!("{name} was deleted while IKE had it"));
+            model.mistakes.push(format!("{name} was deleted while an IKE profile used it"));
         }
         model.delete_interface(request.sw_if_index);
         Ok(())
@@ -100,7 +100,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         profile(model, &request.name)?.udp_encap = true;
         Ok(())
     });
-    // These say nothing of a profile.
+    // These requests do not change a profile.
     handlers.act::<Ikev2ProfileSetLiveness>(|_, _| Ok(()));
     handlers.act::<Ikev2SetLocalKey>(|_, _| Ok(()));
     handlers.act::<Ikev2InitiateSaInit>(|model, request| profile(model, &request.name).map(drop));

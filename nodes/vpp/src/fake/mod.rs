@@ -1,7 +1,7 @@
 //! A small VPP for tests. It speaks the real protocol, so that any client can talk to it.
 //!
-//! It keeps tables, routes, interfaces, WireGuard peers and IPsec tunnels. It refuses
-//! what VPP 24.10 refuses, with the same codes, and forwards no packets. It has no other messages: a
+//! It keeps tables, routes, interfaces, WireGuard peers and IPsec tunnels. It rejects what VPP
+//! 24.10 rejects, with the same codes, and forwards no packets. It supports no other messages: a
 //! client that requires them gets an error when it connects.
 //!
 //! VPP accepts some requests that harm it, up to a crash. The fake accepts them too, and

@@ -15,11 +15,11 @@ use crate::mss_clamp::MssClampDetails;
 use crate::types::Prefix;
 use crate::wireguard::{WireguardInterface, WireguardPeer};
 
-/// A client that wants events: its index, and the number that it gave to recognise them.
+/// An event subscriber: the client index, and the `pid` with which it subscribed.
 pub(super) type Subscriber = (u32, u32);
 
 pub(super) struct Model {
-    /// The client whose request is being answered.
+    /// The client whose request is being handled.
     pub client: u32,
     pub tables: BTreeMap<TableKey, Table>,
     pub sources: Vec<FibSource>,
@@ -27,16 +27,16 @@ pub(super) struct Model {
     pub interfaces: Pool<Interface>,
     pub peers: Pool<WireguardPeer>,
     pub profiles: Vec<Ikev2Profile>,
-    /// By interface. As in VPP, they outlive it.
+    /// Keyed by interface. As in VPP, they outlive the interface.
     pub clamps: BTreeMap<u32, MssClampDetails>,
     pub interface_events: BTreeSet<Subscriber>,
     pub peer_events: BTreeMap<u32, BTreeSet<Subscriber>>,
-    /// Events that are still to be sent: the client, the message's key, its fields.
+    /// Pending events: the client, the message key and the encoded fields.
     pub events: Vec<(u32, &'static str, Vec<u8>)>,
     pub mistakes: Vec<String>,
     /// Hosts on the operator's networks whose MAC addresses are known.
     pub neighbours: BTreeSet<IpAddr>,
-    /// Peers that were called while theirs was not.
+    /// Peers whose handshake initiation was lost because their MAC address was unresolved.
     pub unheard: BTreeSet<u32>,
 }
 
@@ -45,9 +45,9 @@ pub(super) type TableKey = (bool, u32);
 
 pub(super) struct Table {
     pub name: String,
-    /// Whether clients want it. Otherwise it stays only while an interface is in it.
+    /// A client has created it. Otherwise it exists only while an interface is bound to it.
     pub wanted: bool,
-    /// By prefix and the rank of the source: the first of a prefix is used.
+    /// Keyed by prefix and source priority. The first entry of a prefix is used.
     pub routes: BTreeMap<(Prefix, u8), Route>,
 }
 
@@ -142,7 +142,7 @@ impl Model {
         index
     }
 
-    /// Deletes an interface. Its addresses go with it; routes that lead to it stay.
+    /// Deletes an interface and its addresses. Routes through it remain.
     pub(super) fn delete_interface(&mut self, index: u32) {
         let Some(interface) = self.interfaces.remove(index) else { return };
         let leads_here =
@@ -151,12 +151,13 @@ impl Model {
         let lost = lost.filter(|route| leads_here(route)).count();
         if lost > 0 {
             self.mistakes
-                .push(format!("{} was deleted, and {lost} routes lead to it", interface.name));
+                .push(format!("{} was deleted while {lost} routes used it", interface.name));
         }
         if self.clamps.contains_key(&index) {
             let name = &interface.name;
             self.mistakes.push(format!(
-                "{name} was deleted with its segment size; the next interface cannot have one"
+                "{name} was deleted with its MSS clamp; the next interface with its index cannot \
+                 have one"
             ));
         }
         self.interface_changed(index, true);
@@ -176,7 +177,7 @@ impl Model {
     }
 }
 
-/// Objects with numbers. As in VPP, a new one gets the number that became free last.
+/// An indexed pool. As in VPP, a new object gets the most recently freed index.
 pub(super) struct Pool<T> {
     items: BTreeMap<u32, T>,
     free: Vec<u32>,

@@ -13,10 +13,10 @@ use crate::ip::{
 };
 use crate::types::Prefix;
 
-/// VPP's number of the source whose routes come by the API.
+/// VPP's ID of the source for routes that are added through the API.
 const API: u8 = 8;
 
-/// VPP's sources that matter here: rank, number, name.
+/// The FIB sources that the fake needs: priority, ID and name.
 pub(super) fn sources() -> Vec<FibSource> {
     let known = [(0, 1, "special"), (3, 4, "interface"), (0x80, API, "API"), (0x81, 9, "CLI")];
     let source =
@@ -75,7 +75,7 @@ pub(super) fn register(handlers: &mut Handlers) {
 }
 
 impl Table {
-    /// A table as VPP names it if the client does not.
+    /// An empty name gets VPP's default name.
     pub(super) fn new(is_ip6: bool, table_id: u32, name: &str) -> Self {
         let name = match name {
             "" => format!("ipv{}-VRF:{table_id}", if is_ip6 { 6 } else { 4 }),
@@ -86,7 +86,7 @@ impl Table {
 }
 
 impl Model {
-    /// VPP keeps a table for as long as a client wants it or an interface is in it.
+    /// VPP keeps a table for as long as a client has not deleted it or an interface is bound to it.
     pub(super) fn forget_unused_tables(&mut self) {
         let used: Vec<TableKey> = self
             .interfaces
@@ -137,7 +137,7 @@ fn add_del_route(
     }
     let paths = route.paths.into_iter().map(|path| check_path(model, path));
     let paths = paths.collect::<Result<Vec<_>, _>>()?;
-    // VPP asks for the MAC addresses of such hosts at once.
+    // VPP resolves the MAC addresses of such hosts immediately.
     let hosts = paths.iter().filter(|path| path.sw_if_index.is_none());
     model.neighbours.extend(hosts.filter_map(FibPath::next_hop));
     if route.prefix.len > Prefix::host(route.prefix.address).len {
@@ -168,7 +168,7 @@ fn add_del_route(
     Ok(stats_index)
 }
 
-/// The path as VPP stores it. VPP refuses a path to a missing interface or table.
+/// The path as VPP stores it. VPP rejects a path to a missing interface or table.
 fn check_path(model: &Model, path: FibPath) -> Result<FibPath, Code> {
     let path = FibPath { weight: path.weight.max(1), ..path };
     if path.r#type != FibPathType::Normal {
@@ -188,7 +188,7 @@ fn same_way(one: &FibPath, other: &FibPath) -> bool {
     way(one) == way(other)
 }
 
-/// The routes of a table: those that clients made and, if no source is given, VPP's own.
+/// The routes of a table: those that clients added and, if no source is given, VPP's own.
 fn list(model: &Model, wanted: &IpTable, source: u8) -> Vec<IpRouteV2> {
     let key = (wanted.is_ip6, wanted.table_id);
     let Some(table) = model.tables.get(&key) else { return Vec::new() };
@@ -199,7 +199,7 @@ fn list(model: &Model, wanted: &IpTable, source: u8) -> Vec<IpRouteV2> {
     for ((prefix, _), route) in &table.routes {
         best.entry(*prefix).or_insert_with(|| route.clone());
     }
-    // A default route of VPP's own gives way to any other.
+    // Any other default route overrides VPP's built-in one.
     if let Some((any, route)) = table.routes.iter().find(|((prefix, _), _)| prefix.len == 0) {
         best.insert(any.0, route.clone());
     }
@@ -216,7 +216,7 @@ fn list(model: &Model, wanted: &IpTable, source: u8) -> Vec<IpRouteV2> {
     found.collect()
 }
 
-/// The routes that VPP makes itself: some in every table, others for the addresses of interfaces.
+/// The routes that VPP adds itself: some to every table, others for the addresses of interfaces.
 fn own_routes(model: &Model, key: TableKey) -> Vec<(Prefix, Route)> {
     let route = |source, paths| Route { source, paths, stats_index: 0, stale: false };
     let drop = FibPath { r#type: FibPathType::Drop, weight: 1, ..FibPath::default() };

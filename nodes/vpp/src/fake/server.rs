@@ -22,7 +22,7 @@ use crate::define::{Call, Message, entry, structure};
 use crate::frame::{frame, head, read_frame};
 use crate::wireguard::WireguardPeerFlags;
 
-/// The request by which a client introduces itself, and its reply.
+/// The message IDs of the client registration request and its reply.
 const SOCKCLNT_CREATE: u16 = 15;
 const SOCKCLNT_CREATE_REPLY: u16 = 16;
 
@@ -34,7 +34,7 @@ structure! {
 entry! { @message Request SockclntDelete sockclnt_delete "8ac76db6" }
 entry! { @message Reply SockclntDeleteReply sockclnt_delete_reply "8f38b1ee" }
 
-/// A running fake. Dropping it closes all connections, as the end of VPP does.
+/// A running fake. Dropping it closes all connections, like a VPP that exits.
 pub struct Fake {
     path: PathBuf,
     world: Arc<World>,
@@ -52,7 +52,7 @@ struct State {
     last_client: u32,
     clients: HashMap<u32, mpsc::UnboundedSender<Vec<u8>>>,
     keepalives_answered: usize,
-    /// The names of the requests that were answered.
+    /// The names of the requests that were handled.
     requests: Vec<String>,
     is_silent: bool,
     missing_bytes: usize,
@@ -64,7 +64,7 @@ impl Fake {
         Self::start_without(path, &[])
     }
 
-    /// As [`start`](Self::start), but without some messages, given by their names.
+    /// Like [`start`](Self::start), but without the named messages.
     pub fn start_without(path: impl Into<PathBuf>, lacking: &[&str]) -> io::Result<Self> {
         let path = path.into();
         let listener = UnixListener::bind(&path)?;
@@ -85,12 +85,12 @@ impl Fake {
         self.world.state().model.all_mistakes()
     }
 
-    /// The names of the requests that came since the last call.
+    /// The names of the requests received since the last call.
     pub fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut self.world.state().requests)
     }
 
-    /// A WireGuard peer has a session, and its packets come from `endpoint`.
+    /// Establishes a session for a WireGuard peer whose packets come from `endpoint`.
     pub fn connect_peer(&self, public_key: [u8; 32], endpoint: SocketAddr) {
         let mut state = self.world.state();
         let peer = state.model.peers.iter().find(|(_, peer)| peer.public_key == public_key);
@@ -109,35 +109,35 @@ impl Fake {
         self.world.send_events(&mut state);
     }
 
-    /// Asks all clients whether they are alive.
+    /// Sends a keepalive request to every client.
     pub fn send_keepalives(&self) {
         let id = self.world.id::<MemclntKeepalive>();
         for (client, queue) in &self.world.state().clients {
             let client = client.to_be_bytes();
-            // A client that is gone needs none.
+            // A disconnected client needs none.
             let _ = queue.send(frame(&[&id, &client, &client], &[]));
         }
     }
 
-    /// Ignores all requests from now on, as a VPP that is stuck.
+    /// Ignores all requests from now on, like a hung VPP.
     pub fn fall_silent(&self) {
         self.world.state().is_silent = true;
     }
 
-    /// Leaves out the last bytes of each answer from now on.
+    /// Truncates every later response by `by` bytes.
     pub fn shorten_answers(&self, by: usize) {
         self.world.state().missing_bytes = by;
     }
 
-    /// How many keep-alives clients have answered.
+    /// The number of keepalives that clients have answered.
     pub fn keepalives_answered(&self) -> usize {
         self.world.state().keepalives_answered
     }
 
-    /// Sends bytes to all clients that may be no message at all.
+    /// Sends arbitrary bytes to all clients.
     pub fn send_raw(&self, bytes: &[u8]) {
         for queue in self.world.state().clients.values() {
-            // As above.
+            // The client may have disconnected.
             let _ = queue.send(bytes.to_vec());
         }
     }
@@ -145,7 +145,7 @@ impl Fake {
 
 impl Drop for Fake {
     fn drop(&mut self) {
-        // The folder may be gone already.
+        // The directory may already have been removed.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -238,7 +238,7 @@ async fn read(
                 Ok(answers) => {
                     for (id, mut fields) in answers {
                         fields.truncate(fields.len().saturating_sub(state.missing_bytes));
-                        // The client may have gone.
+                        // The client may have disconnected.
                         let _ = queue.send(frame(&[&id.to_be_bytes(), context], &fields));
                     }
                 }
@@ -263,7 +263,7 @@ impl World {
         self.handlers.known_id(C::REPLY.key).unwrap_or_default().to_be_bytes()
     }
 
-    /// The client's number, and the number of each message.
+    /// Builds the registration reply: the client index and the message table.
     fn introduce(&self, client: u32, context: u32, lacking: &[String]) -> Vec<u8> {
         let name = |key: &str| key.rsplit_once('_').map(|(name, _)| name.to_owned());
         let known = self.handlers.table();
@@ -285,7 +285,7 @@ impl World {
         for (client, key, fields) in std::mem::take(&mut state.model.events) {
             let id = self.handlers.known_id(key).unwrap_or_default().to_be_bytes();
             if let Some(queue) = state.clients.get(&client) {
-                // As above.
+                // The client may have disconnected.
                 let _ = queue.send(frame(&[&id, &client.to_be_bytes()], &fields));
             }
         }

@@ -1,4 +1,4 @@
-//! Counters as VPP shares them: a file with lists, each with its length before it.
+//! A fake stats segment: a memory file of length-prefixed vectors, in VPP's layout.
 
 use std::fs::File;
 use std::io::{self, IoSlice, Write};
@@ -14,10 +14,10 @@ use rustix::net::{
 
 use crate::stats::Stat;
 
-/// Where the memory is in the fake's own view.
+/// The address of the segment in the fake's address space.
 const BASE: u64 = 0x1_3000_0000;
 
-/// A stats socket with fixed counters. It serves the clients that [`FakeStats::serve`] is told of.
+/// A stats socket with fixed counters. Each call of [`FakeStats::serve`] serves one client.
 pub struct FakeStats {
     path: PathBuf,
     socket: OwnedFd,
@@ -25,8 +25,8 @@ pub struct FakeStats {
 }
 
 impl FakeStats {
-    /// Listens at `path` and puts the counters into memory. Those with two numbers are spread over
-    /// two threads, as in VPP.
+    /// Listens at `path` and writes the counters to the segment. Simple and combined counters are
+    /// spread over two threads, as in VPP.
     pub fn start(path: impl Into<PathBuf>, stats: &[(&str, Stat)]) -> io::Result<Self> {
         let path = path.into();
         let socket =
@@ -44,7 +44,7 @@ impl FakeStats {
         &self.path
     }
 
-    /// Waits for a client and gives it the memory.
+    /// Accepts a client and passes it the segment's file descriptor.
     pub fn serve(&self) -> io::Result<()> {
         let client = accept(&self.socket)?;
         let files = [self.memory.as_fd()];
@@ -55,7 +55,7 @@ impl FakeStats {
         Ok(())
     }
 
-    /// Overwrites a number in the memory, to see what readers make of it.
+    /// Overwrites a number in the segment, to test how readers handle corruption.
     pub fn write(&self, place: u64, number: u64) -> io::Result<()> {
         self.memory.write_all_at(&number.to_ne_bytes(), place)
     }
@@ -79,7 +79,7 @@ impl Memory {
         let directory = memory.list(stats.len(), &directory);
         let header = [2, BASE, 1, 0, directory].map(u64::to_ne_bytes).concat();
         memory.bytes.splice(..40, header);
-        // VPP's memory is larger than what it has in it.
+        // VPP's segment is larger than its contents.
         memory.bytes.resize(memory.bytes.len() + 4096, 0);
         memory
     }
@@ -115,7 +115,7 @@ impl Memory {
         self.list(length, &bytes)
     }
 
-    /// Appends a list and gives its address.
+    /// Appends a vector and returns its address.
     fn list(&mut self, length: usize, items: &[u8]) -> u64 {
         let start = self.bytes.len().next_multiple_of(8);
         self.bytes.resize(start, 0);

@@ -58,7 +58,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         let peers = peers.filter(|(_, peer)| {
             request.sw_if_index.is_none_or(|wanted| wanted == peer.sw_if_index)
         });
-        // As in VPP, peers that come later are not included.
+        // As in VPP, peers that are added later are not included.
         for index in peers.map(|(index, _)| index).collect::<Vec<_>>() {
             let subscribers = model.peer_events.entry(index).or_default();
             match request.enable_disable {
@@ -152,8 +152,8 @@ fn remove_peer(model: &mut Model, index: u32) -> Result<(), Code> {
 }
 
 impl Model {
-    /// A WireGuard interface calls its peers as soon as it is up, and for 5 s not again. VPP loses what
-    /// it sends to a neighbour before it knows the neighbour's MAC address, and asks for that address.
+    /// A WireGuard interface initiates handshakes as soon as it is up, and retries only after 5 s.
+    /// VPP drops packets to a neighbour whose MAC address is unresolved, and starts resolving it.
     pub(super) fn call_peers(&mut self, sw_if_index: u32, is_up: bool) {
         let Some(interface) = self.interfaces.get(sw_if_index) else { return };
         let InterfaceKind::Wireguard(wireguard) = &interface.kind else { return };
@@ -176,7 +176,8 @@ impl Model {
 
     pub(super) fn all_mistakes(&self) -> Vec<String> {
         let unheard = self.unheard.iter().map(|index| {
-            format!("peer {index} was called before its MAC address was known, and hears nothing for 5 s")
+            format!("the handshake with peer {index} began before its MAC address was resolved, and \
+                 stalls for 5 s")
         });
         self.mistakes.iter().cloned().chain(unheard).collect()
     }
@@ -187,7 +188,7 @@ impl Model {
             peer.flags = flags;
         }
         for (client, _) in self.peer_events.get(&peer_index).cloned().unwrap_or_default() {
-            // VPP does not send back the number that the client gave.
+            // VPP does not return the `pid` with which the client subscribed.
             self.tell(client, &WireguardPeerEvent { pid: 0, peer_index, flags });
         }
     }

@@ -1,4 +1,4 @@
-//! The connection itself, VPP's version and its command line. Every client needs these messages.
+//! Messages for the connection itself, VPP's version and its CLI. Every client needs them.
 
 use crate::define::api;
 
@@ -6,7 +6,7 @@ api! {
     /// Messages of VPP's core that every client needs.
     "control"
 
-    /// Asks for a sign of life. VPP answers after all that was sent before.
+    /// A ping. VPP replies after it has handled all earlier requests.
     #[derive(Copy, Default, Eq)]
     call ControlPing = control_ping "51077d14" {}
     -> #[derive(Copy, Default, Eq)]
@@ -17,11 +17,11 @@ api! {
         vpe_pid: u32,
     }
 
-    /// Asks a peer whether it is alive. VPP sends this too; the client answers by itself.
+    /// A keepalive. VPP also sends it, and the client replies automatically.
     #[derive(Copy, Default, Eq)]
     call MemclntKeepalive = memclnt_keepalive "51077d14" {}
 
-    /// Asks which VPP this is.
+    /// Returns VPP's version.
     #[derive(Copy, Default, Eq)]
     call ShowVersion = show_version "51077d14" {}
     -> #[derive(Default, Eq)]
@@ -33,8 +33,7 @@ api! {
         build_directory: String [256],
     }
 
-    /// Runs a command of VPP's command line. Its output is for people: it may change with any
-    /// version.
+    /// Runs a VPP CLI command. Its output is human-readable, and may change with any version.
     #[derive(Default, Eq)]
     call CliInband = cli_inband "f8377302" {
         cmd: String [..],

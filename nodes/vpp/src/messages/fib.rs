@@ -1,4 +1,5 @@
-//! Who made a route: its source. Of two routes to one prefix, the source of higher rank wins.
+//! FIB sources, which identify the origin of a route. Of two routes to one prefix, the source with
+//! the higher priority wins.
 
 use crate::define::{api, structure};
 
@@ -6,9 +7,9 @@ structure! {
     /// A source of routes.
     #[derive(Default, Eq)]
     FibSource {
-        /// The lower the number, the higher the rank.
+        /// A lower number means a higher priority.
         priority: u8,
-        /// VPP gives it; not used when a source is added.
+        /// Assigned by VPP; ignored when a source is added.
         id: u8,
         name: String [64],
     }
@@ -18,7 +19,7 @@ api! {
     /// VPP's core: sources of routes.
     "fib"
 
-    /// Adds a source. VPP adds another one of the same name each time: look with
+    /// Adds a source. Each call adds another one, even with the same name, so check
     /// [`FibSourceDump`] first.
     #[derive(Default, Eq)]
     call FibSourceAdd = fib_source_add "b3ac2aec" {

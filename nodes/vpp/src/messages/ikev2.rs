@@ -1,10 +1,11 @@
-//! IPsec tunnels whose keys are agreed on by IKEv2.
+//! IPsec tunnels whose keys are negotiated with IKEv2.
 //!
-//! A profile describes a tunnel: the identities of its ends, their proofs, and the addresses that
-//! they may use. VPP marks most of these messages as unfinished: they may change with any version.
+//! A profile describes a tunnel: the identities of its ends, their authentication, and their
+//! traffic selectors. VPP marks most of these messages as in progress, so they may change with any
+//! version.
 //!
-//! `ikev2_sa_v2_dump` and `ikev2_sa_v3_dump` are left out on purpose. They crash VPP 24.10 while a
-//! handshake is half done, which a stranger can cause.
+//! `ikev2_sa_v2_dump` and `ikev2_sa_v3_dump` are deliberately omitted. They crash VPP 24.10 during
+//! a half-open handshake, which any remote host can cause.
 
 use std::net::IpAddr;
 
@@ -12,23 +13,23 @@ use crate::define::{api, structure};
 use crate::types::Secret;
 
 structure! {
-    /// The identity that an end claims.
+    /// The IKE identity of one end.
     #[derive(Default, Eq)]
     Ikev2Id {
-        /// 1: an IPv4 address, 2: a name, 3: a mail address, 9: a certificate's subject.
+        /// 1: an IPv4 address, 2: an FQDN, 3: an email address, 9: a certificate's subject.
         r#type: u8,
         data_len: u8,
         data: String [64],
     }
 
-    /// Which packets a tunnel carries, on one end.
+    /// The traffic selector of one end.
     #[derive(Copy, Eq)]
     Ikev2Ts {
-        /// Not used when it is set, as is `child_sa_index`.
+        /// Ignored in a request, like `child_sa_index`.
         sa_index: u32,
         child_sa_index: u32,
         is_local: bool,
-        /// IANA's number; 0 for all.
+        /// The IANA protocol number; 0 for all.
         protocol_id: u8,
         start_port: u16,
         end_port: u16,
@@ -36,23 +37,23 @@ structure! {
         end_addr: IpAddr,
     }
 
-    /// How an end proves its identity.
+    /// How an end authenticates.
     #[derive(Default, Eq)]
     Ikev2Auth {
-        /// 1: a certificate, 2: a password.
+        /// 1: a certificate, 2: a pre-shared key.
         method: u8,
         hex: u8,
         data: Secret<Vec<u8>> [data_len: u32],
     }
 
-    /// The other end, if VPP is to call it.
+    /// The responder, if VPP is the initiator.
     #[derive(Copy, Default, Eq)]
     Ikev2Responder {
         sw_if_index: Option<u32>,
         addr: Option<IpAddr>,
     }
 
-    /// VPP's proposal for the handshake. The numbers are IANA's for IKEv2.
+    /// VPP's proposal for the IKE SA. The numbers are IANA's for IKEv2.
     #[derive(Copy, Default, Eq)]
     Ikev2IkeTransforms {
         /// 20 is AES-GCM, 12 AES-CBC.
@@ -61,11 +62,12 @@ structure! {
         crypto_key_size: u32,
         /// 0 with AES-GCM.
         integ_alg: u8,
-        /// 14 is MODP-2048, 15 MODP-3072. VPP 24.10 agrees with no other program on ECP groups.
+        /// 14 is MODP-2048, 15 MODP-3072. The ECP groups of VPP 24.10 do not interoperate with
+        /// other implementations.
         dh_group: u8,
     }
 
-    /// VPP's proposal for the packets.
+    /// VPP's proposal for the ESP child SA.
     #[derive(Copy, Default, Eq)]
     Ikev2EspTransforms {
         crypto_alg: u8,
@@ -98,7 +100,7 @@ structure! {
         auth: Ikev2Auth,
     }
 
-    /// An algorithm that both ends agreed on.
+    /// A negotiated algorithm.
     #[derive(Copy, Default, Eq)]
     Ikev2SaTransform {
         transform_type: u8,
@@ -128,7 +130,7 @@ structure! {
         sk_pr_len: u8,
     }
 
-    /// How often the ends talked.
+    /// The message counters of an IKE SA.
     #[derive(Copy, Default, Eq)]
     Ikev2SaStats {
         n_keepalives: u16,
@@ -139,7 +141,7 @@ structure! {
         n_init_sa_retransmit: u16,
     }
 
-    /// An association: two ends that know one another.
+    /// An IKE security association (SA).
     #[derive(Eq)]
     Ikev2Sa {
         sa_index: u32,
@@ -158,7 +160,7 @@ structure! {
         stats: Ikev2SaStats,
     }
 
-    /// The protection of a tunnel's packets.
+    /// A child SA, which protects a tunnel's packets.
     Ikev2ChildSaV2 {
         sa_index: u32,
         child_sa_index: u32,
@@ -177,26 +179,26 @@ api! {
     /// The plugin `ikev2`.
     "ikev2"
 
-    /// Makes a profile, or deletes it with its tunnel.
+    /// Creates a profile, or deletes it with its tunnel.
     #[derive(Default, Eq)]
     call Ikev2ProfileAddDel = ikev2_profile_add_del "2c925b55" {
         name: String [64],
         is_add: bool,
     }
 
-    /// Sets how the ends prove their identities.
+    /// Sets how the ends authenticate.
     #[derive(Default, Eq)]
     call Ikev2ProfileSetAuth = ikev2_profile_set_auth "642c97cd" {
         name: String [64],
-        /// 1: a certificate, 2: a password.
+        /// 1: a certificate, 2: a pre-shared key.
         auth_method: u8,
         /// Whether `data` is written in hexadecimal.
         is_hex: bool,
-        /// The password, or the path of the other end's certificate.
+        /// The pre-shared key, or the path of the other end's certificate.
         data: Secret<Vec<u8>> [data_len: u32],
     }
 
-    /// Sets the identity that an end claims.
+    /// Sets the IKE identity of one end.
     #[derive(Default, Eq)]
     call Ikev2ProfileSetId = ikev2_profile_set_id "4d7e2418" {
         name: String [64],
@@ -206,20 +208,20 @@ api! {
         data: Vec<u8> [data_len: u32],
     }
 
-    /// Sets which packets the tunnel carries, on one end.
+    /// Sets the traffic selector of one end.
     #[derive(Eq)]
     call Ikev2ProfileSetTs = ikev2_profile_set_ts "8eb8cfd1" {
         name: String [64],
         ts: Ikev2Ts,
     }
 
-    /// Sends the tunnel's packets over UDP.
+    /// Encapsulates the tunnel's packets in UDP.
     #[derive(Default, Eq)]
     call Ikev2ProfileSetUdpEncap = ikev2_profile_set_udp_encap "ebf79a66" {
         name: String [64],
     }
 
-    /// Sets when an end counts as gone, for all profiles.
+    /// Configures dead peer detection for all profiles.
     #[derive(Copy, Default, Eq)]
     call Ikev2ProfileSetLiveness = ikev2_profile_set_liveness "6bdf4d65" {
         /// In seconds.
@@ -241,28 +243,28 @@ api! {
         sw_if_index: u32,
     }
 
-    /// Sets the other end that VPP calls.
+    /// Sets the responder that VPP connects to.
     #[derive(Default, Eq)]
     call Ikev2SetResponder = ikev2_set_responder "a2055df1" {
         name: String [64],
         responder: Ikev2Responder,
     }
 
-    /// Sets VPP's proposal for the handshake.
+    /// Sets VPP's proposal for the IKE SA.
     #[derive(Default, Eq)]
     call Ikev2SetIkeTransforms = ikev2_set_ike_transforms "076d7378" {
         name: String [64],
         tr: Ikev2IkeTransforms,
     }
 
-    /// Sets VPP's proposal for the packets.
+    /// Sets VPP's proposal for the ESP child SA.
     #[derive(Default, Eq)]
     call Ikev2SetEspTransforms = ikev2_set_esp_transforms "a63dc205" {
         name: String [64],
         tr: Ikev2EspTransforms,
     }
 
-    /// Sets when the keys are renewed.
+    /// Sets the SA lifetime, after which it is rekeyed.
     #[derive(Default, Eq)]
     call Ikev2SetSaLifetime = ikev2_set_sa_lifetime "7039feaa" {
         name: String [64],
@@ -274,19 +276,19 @@ api! {
         lifetime_maxdata: u64,
     }
 
-    /// Calls the other end.
+    /// Initiates the handshake with the responder.
     #[derive(Default, Eq)]
     call Ikev2InitiateSaInit = ikev2_initiate_sa_init "ebf79a66" {
         name: String [64],
     }
 
-    /// Ends an association.
+    /// Deletes an IKE SA.
     #[derive(Copy, Default, Eq)]
     call Ikev2InitiateDelIkeSa = ikev2_initiate_del_ike_sa "8d125bdd" {
         ispi: u64,
     }
 
-    /// Lists the profiles, passwords included.
+    /// Lists the profiles, including pre-shared keys.
     #[derive(Copy, Default, Eq)]
     dump Ikev2ProfileDump = ikev2_profile_dump "51077d14" {}
     -> #[derive(Eq)]
@@ -294,7 +296,7 @@ api! {
         profile: Ikev2Profile,
     }
 
-    /// Lists the associations, keys included.
+    /// Lists the IKE SAs, including keys.
     #[derive(Copy, Default, Eq)]
     dump Ikev2SaDump = ikev2_sa_dump "51077d14" {}
     -> #[derive(Eq)]
@@ -303,7 +305,7 @@ api! {
         sa: Ikev2Sa,
     }
 
-    /// Lists the tunnels of an association.
+    /// Lists the child SAs of an IKE SA.
     #[derive(Copy, Default, Eq)]
     dump Ikev2ChildSaV2Dump = ikev2_child_sa_v2_dump "01eab609" {
         sa_index: u32,

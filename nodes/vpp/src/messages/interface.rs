@@ -13,7 +13,7 @@ flags! {
         LINK_UP = 2,
     }
 
-    /// How an interface below another one selects its packets.
+    /// How a sub-interface matches its packets.
     SubIfFlags: u32 {
         NO_TAGS = 1,
         ONE_TAG = 2,
@@ -38,7 +38,7 @@ enumeration! {
         Pipe = 3,
     }
 
-    /// Whether a link sends and receives at the same time.
+    /// The duplex mode of a link.
     LinkDuplex: u32 {
         #[default]
         Unknown = 0,
@@ -54,16 +54,16 @@ api! {
     /// Lists the interfaces. The default lists all.
     #[derive(Default, Eq)]
     dump SwInterfaceDump = sw_interface_dump "aa610c27" {
-        /// VPP takes 0 for all interfaces, as it does `None`.
+        /// VPP treats 0 like `None`: all interfaces.
         sw_if_index: Option<u32>,
         name_filter_valid: bool,
-        /// A part of the name, in any case. It counts if `name_filter_valid` is set.
+        /// A case-insensitive substring of the name. It applies if `name_filter_valid` is set.
         name_filter: String [..],
     }
     -> #[derive(Default, Eq)]
     SwInterfaceDetails = sw_interface_details "6c221fc7" {
         sw_if_index: u32,
-        /// The interface below which this one is, or itself.
+        /// The parent of a sub-interface, or else the interface itself.
         sup_sw_if_index: u32,
         l2_address: [u8; 6],
         flags: IfStatusFlags,
@@ -72,7 +72,7 @@ api! {
         /// In kbit/s; 0 if unknown.
         link_speed: u32,
         link_mtu: u16,
-        /// For all packets, IPv4, IPv6, MPLS. 0 means: as for all packets.
+        /// The L3, IPv4, IPv6 and MPLS MTUs. 0 means the L3 MTU.
         mtu: [u32; 4],
         sub_id: u32,
         sub_number_of_tags: u8,
@@ -94,21 +94,21 @@ api! {
         tag: String [64],
     }
 
-    /// Switches an interface on ([`IfStatusFlags::ADMIN_UP`]) or off (the default).
+    /// Sets an interface up ([`IfStatusFlags::ADMIN_UP`]) or down (the default).
     #[derive(Copy, Default, Eq)]
     call SwInterfaceSetFlags = sw_interface_set_flags "f5aec1b8" {
         sw_if_index: u32,
         flags: IfStatusFlags,
     }
 
-    /// Sets the largest packets, in bytes: for all, IPv4, IPv6, MPLS. 0 means: as for all.
+    /// Sets the L3, IPv4, IPv6 and MPLS MTUs, in bytes. 0 means the L3 MTU.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceSetMtu = sw_interface_set_mtu "5cbe85e5" {
         sw_if_index: u32,
         mtu: [u32; 4],
     }
 
-    /// Adds or removes an address. VPP refuses one that an interface of the same table has.
+    /// Adds or removes an address. VPP rejects one that an interface of the same table has.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceAddDelAddress = sw_interface_add_del_address "5463d73b" {
         sw_if_index: u32,
@@ -117,7 +117,8 @@ api! {
         prefix: Prefix,
     }
 
-    /// Puts an interface into a table, for one IP version. VPP refuses if it has an address.
+    /// Binds an interface to a table, for one IP version. VPP rejects this if the interface has an
+    /// address.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceSetTable = sw_interface_set_table "df42a577" {
         sw_if_index: u32,
@@ -125,7 +126,7 @@ api! {
         vrf_id: u32,
     }
 
-    /// Asks in which table an interface is.
+    /// Returns the table that an interface is bound to.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceGetTable = sw_interface_get_table "2d033de4" {
         sw_if_index: u32,
@@ -137,17 +138,17 @@ api! {
         vrf_id: u32,
     }
 
-    /// Lets an interface without an address use those of another one.
+    /// Makes an interface unnumbered, so that it uses the addresses of another one.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceSetUnnumbered = sw_interface_set_unnumbered "154a6439" {
         /// The interface that has the addresses.
         sw_if_index: u32,
-        /// The interface that has none.
+        /// The unnumbered interface.
         unnumbered_sw_if_index: u32,
         is_add: bool,
     }
 
-    /// Gives an interface a text of the client's own, or takes it away.
+    /// Sets or removes a client-defined tag on an interface.
     #[derive(Default, Eq)]
     call SwInterfaceTagAddDel = sw_interface_tag_add_del "426f8bc1" {
         is_add: bool,
@@ -155,12 +156,12 @@ api! {
         tag: String [64],
     }
 
-    /// Asks for a [`SwInterfaceEvent`] at each change of an interface, or for no more.
+    /// Subscribes to or unsubscribes from a [`SwInterfaceEvent`] for each change of an interface.
     #[derive(Copy, Default, Eq)]
     call WantInterfaceEvents = want_interface_events "476f5a08" {
         /// 1 or 0.
         enable_disable: u32,
-        /// Comes back in each event.
+        /// Returned in each event.
         pid: u32,
     }
 
@@ -173,12 +174,12 @@ api! {
         deleted: bool,
     }
 
-    /// Makes a loopback interface: `loop0`, `loop1`, …
+    /// Creates a loopback interface: `loop0`, `loop1`, …
     #[derive(Copy, Default, Eq)]
     call CreateLoopbackInstance = create_loopback_instance "d36a3ee2" {
         /// All zeros: VPP chooses.
         mac_address: [u8; 6],
-        /// Whether `user_instance` counts; otherwise VPP chooses the number.
+        /// Whether `user_instance` applies; otherwise VPP chooses the number.
         is_specified: bool,
         user_instance: u32,
     }

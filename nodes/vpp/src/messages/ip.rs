@@ -7,7 +7,7 @@ use crate::types::Prefix;
 use crate::wire::{Invalid, Layout, Malformed, Reader, Wire, address_bytes, address_from, join};
 
 enumeration! {
-    /// Where a path leads.
+    /// The type of a path.
     FibPathType: u32 {
         #[default]
         Normal = 0,
@@ -45,7 +45,7 @@ flags! {
 }
 
 structure! {
-    /// A table of routes. Table 0 always exists.
+    /// A routing table. Table 0 always exists.
     #[derive(Default, Eq)]
     IpTable {
         table_id: u32,
@@ -53,7 +53,7 @@ structure! {
         name: String [64],
     }
 
-    /// A label of MPLS.
+    /// An MPLS label.
     #[derive(Copy, Default, Eq)]
     FibMplsLabel {
         is_uniform: u8,
@@ -65,21 +65,21 @@ structure! {
     /// The next hop of a path.
     #[derive(Copy, Default, Eq)]
     FibPathNh {
-        /// Of the family that the path's `proto` says: see [`FibPath::next_hop`].
+        /// In the address family of the path's `proto`: see [`FibPath::next_hop`].
         address: [u8; 16],
         via_label: u32,
         obj_id: u32,
         classify_table_index: u32,
     }
 
-    /// One way to a route's destination.
+    /// One path to a route's destination.
     #[derive(Copy, Default, Eq)]
     FibPath {
         /// `None`: the next hop is looked up in `table_id`.
         sw_if_index: Option<u32>,
         table_id: u32,
         rpf_id: Option<u32>,
-        /// This path's share of the packets, among paths of one preference.
+        /// This path's share of the packets, among paths of equal preference.
         weight: u8,
         /// The lowest number is used.
         preference: u8,
@@ -95,7 +95,7 @@ structure! {
     #[derive(Default, Eq)]
     IpRoute {
         table_id: u32,
-        /// VPP gives it: the route's place in the counters `/net/route/to`.
+        /// Assigned by VPP: the route's index in the counters `/net/route/to`.
         stats_index: u32,
         prefix: Prefix,
         paths: Vec<FibPath> [n_paths: u8],
@@ -120,7 +120,7 @@ impl FibPath {
         Self { table_id, weight: 1, proto: protocol(prefix.address), ..Self::default() }
     }
 
-    /// To a host that is reached as table `table_id` says.
+    /// To a next hop that is resolved in table `table_id`.
     pub fn host(table_id: u32, next_hop: IpAddr) -> Self {
         Self { sw_if_index: None, table_id, ..Self::via(0, next_hop) }
     }
@@ -143,13 +143,12 @@ fn protocol(address: IpAddr) -> FibPathNhProto {
 /// A route and its source: see [`fib`](crate::fib).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IpRouteV2 {
-    /// The route itself.
     pub route: IpRoute,
     /// The source's id.
     pub src: u8,
 }
 
-// The source stands between the number of paths and the paths.
+// On the wire, the source is between the number of paths and the paths.
 impl Wire for IpRouteV2 {
     fn put(&self, to: &mut Vec<u8>) -> Result<(), Invalid> {
         let mut paths = Vec::new();
@@ -182,9 +181,8 @@ api! {
     /// VPP's core: tables, routes, addresses.
     "ip"
 
-    /// Makes a table, or deletes it. To make it again, or to delete one that does not exist, is no
-    /// error. Remove the routes in it first: VPP does not. It keeps the table while an interface is
-    /// in it.
+    /// Creates or deletes a table; both are idempotent. Remove its routes first, because VPP does
+    /// not. VPP keeps the table while an interface is bound to it.
     #[derive(Default, Eq)]
     call IpTableAddDel = ip_table_add_del "0ffdaec0" {
         is_add: bool,
@@ -199,20 +197,20 @@ api! {
         table: IpTable,
     }
 
-    /// Marks all routes of a table. Routes that are added again lose their mark.
+    /// Marks all routes of a table as stale. Adding a route again clears its mark.
     #[derive(Default, Eq)]
     call IpTableReplaceBegin = ip_table_replace_begin "b9d2e09e" {
         table: IpTable,
     }
 
-    /// Deletes the routes that still have their mark.
+    /// Deletes the routes that are still marked as stale.
     #[derive(Default, Eq)]
     call IpTableReplaceEnd = ip_table_replace_end "b9d2e09e" {
         table: IpTable,
     }
 
-    /// Adds or removes a route. To add it again replaces its paths; to remove one that does not
-    /// exist is no error.
+    /// Adds or removes a route. Adding it again replaces its paths, and removing a missing route is
+    /// not an error.
     #[derive(Default, Eq)]
     call IpRouteAddDel = ip_route_add_del "b8ecfe0d" {
         is_add: bool,
@@ -226,10 +224,10 @@ api! {
         stats_index: u32,
     }
 
-    /// Lists the routes of a table, also those that VPP made itself.
+    /// Lists the routes of a table, including VPP's built-in ones.
     #[derive(Default, Eq)]
     dump IpRouteDump = ip_route_dump "b9d2e09e" {
-        /// The name does not count.
+        /// The name is ignored.
         table: IpTable,
     }
     -> #[derive(Default, Eq)]
@@ -237,7 +235,7 @@ api! {
         route: IpRoute,
     }
 
-    /// As [`IpRouteAddDel`], under a source of the client's own. VPP may change this message.
+    /// Like [`IpRouteAddDel`], with a client-defined source. VPP may change this message.
     #[derive(Default, Eq)]
     call IpRouteAddDelV2 = ip_route_add_del_v2 "521ef330" {
         is_add: bool,
@@ -250,7 +248,7 @@ api! {
         stats_index: u32,
     }
 
-    /// Lists the routes of a table that one source made. VPP may change this message.
+    /// Lists the routes of a table from one source. VPP may change this message.
     #[derive(Default, Eq)]
     dump IpRouteV2Dump = ip_route_v2_dump "d16f72e6" {
         /// The source's id; 0 for all.
@@ -274,7 +272,7 @@ api! {
         prefix: Prefix,
     }
 
-    /// Switches IPv6 on or off on an interface that has no IPv6 address.
+    /// Enables or disables IPv6 on an interface that has no IPv6 address.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceIp6EnableDisable = sw_interface_ip6_enable_disable "ae6cfcfb" {
         sw_if_index: u32,

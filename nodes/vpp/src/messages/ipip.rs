@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use crate::define::{api, enumeration, flags, structure};
 
 flags! {
-    /// Which parts of the inner header go into the outer one, and back.
+    /// Which parts of the inner header are copied to the outer one, and back.
     TunnelEncapDecapFlags: u8 {
         ENCAP_COPY_DF = 1,
         ENCAP_SET_DF = 2,
@@ -35,13 +35,13 @@ structure! {
         instance: Option<u32>,
         src: IpAddr,
         dst: IpAddr,
-        /// Not used when it is created.
+        /// Ignored on creation.
         sw_if_index: Option<u32>,
         /// The table in which `dst` is looked up.
         table_id: u32,
         flags: TunnelEncapDecapFlags,
         mode: TunnelMode,
-        /// A code point of differentiated services, 0 to 63.
+        /// The DSCP value, 0 to 63.
         dscp: u8,
     }
 }
@@ -65,7 +65,7 @@ api! {
     /// VPP's core: IP-in-IP tunnels.
     "ipip"
 
-    /// Makes a tunnel; it is down.
+    /// Creates a tunnel, initially down.
     #[derive(Copy, Default, Eq)]
     call IpipAddTunnel = ipip_add_tunnel "2ac399f5" {
         tunnel: IpipTunnel,

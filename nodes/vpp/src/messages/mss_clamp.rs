@@ -1,12 +1,12 @@
-//! Lowers the segment size that TCP connections agree on, so that their packets fit a tunnel.
+//! TCP MSS clamping, so that the packets of TCP connections fit into a tunnel.
 //!
-//! Switch it off before you delete an interface. VPP 24.10 keeps the setting under the interface's
-//! number, and the next interface with that number cannot have one.
+//! Disable it before deleting an interface. VPP 24.10 keeps the setting under the interface's
+//! index, and the next interface with that index cannot be clamped.
 
 use crate::define::{api, flags};
 
 flags! {
-    /// Packets of which direction are changed.
+    /// The directions in which the MSS is clamped.
     MssClampDir: u8 {
         RX = 1,
         TX = 2,
@@ -17,7 +17,7 @@ api! {
     /// The plugin `mss_clamp`.
     "mss_clamp"
 
-    /// Sets the largest segment size on an interface. The default directions switch it off.
+    /// Sets the maximum segment size on an interface. The default directions disable clamping.
     #[derive(Copy, Default, Eq)]
     call MssClampEnableDisable = mss_clamp_enable_disable "d31b44e3" {
         sw_if_index: u32,
@@ -27,10 +27,10 @@ api! {
         ipv6_direction: MssClampDir,
     }
 
-    /// Lists the interfaces that have a limit.
+    /// Lists the interfaces with MSS clamping.
     #[derive(Copy, Default, Eq)]
     get MssClampGet = mss_clamp_get "47250981" {
-        /// Where to go on; the client sets it.
+        /// The pagination cursor, which the client sets.
         cursor: Option<u32>,
         sw_if_index: Option<u32>,
     }

@@ -1,17 +1,18 @@
 //! WireGuard interfaces and their peers.
 //!
-//! VPP 24.10 has its peculiarities:
+//! Quirks of VPP 24.10:
 //! - Remove an interface's peers before the interface. VPP can crash if it has many.
-//! - Give each interface a port of its own. Interfaces may share one, but once one of them is
-//!   deleted, the others take no new handshakes.
-//! - A peer cannot be changed: remove it and add it again. Take its routes out before and put them
-//!   back after, or packets go to its old address.
-//! - VPP loses what it sends to a host on a network of its own before it knows the host's MAC address.
-//!   A peer there misses its first call, and gets the next one 5 s later. Make a route to
-//!   [`FibPath::host`](crate::ip::FibPath::host) before the interface goes up: then VPP asks for the
-//!   address.
-//! - Routes to a peer's addresses are not made for you: see [`ip::IpRouteAddDel`](crate::ip).
-//! - There are no preshared keys.
+//! - Give each interface its own port. Interfaces may share one, but once one of them is deleted,
+//!   the others accept no new handshakes.
+//! - A peer cannot be changed: remove it and add it again. Remove its routes first and restore them
+//!   afterwards, or packets go to its old address.
+//! - VPP drops packets to an on-link host until it has resolved the host's MAC address. A peer
+//!   there misses the first handshake and waits 5 s for the next. Add a route to
+//!   [`FibPath::host`](crate::ip::FibPath::host) before the interface goes up, so that VPP resolves
+//!   the address.
+//! - Routes to a peer's addresses are not created automatically: see
+//!   [`ip::IpRouteAddDel`](crate::ip).
+//! - Preshared keys are not supported.
 
 use std::net::IpAddr;
 
@@ -21,9 +22,9 @@ use crate::types::{Prefix, Secret};
 flags! {
     /// A peer's state.
     WireguardPeerFlags: u8 {
-        /// It does not answer.
+        /// The peer does not respond.
         STATUS_DEAD = 1,
-        /// It has a session.
+        /// The peer has a session.
         ESTABLISHED = 2,
     }
 }
@@ -32,32 +33,32 @@ structure! {
     /// A WireGuard interface.
     #[derive(Default, Eq)]
     WireguardInterface {
-        /// The number in its name, `wg7`: at most 16,383. `None`: VPP chooses one.
+        /// The number in its name, as in `wg7`; at most 16,383. `None` lets VPP choose.
         user_instance: Option<u32>,
-        /// Not used when it is created.
+        /// Ignored on creation.
         sw_if_index: Option<u32>,
         private_key: Secret<[u8; 32]>,
         /// VPP derives it from the private key.
         public_key: [u8; 32],
         port: u16,
-        /// The address that its packets come from.
+        /// The source address of its packets.
         src_ip: Option<IpAddr>,
     }
 
     /// A peer of a WireGuard interface.
     #[derive(Default, Eq)]
     WireguardPeer {
-        /// Not used when it is added.
+        /// Ignored when the peer is added.
         peer_index: Option<u32>,
-        /// No two peers of a VPP have the same, even on different interfaces.
+        /// Must be unique across all of a VPP's interfaces.
         public_key: [u8; 32],
-        /// 0 until the peer has called, if `endpoint` is `None`.
+        /// If `endpoint` is `None`, this is 0 until the peer initiates a handshake.
         port: u16,
-        /// In seconds; 0 for none.
+        /// In seconds; 0 disables it.
         persistent_keepalive: u16,
         /// The table in which the endpoint is looked up.
         table_id: u32,
-        /// Where the peer is. VPP follows it when it moves.
+        /// The peer's address. VPP follows a roaming peer.
         endpoint: Option<IpAddr>,
         sw_if_index: u32,
         flags: WireguardPeerFlags,
@@ -70,11 +71,11 @@ api! {
     /// The plugin `wireguard`.
     "wireguard"
 
-    /// Makes a WireGuard interface; it is down.
+    /// Creates a WireGuard interface, initially down.
     #[derive(Default, Eq)]
     call WireguardInterfaceCreate = wireguard_interface_create "a530137e" {
         interface: WireguardInterface,
-        /// Lets VPP make the private key.
+        /// Lets VPP generate the private key.
         generate_key: bool,
     }
     -> #[derive(Copy, Default, Eq)]
@@ -127,8 +128,8 @@ api! {
         peer: WireguardPeer,
     }
 
-    /// Asks for a [`WireguardPeerEvent`] whenever the state of a peer changes, or for no more. It
-    /// holds for the peers that exist: ask again after new ones.
+    /// Enables or disables a [`WireguardPeerEvent`] for each peer state change. It applies only to
+    /// existing peers, so repeat it after adding peers.
     #[derive(Copy, Default, Eq)]
     call WantWireguardPeerEvents = want_wireguard_peer_events "3bc666c8" {
         sw_if_index: Option<u32>,
@@ -146,7 +147,7 @@ api! {
         flags: WireguardPeerFlags,
     }
 
-    /// Lets other threads than the receiving one encrypt and decrypt.
+    /// Moves encryption and decryption off the receiving thread.
     #[derive(Copy, Default, Eq)]
     call WgSetAsyncMode = wg_set_async_mode "a6465f7c" {
         async_enable: bool,

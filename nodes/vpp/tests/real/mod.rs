@@ -1,5 +1,5 @@
-//! A real VPP for tests of any crate. `VPP_BIN` names the program `vpp` of 24.10, with its plugins where
-//! its package puts them.
+//! A real VPP for the tests of any crate. `VPP_BIN` names the `vpp` binary of version 24.10, with
+//! its plugins in the packaged location.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use cvlan_testkit::{skip, until};
 use vpp_api_client::{Api, Client, Error};
 
-/// The program, or a line that says what was not tested.
+/// Returns the binary, or reports the skipped tests.
 pub fn program(tests: &str) -> Option<OsString> {
     let program = std::env::var_os("VPP_BIN").filter(|program| !program.is_empty());
     if program.is_none() {
@@ -19,15 +19,15 @@ pub fn program(tests: &str) -> Option<OsString> {
     program
 }
 
-/// A running VPP, killed with -9 when this is dropped.
+/// A running VPP, killed with SIGKILL on drop.
 pub struct RealVpp {
     process: Child,
-    /// Begins the names of its shared memory.
+    /// The prefix of its shared memory names.
     prefix: String,
 }
 
 impl RealVpp {
-    /// `command` runs the program. VPP has its sockets and logs in `folder`.
+    /// Starts VPP with `command`, keeping its sockets and logs in the given directory.
     pub fn start(mut command: Command, folder: &Path) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Drop for RealVpp {
     }
 }
 
-/// A client of the VPP in this folder, which may still be starting.
+/// Connects to the VPP in this directory, which may still be starting.
 pub async fn connect(folder: &Path, apis: &[Api]) -> Client {
     until("VPP listens", async || match Client::connect(folder.join("api.sock"), apis).await {
         Err(error @ Error::Unreachable { .. }) => Err(error.to_string()),

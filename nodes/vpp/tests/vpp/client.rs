@@ -1,4 +1,4 @@
-//! The client against the fake: what a program meets when all is well, and when it is not.
+//! Tests the client against the fake, on both success and failure paths.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ async fn a_thousand_requests_are_under_way_at_once() {
     });
     assert!(vpp.call_all(routes).await.iter().all(Result::is_ok));
 
-    // Three dumps at once: each gets its own objects.
+    // Three concurrent dumps each get their own objects.
     let (peers, routes, interfaces) = tokio::join!(
         vpp.dump(WireguardPeersDump::default()),
         vpp.dump(IpRouteDump { table }),
@@ -78,7 +78,7 @@ async fn a_refusal_has_its_name() {
     assert_eq!(error.to_string(), "VPP refused delete_loopback: INVALID_SW_IF_INDEX (-2)");
     assert!(matches!(error, Error::Refused { code: Code::INVALID_SW_IF_INDEX, .. }));
 
-    // One refusal among many requests stops no other.
+    // One rejected request does not stop the others.
     let make = |user_instance| CreateLoopbackInstance {
         is_specified: true,
         user_instance,
@@ -100,7 +100,7 @@ async fn all_messages_that_differ_are_found_at_once() {
     assert!(wanted.contains(&"wireguard_peer_add_9b8aad61"), "{wanted:?}");
     assert!(wanted.iter().any(|name| name.starts_with("ikev2_sa_dump_")), "{wanted:?}");
 
-    // A program that does without the API connects, and hears of it when it needs it after all.
+    // A program that does not require the API connects, and gets an error if it uses the API later.
     let vpp = Client::connect(fake.path(), &[interface::API]).await.unwrap();
     let error = vpp.dump(ikev2::Ikev2SaDump {}).await.unwrap_err();
     assert!(matches!(error, Error::Incompatible { .. }), "{error}");
@@ -132,7 +132,7 @@ async fn every_waiting_request_hears_of_vpps_end() {
         async move { vpp.dump(SwInterfaceDump::default()).await }
     });
     let mut events = vpp.events::<SwInterfaceEvent>().unwrap();
-    // A request whose program gave up must not disturb the others.
+    // A cancelled request must not affect the others.
     assert!(timeout(Duration::from_millis(50), vpp.call(ControlPing {})).await.is_err());
 
     drop(fake);
@@ -169,7 +169,7 @@ async fn an_answer_of_the_wrong_length_is_an_error() {
     assert_eq!(error.to_string(), text);
     let dump = vpp.dump(SwInterfaceDump::default()).await;
     assert!(matches!(dump, Err(Error::Malformed { .. })), "{dump:?}");
-    // It is the request that failed, not the connection.
+    // Only the request failed, not the connection.
     fake.shorten_answers(0);
     vpp.call(ShowVersion {}).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Shared by the tests.
+//! Helpers shared by the tests.
 
 use std::ffi::OsString;
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use vpp_api_client::Client;
 use vpp_api_client::fake::Fake;
 use vpp_api_client::{interface, ip, wireguard};
 
-/// A fake and a client of it. The folder has the socket.
+/// A fake and a client connected to it. The directory holds the socket.
 pub struct Pair {
     pub fake: Fake,
     pub vpp: Client,
@@ -24,7 +24,7 @@ pub async fn pair() -> Pair {
     Pair { fake, vpp, _folder: folder }
 }
 
-/// A variable that a test needs, or a line that no test runner hides.
+/// Returns an environment variable that a test needs, or reports the skip in uncaptured output.
 pub fn variable(name: &str, what: &str) -> Option<OsString> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
     if value.is_none() {
@@ -33,7 +33,7 @@ pub fn variable(name: &str, what: &str) -> Option<OsString> {
     value
 }
 
-/// The Python that has VPP's own client: the one that `VPP_PAPI_PYTHON` names, or `python3`.
+/// Returns the Python that has VPP's own client: `VPP_PAPI_PYTHON`, or `python3`.
 pub fn python_with_papi() -> Option<OsString> {
     let python = std::env::var_os("VPP_PAPI_PYTHON").unwrap_or_else(|| "python3".into());
     let mut import = Command::new(&python);

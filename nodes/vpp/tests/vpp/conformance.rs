@@ -1,5 +1,5 @@
-//! One scenario, three ways: this client with the fake, VPP's own Python client with the fake, and
-//! this client with a real VPP. All must tell the same.
+//! Runs one scenario three ways: this client with the fake, VPP's Python client with the fake, and
+//! this client with a real VPP. All must produce the same output.
 
 use std::path::Path;
 use std::process::Command;
@@ -41,7 +41,7 @@ async fn vpps_own_client_hears_the_same_from_the_fake() {
     assert_eq!(fake.mistakes(), Vec::<String>::new());
 }
 
-/// It has no network interface of the host.
+/// The VPP instance uses none of the host's network interfaces.
 #[tokio::test]
 async fn a_real_vpp_tells_the_same() {
     let Some(program) = real::program("VPP's own answers") else { return };

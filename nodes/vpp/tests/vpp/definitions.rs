@@ -1,7 +1,8 @@
-//! Every message of the crate against VPP's own definitions, field by field.
+//! Compares every message of the crate with VPP's own definitions, field by field.
 //!
-//! VPP installs these as `*.api.json`, in `/usr/share/vpp/api` below `core` and `plugins`. The
-//! variable `VPP_API_JSON` names one folder that has them all; without it the test is skipped.
+//! VPP installs these as `*.api.json`, in `/usr/share/vpp/api` under `core` and `plugins`. The
+//! variable `VPP_API_JSON` names one directory that contains them all; without it the test is
+//! skipped.
 
 use std::collections::{HashMap, HashSet};
 
@@ -31,7 +32,7 @@ fn every_definition_is_vpps_own() {
 /// VPP may send anything, and a program must survive it.
 #[test]
 fn bytes_of_any_kind_are_a_message_or_an_error() {
-    // A small generator whose numbers are always the same.
+    // A small deterministic random number generator.
     let mut state = 1_u64;
     let mut random = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -40,12 +41,12 @@ fn bytes_of_any_kind_are_a_message_or_an_error() {
     let mut read = 0;
     for message in ALL.iter().flat_map(|api| api.messages()) {
         for _ in 0..200 {
-            // Mostly zeros: with random counts, hardly any bytes would be a message.
+            // Mostly zeros, because with random counts almost no input would decode.
             let zeros = random() % 8;
             let length = random() % 700;
             let bytes = (0..length).map(|_| if random() % 8 < zeros { 0 } else { random() as u8 });
             let bytes: Vec<_> = bytes.collect();
-            // Only that it returns: text that is no UTF-8 changes its length.
+            // Only check that it returns, because invalid UTF-8 changes length when re-encoded.
             let _ = (message.rewrite)(&bytes);
             let text: Vec<_> = bytes.iter().map(|byte| byte & 0x7f).collect();
             if let Ok(written) = (message.rewrite)(&text) {
@@ -63,12 +64,12 @@ fn bytes_of_any_kind_are_a_message_or_an_error() {
     assert!(read > 0);
 }
 
-/// The definitions in the files.
+/// The definitions from VPP's JSON files.
 #[derive(Default)]
 struct Vpp {
     messages: HashMap<String, Value>,
     services: HashMap<String, Value>,
-    /// Structures, enumerations and unions, each as its file has it.
+    /// Structures, enumerations and unions, as defined in the files.
     types: HashMap<String, (&'static str, Value)>,
 }
 
@@ -99,7 +100,7 @@ impl Vpp {
         vpp
     }
 
-    /// The first difference between the crate's definition of a message and VPP's.
+    /// Returns the first difference between the crate's definition of a message and VPP's.
     fn check(&self, message: &Definition) -> Option<String> {
         let Some(theirs) = self.messages.get(message.name()) else {
             return Some(format!("{}: VPP has no such message", message.key));
@@ -130,7 +131,7 @@ impl Vpp {
         Some(format!("{}: {ours:?} is {theirs:?} in VPP", message.key))
     }
 
-    /// Whether VPP answers a request with the messages that the crate expects.
+    /// Checks that VPP replies to a request with the messages that the crate expects.
     fn check_answers(&self, entry: &[Definition]) -> Option<String> {
         let [request, answer, ..] = entry else { return None };
         let service = &self.services[request.name()];
@@ -138,7 +139,7 @@ impl Vpp {
         (theirs != answer.name()).then(|| format!("{}: {theirs} answers it", request.key))
     }
 
-    /// Appends a field; a field of a structure becomes the structure's fields.
+    /// Appends a field, expanding a structure into its fields.
     fn flatten(&self, path: &str, field: &Value, to: &mut Layout) {
         let (of, name) = (field[0].as_str().unwrap(), field[1].as_str().unwrap());
         let mut path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };

@@ -1,5 +1,5 @@
 //! The crate's tests against the fake, VPP's definitions, VPP's own Python client and a real VPP.
-//! One program, because linking takes longer than testing.
+//! They form one binary, because linking takes longer than testing.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod client;

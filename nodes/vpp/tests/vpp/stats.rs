@@ -1,4 +1,4 @@
-//! The counters: this reader, and VPP's own Python one, on the same memory.
+//! Compares this stats reader with VPP's Python one on the same segment.
 
 use std::path::Path;
 use std::process::Command;
@@ -46,12 +46,12 @@ fn every_kind_of_counter_is_read() {
 fn a_memory_that_contradicts_itself_is_an_error() {
     let (_folder, fake) = served(2);
     let mut segment = StatsSegment::connect(fake.path()).unwrap();
-    // A change is under way, and never ends.
+    // A change is in progress and never completes.
     fake.write(24, 1).unwrap();
     assert!(matches!(segment.read("/if/rx"), Err(StatsError::Busy)));
     fake.write(24, 0).unwrap();
     assert!(segment.read("/if/rx").unwrap().is_some());
-    // The directory is somewhere else, as the count of changes says.
+    // The directory has moved, as the epoch indicates.
     for nowhere in [1, u64::MAX, 0x1_3000_0000 - 8, 0x1_3000_0000 + (1 << 40)] {
         fake.write(16, nowhere).unwrap();
         fake.write(32, nowhere).unwrap();

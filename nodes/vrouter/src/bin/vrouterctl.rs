@@ -1,4 +1,4 @@
-//! `vrouterctl`: shows a running gateway program.
+//! `vrouterctl`: inspects a running vrouter.
 
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// Shows what the gateway program on this machine does.
+/// Shows the state of the vrouter on this machine.
 #[derive(Parser)]
 #[command(
     name = "vrouterctl",
@@ -23,35 +23,35 @@ const VERSION: &str = cvlan_version::version!();
 Examples:
   vrouterctl status            its gateways, their ports, and how many devices are connected
   vrouterctl status -o json    the same for scripts
-  vrouterctl show peers        where each device is, and whether it is connected
-  vrouterctl diff              with --vpp: is VPP as it should be?
+  vrouterctl show peers        each device's endpoint, and whether it is connected
+  vrouterctl diff              with --vpp: does VPP match the desired state?
 
-Exit: 0 done, 1 failed, 2 usage, 3 `diff` found a difference."
+Exit: 0 success, 1 failed, 2 usage, 3 `diff` found a difference."
 )]
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// Where vrouterd answers
+    /// Socket of vrouterd
     #[arg(long, global = true, env = "CVLAN_VROUTER_SOCKET", value_name = "FILE", default_value = SOCKET)]
     socket: PathBuf,
-    /// Form of the output
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Format,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the gateways: ports, peers, traffic, and what does not work
+    /// Show the gateways: ports, peers, traffic and faults
     Status,
-    /// List interfaces, peers, routes, traffic, or how up to date the gateways are
+    /// List interfaces, peers, routes, traffic, or the gateways' sync state
     Show {
         /// What to list
         #[arg(value_enum)]
         what: Show,
     },
-    /// Compare VPP with what the gateways need, and list the changes that would put it right
+    /// Compare VPP with the desired state, and list the changes needed to match it
     Diff,
-    /// Tell the data plane everything again; VPP is put right where it differs
+    /// Reapply the full configuration to the data plane, correcting any drift in VPP
     Resync,
 }
 
@@ -59,7 +59,7 @@ const DIFFERS: u8 = 3;
 
 fn main() -> ExitCode {
     version::set(VERSION);
-    // Ends the process if the shell asks for completions.
+    // Exits if the shell is requesting completions.
     CompleteEnv::with_factory(Cli::command).complete();
     let cli: Cli = cvlan_link::settings::parse();
     match execute(&cli) {

@@ -1,4 +1,4 @@
-//! `vrouterd`: the gateway program.
+//! `vrouterd`: the vrouter daemon, which hosts gateways.
 
 use anyhow::Result;
 use clap::Parser;
@@ -17,39 +17,45 @@ const REMOVED: u8 = 4;
 
 const VERSION: &str = cvlan_version::version!();
 
-/// A gateway: connects the machines of CVLANs with phones and other plain WireGuard devices.
+/// The vrouter daemon: hosts gateways, which connect the machines of CVLANs with phones and other
+/// plain WireGuard devices.
 ///
-/// It joins once. From then on controllers tell it which CVLANs it is the gateway of, and who is in
-/// them. Packets go from one device to the other inside this program: it needs no privilege, and
-/// nothing of the system but UDP ports. With --vpp it leaves them to VPP. It comes up from its state
-/// folder alone, also while no controller answers.
+/// It joins once. After that, the controllers send it the CVLANs that it is the gateway of, and
+/// their nodes. Packets are forwarded in userspace, so it runs unprivileged and needs only UDP
+/// ports. With --vpp, VPP forwards them instead. It starts from its state directory, even if no
+/// controller is reachable.
 #[derive(Parser)]
 #[command(
     name = "vrouterd",
     version = VERSION,
     after_help = "\
-From nothing to a phone in the CVLAN office:
+To set up a gateway for the CVLAN office:
   cvlanctl vrouter add edge1                                   prints a join token
-  vrouterd --join-token cvr_… --endpoint gw.example.net:51820  here; later without the token
-  cvlanctl gateway set --cvlan office edge1                    from now on this is office's gateway
+  vrouterd --join-token cvr_… --endpoint gw.example.net:51820  here; the token is needed once
+  cvlanctl gateway set --cvlan office edge1                    makes this office's gateway
 
-Each CVLAN has a UDP port of its own, from that of --endpoint on: open as many in your firewall as you
-have CVLANs. `vrouterctl status` shows them.
+Each CVLAN uses its own UDP port, counting up from the port of --endpoint. Open one port per \
+CVLAN in
+your firewall. `vrouterctl status` shows them.
 
-A second vrouter takes over if this one fails: cvlanctl gateway set --cvlan office edge1 edge2.
---on-active then moves the address that phones send to. The command runs in /bin/sh with the rights of
-vrouterd, for 30 seconds at most. It finds TENANT/CVLAN in CVLAN_GATEWAY, and CVLAN_GATEWAY_NUMBER and
-CVLAN_GATEWAY_PORT, which count from 0 and from the port of --endpoint.
+A standby vrouter takes over if this one fails: cvlanctl gateway set --cvlan office edge1 edge2.
+--on-active then moves the address that phones send to. The command runs in /bin/sh with the \
+privileges of
+vrouterd, for at most 30 seconds. Its environment has CVLAN_GATEWAY (TENANT/CVLAN), \
+CVLAN_GATEWAY_NUMBER
+(counting from 0) and CVLAN_GATEWAY_PORT (counting from the port of --endpoint).
 
-Settings are flags, variables, or keys of the YAML file --config, as in `endpoint: gw.example.net:51820`;
-the first of these that is set counts.
-Files in the state folder: state.db (identity), gateways/CVLAN/ (wg.key, state.db); 0600.
+Settings are flags, environment variables, or keys of the YAML file --config, as in `endpoint: \
+gw.example.net:51820`;
+they take precedence in that order.
+Files in the state directory: state.db (identity), gateways/CVLAN/ (wg.key, state.db); 0600.
 Log: stderr; CVLAN_LOG=debug shows more.
-Exit: 0 asked to end, 1 failed, 2 usage, 3 a controller refused the token, 4 this vrouter was removed
+Exit: 0 stopped on request, 1 failed, 2 usage, 3 a controller rejected the token, 4 this vrouter \
+was removed
 (systemd: RestartPreventExitStatus=2 3 4)."
 )]
 struct Cli {
-    /// YAML file of settings
+    /// YAML configuration file
     #[arg(long, env = "CVLAN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]

@@ -1,21 +1,20 @@
-//! DNS messages in IP packets.
+//! Extracts DNS queries from IP packets, and wraps answers in them.
 
 use crate::icmp::HOPS;
 use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
 
-/// The UDP port of DNS servers.
 const PORT: u16 = 53;
 
-/// A query, as it came to the gateway.
+/// A query as received by the gateway.
 pub(super) struct Datagram<'a> {
     net: NetSlice<'a>,
-    /// The device's port.
+    /// The device's source port.
     port: u16,
     pub payload: &'a [u8],
 }
 
 impl<'a> Datagram<'a> {
-    /// `None` unless the packet has a whole datagram for port 53.
+    /// Returns `None` unless the packet is an unfragmented UDP datagram for port 53.
     pub fn to_dns(packet: &'a [u8]) -> Option<Self> {
         let sliced = SlicedPacket::from_ip(packet).ok()?;
         if sliced.is_ip_payload_fragmented() {
@@ -26,7 +25,7 @@ impl<'a> Datagram<'a> {
         (udp.destination_port() == PORT).then_some(found)
     }
 
-    /// The packet that brings this message back to the device.
+    /// Builds the packet that returns this message to the device.
     pub fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
         let mut packet = Vec::new();
         let written = match &self.net {

@@ -1,26 +1,26 @@
-//! The names of a CVLAN's machines. They are those that `cvlan-ctrl` writes into the hosts file of
-//! each machine: `MACHINE.CVLAN.internal`, and `MACHINE.CVLAN.TENANT.internal`. Addresses of the CVLAN lead
-//! back to names here, too: no other server knows private addresses (RFC 6303).
+//! Resolves the names of a CVLAN's machines, as `cvlan-ctrl` writes them to hosts files:
+//! `MACHINE.CVLAN.internal` and `MACHINE.CVLAN.TENANT.internal`. It also serves reverse lookups,
+//! because no other server knows private addresses (RFC 6303).
 
 use cvlan_core::address::names_ipv4;
 use cvlan_link::network_map::NetworkMap;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The answer of a CVLAN to a name.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     /// The name belongs to another domain.
     Elsewhere,
-    /// The name would be in this CVLAN, which has no such machine.
+    /// The name is in this CVLAN's domain, but no such machine exists.
     Unknown,
     /// The addresses of a machine. The domain itself has none.
     Here(Vec<IpAddr>),
-    /// The name of the machine that has an address.
+    /// The name of the machine with the queried address.
     Named(String),
 }
 
-/// Looks a name up, which is written in small letters and without a dot at its end.
+/// Looks up a name, which must be in lower case and have no trailing dot.
 pub(super) fn find(map: &NetworkMap, name: &str) -> Found {
     if let Some(network) = reverse(name) {
         return find_reverse(map, network);
@@ -40,7 +40,7 @@ pub(super) fn find(map: &NetworkMap, name: &str) -> Found {
     found
 }
 
-/// A network that is only a part of a name leads to the names below it.
+/// A partial reverse name is an empty non-terminal.
 fn find_reverse(map: &NetworkMap, network: IpNet) -> Found {
     let ranges = map.own_addresses();
     if !ranges.iter().any(|range| range.contains(&network)) {
@@ -49,7 +49,7 @@ fn find_reverse(map: &NetworkMap, network: IpNet) -> Found {
     if network.prefix_len() < network.max_prefix_len() {
         return Found::Here(Vec::new());
     }
-    // Devices ask who their name server is.
+    // Devices look up the name of their DNS server.
     let is_server = |range: &&IpNet| match range {
         IpNet::V4(range) => network.addr() == names_ipv4(*range),
         IpNet::V6(_) => false,
@@ -61,7 +61,8 @@ fn find_reverse(map: &NetworkMap, network: IpNet) -> Found {
     }
 }
 
-/// The network that a name of a reverse look-up stands for (RFC 1035, section 3.5; RFC 3596, section 2.5).
+/// Parses a reverse lookup name into the network it denotes (RFC 1035, section 3.5; RFC 3596,
+/// section 2.5).
 fn reverse(name: &str) -> Option<IpNet> {
     let (labels, radix, bits, count) = match name.strip_suffix(".in-addr.arpa") {
         Some(labels) => (labels, 10, 8, 4),

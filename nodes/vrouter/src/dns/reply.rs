@@ -1,4 +1,4 @@
-//! What a gateway says to a DNS message. No I/O.
+//! Builds a gateway's replies to DNS messages. No I/O.
 
 use super::names::{Found, find};
 use cvlan_link::network_map::SharedMap;
@@ -10,29 +10,29 @@ use domain::dep::octseq::array::Array;
 use domain::rdata::{A, Aaaa, Ptr};
 use std::net::IpAddr;
 
-/// How long a device may keep an answer about a machine, seconds: names can go to other machines.
+/// TTL of answers about machines, in seconds. It is short because names can move between machines.
 const TTL_S: u32 = 30;
-/// The longest message that fits into a packet of the tunnel, behind the headers of IPv6 and UDP.
+/// Maximum message size that fits into a tunnel packet after the IPv6 and UDP headers.
 const MESSAGE_MAX: usize = MTU as usize - 40 - 8;
 
-/// A message that is being written.
+/// The buffer for building a message.
 type Buffer = Array<MESSAGE_MAX>;
 
-/// What an answer says.
+/// The records of an answer.
 enum AnswerData {
     Nothing,
     Addresses(Vec<IpAddr>),
     Name(Box<Name<Array<255>>>),
 }
 
-/// The gateway's reaction to a message.
+/// How the gateway handles a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// This answer.
+    /// Send this answer.
     Now(Vec<u8>),
-    /// A resolver knows.
+    /// Forward the query to an upstream resolver.
     Elsewhere,
-    /// No answer: the message is no query.
+    /// Send nothing: the message is not a query.
     Nothing,
 }
 
@@ -83,12 +83,12 @@ pub(super) fn reply(message: &[u8], map: &SharedMap) -> Reply {
     }
 }
 
-/// No resolver has answered.
+/// Builds a SERVFAIL answer, for when no resolver responded.
 pub(super) fn failure(query: &[u8]) -> Option<Vec<u8>> {
     answer(Message::from_slice(query).ok()?, Rcode::SERVFAIL, &AnswerData::Nothing)
 }
 
-/// A resolver's answer, or where it is too long for a packet, the word that it is.
+/// Returns a resolver's answer, or an empty one with TC set if it does not fit into a packet.
 pub(super) fn shortened(query: &[u8], full: Vec<u8>) -> Option<Vec<u8>> {
     if full.len() <= MESSAGE_MAX {
         return Some(full);
@@ -111,7 +111,7 @@ fn begin(query: &Message<[u8]>, rcode: Rcode) -> Option<AnswerBuilder<Buffer>> {
     Some(answer)
 }
 
-/// `None` if it does not fit into a packet.
+/// Builds an answer. Returns `None` if it does not fit into a packet.
 fn answer(query: &Message<[u8]>, rcode: impl Into<OptRcode>, data: &AnswerData) -> Option<Vec<u8>> {
     let rcode = rcode.into();
     let mut answer = begin(query, rcode.rcode())?;
@@ -135,7 +135,7 @@ fn answer(query: &Message<[u8]>, rcode: impl Into<OptRcode>, data: &AnswerData) 
     end(answer, query, rcode)
 }
 
-/// A query with EDNS gets an answer with EDNS (RFC 6891, section 6.1.1), and others do not.
+/// Finishes an answer. It has EDNS only if the query had (RFC 6891, section 6.1.1).
 fn end(answer: AnswerBuilder<Buffer>, query: &Message<[u8]>, rcode: OptRcode) -> Option<Vec<u8>> {
     let mut rest = answer.additional();
     if let Some(asked) = query.opt() {

@@ -1,4 +1,4 @@
-//! The resolvers that know all other names: those of this host, or the one of `--dns`.
+//! Forwards queries to upstream resolvers: those of this host, or the one given with `--dns`.
 
 use super::tcp::framed;
 use domain::base::Message;
@@ -11,24 +11,24 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Where a host has its resolvers (resolv.conf(5)).
+/// The host's resolver configuration (resolv.conf(5)).
 const FILE: &str = "/etc/resolv.conf";
-/// The file is read again before a query once it was read so long ago.
+/// The file is re-read before a query if the cached copy is older than this.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Resolvers that are asked for one query. Programs of the host use as many.
+/// Maximum number of resolvers tried per query, as in the system's resolver.
 const RESOLVERS_MAX: usize = 3;
-/// How long a resolver has for its answer, before the next resolver is asked.
+/// Timeout before the next resolver is tried.
 const WAIT: Duration = Duration::from_secs(2);
 const PORT: u16 = 53;
-/// The longest message that a resolver sends by UDP.
+/// Maximum size of a UDP answer.
 const ANSWER_MAX: usize = 65_535;
 
-/// Where the resolvers are named.
+/// The source of the upstream resolvers.
 #[derive(Clone, Debug)]
 pub enum Source {
-    /// In a file as resolv.conf(5) describes it.
+    /// A file in resolv.conf(5) format.
     File(PathBuf),
-    /// This one, at this address.
+    /// A single fixed address.
     At(SocketAddr),
 }
 
@@ -39,7 +39,7 @@ pub struct Resolvers {
     read: Arc<Mutex<Option<Read>>>,
 }
 
-/// The resolvers that the file named.
+/// The cached contents of the file.
 #[derive(Clone, Debug)]
 struct Read {
     at: Instant,
@@ -53,19 +53,18 @@ impl Default for Resolvers {
 }
 
 impl Resolvers {
-    /// The resolvers that `source` names.
     pub fn new(source: Source) -> Self {
         Self { source, read: Arc::default() }
     }
 
-    /// The first answer of a resolver to this query. Where it is too long for a datagram, it is cut off
-    /// unless it has to be `whole`.
+    /// Returns the first answer from a resolver. If `tcp_fallback` is set, a truncated answer is
+    /// retried over TCP.
     pub async fn ask(&self, query: &[u8], whole: bool) -> Option<Vec<u8>> {
         for resolver in self.list() {
             match timeout(WAIT, ask(resolver, query, whole)).await {
                 Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%resolver, "no answer to a DNS query: {error}"),
-                Err(_) => tracing::debug!(%resolver, "no answer to a DNS query within {WAIT:?}"),
+                Ok(Err(error)) => tracing::debug!(%resolver, "upstream DNS query failed: {error}"),
+                Err(_) => tracing::debug!(%resolver, "upstream DNS query timed out after {WAIT:?}"),
             }
         }
         None
@@ -86,7 +85,7 @@ impl Resolvers {
     }
 }
 
-/// The resolvers in the text of a resolv.conf(5). A host whose file names none has its own.
+/// Parses the resolvers in a resolv.conf(5). If it lists none, localhost is used.
 fn named(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
@@ -104,7 +103,7 @@ async fn ask(resolver: SocketAddr, query: &[u8], whole: bool) -> io::Result<Vec<
     if whole && is_cut { ask_by_tcp(resolver, query).await } else { Ok(answer) }
 }
 
-/// Each query has a socket with a random port, and hears this resolver alone.
+/// Each query uses its own socket with a random port, connected to this resolver.
 async fn ask_by_udp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = match resolver {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -131,7 +130,7 @@ async fn ask_by_tcp(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     if is_answer(&answer, query) {
         return Ok(answer);
     }
-    Err(io::Error::new(io::ErrorKind::InvalidData, "an answer to another query"))
+    Err(io::Error::new(io::ErrorKind::InvalidData, "the answer does not match the query"))
 }
 
 fn is_answer(answer: &[u8], query: &[u8]) -> bool {
@@ -150,7 +149,7 @@ mod tests {
         let resolvers = Resolvers::new(Source::File(file.clone()));
         let check = |text: &str, wanted: &[&str]| {
             std::fs::write(&file, text).unwrap();
-            // As if the file had been read long ago.
+            // Simulate an expired cache.
             resolvers.read.lock().unwrap().take();
             let found: Vec<String> = resolvers.list().iter().map(SocketAddr::to_string).collect();
             assert_eq!(found, wanted, "{text}");

@@ -1,9 +1,9 @@
-//! DNS by TCP (RFC 7766): devices ask again so for an answer that is too long for a packet.
+//! DNS over TCP (RFC 7766), which devices fall back to after a truncated answer.
 //!
 //! ```text
 //!  device ─► switch ─► Door ─► Server, with smoltcp ─► Dns::answer ─► Server ─► Outlet
 //! ```
-//! The server of a gateway runs only while devices have connections.
+//! A gateway's server runs only while devices have connections.
 
 use super::Dns;
 use cvlan_tunnel::{MTU, Outlet};
@@ -21,33 +21,34 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::sync::{Notify, oneshot};
 
 const PORT: u16 = 53;
-/// Connections to one gateway. Further ones are refused.
+/// Maximum number of connections per gateway. Further ones are refused.
 const CONNECTIONS_MAX: usize = 16;
-/// Packets that wait for the server. Their senders send lost ones again.
+/// Maximum number of packets queued for the server. Senders retransmit dropped ones.
 const PACKETS_MAX: usize = 256;
-/// The longest query. Those of devices have some 50 bytes.
+/// Maximum query size. Typical queries have about 50 bytes.
 const QUERY_MAX: usize = 4_096;
-/// Bytes of answers that a connection holds until the device has them.
+/// Size of a connection's send buffer, in bytes.
 const BUFFER: usize = 16_384;
-/// A connection ends when nothing was heard or said for so long, and the server after the last one.
+/// A connection is closed after being idle for this long. The server stops after its last
+/// connection.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Is this a packet of a TCP connection with a DNS server?
+/// Returns true if the packet is a TCP segment for the DNS port.
 pub(super) fn is_dns(packet: &[u8]) -> bool {
     let Ok(sliced) = SlicedPacket::from_ip(packet) else { return false };
     let is_whole = !sliced.is_ip_payload_fragmented();
     matches!(sliced.transport, Some(TransportSlice::Tcp(tcp)) if is_whole && tcp.destination_port() == PORT)
 }
 
-/// The way to the server of a gateway, if it runs. Clones share it.
+/// A handle to a gateway's server, if it is running. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Door(Arc<Mutex<Option<Sender<Vec<u8>>>>>);
 
 impl Door {
-    /// Hands over a packet, and starts a server where none runs. Needs a Tokio runtime.
+    /// Queues a packet, starting the server if necessary. Requires a Tokio runtime.
     pub fn pass_packet(&self, packet: &[u8], dns: &Dns, outlet: Outlet) {
         let mut running = self.lock();
-        // A server that has failed takes no packets.
+        // Replace a server that has failed.
         running.take_if(|packets| packets.is_closed());
         let packets = running.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(PACKETS_MAX);
@@ -57,12 +58,12 @@ impl Door {
         let _ = packets.try_send(packet.to_vec());
     }
 
-    /// Ends the server.
+    /// Stops the server.
     pub fn close(&self) {
         self.lock().take();
     }
 
-    /// The server may end: no packet waits, and none can come.
+    /// Returns true if the server may stop: no packet is queued, and none can arrive.
     fn leave(&self, packets: &Receiver<Vec<u8>>) -> bool {
         let mut running = self.lock();
         packets.is_empty() && running.take().is_some()
@@ -73,7 +74,7 @@ impl Door {
     }
 }
 
-/// All connections of devices to one gateway.
+/// Serves all device connections to one gateway.
 struct Server {
     dns: Dns,
     started: Instant,
@@ -81,7 +82,7 @@ struct Server {
     interface: Interface,
     sockets: SocketSet<'static>,
     connections: Vec<Connection>,
-    /// An answer is there.
+    /// Signalled when an answer is ready.
     answered: Arc<Notify>,
 }
 
@@ -91,7 +92,7 @@ impl Server {
         let mut config = Config::new(HardwareAddress::Ip);
         config.random_seed = getrandom::u64().unwrap_or_default();
         let mut interface = Interface::new(config, &mut link, Time::ZERO);
-        // The switch passes on only what is for the gateway, and knows the way to all devices.
+        // The switch passes on only packets for the gateway, and routes to all devices.
         interface.set_any_ip(true);
         let anywhere = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         interface.update_ip_addrs(|own| own.extend(anywhere.map(|ip| IpCidr::new(ip, 0))));
@@ -124,7 +125,7 @@ impl Server {
         }
     }
 
-    /// Does what can be done at once, and says when it has more to do.
+    /// Processes all pending work, and returns the delay until the next poll.
     fn work(&mut self) -> Duration {
         let now = Time::from_micros(self.started.elapsed().as_micros() as i64);
         self.interface.poll(now, &mut self.link, &mut self.sockets);
@@ -144,18 +145,18 @@ impl Server {
     }
 }
 
-/// A place for one connection after another.
+/// A reusable connection slot.
 struct Connection {
     handle: SocketHandle,
-    /// When it last heard or said something.
+    /// When it last sent or received data.
     active: Instant,
     received: Vec<u8>,
-    /// A query waits for its answer.
+    /// The answer to the query in progress.
     asked: Option<oneshot::Receiver<Option<Vec<u8>>>>,
     answer: Vec<u8>,
 }
 
-/// The connection has to end.
+/// The connection must be aborted.
 struct Broken;
 
 impl From<RecvError> for Broken {
@@ -230,7 +231,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The next query, if all of it is here. Its length comes first (RFC 1035, section 4.2.2).
+    /// Returns the next query if it is complete. Queries are length-prefixed (RFC 1035, section
+    /// 4.2.2).
     fn query(&mut self) -> Result<Option<Vec<u8>>, Broken> {
         let Some(length) = self.received.first_chunk() else { return Ok(None) };
         let end = 2 + usize::from(u16::from_be_bytes(*length));
@@ -245,13 +247,13 @@ impl Connection {
     }
 }
 
-/// A message as TCP carries it; `None` if it is too long.
+/// Prefixes a message with its length. Returns `None` if it is too long.
 pub(super) fn framed(message: &[u8]) -> Option<Vec<u8>> {
     let length = u16::try_from(message.len()).ok()?;
     Some([&length.to_be_bytes(), message].concat())
 }
 
-/// smoltcp's way to the devices.
+/// The smoltcp device that connects the server to the switch.
 struct Link {
     received: VecDeque<Vec<u8>>,
     outlet: Outlet,
@@ -301,7 +303,8 @@ mod tests {
     use super::*;
     use smoltcp::phy::Loopback;
 
-    /// Returns true if a connection ends when it receives the start of a query of this length.
+    /// Returns true if a connection is aborted when it receives the start of a query of this
+    /// length.
     fn is_refused(length: usize) -> bool {
         let mut link = Loopback::new(Medium::Ip);
         let mut interface = Interface::new(Config::new(HardwareAddress::Ip), &mut link, Time::ZERO);
@@ -322,7 +325,7 @@ mod tests {
         sockets.get_mut::<Socket>(client).send_slice(&prefix).unwrap();
         deliver(&mut sockets);
 
-        // Activity in the future holds the idle timer.
+        // An activity time in the future keeps the idle timer from firing.
         let active = Instant::now() + Duration::from_secs(86_400);
         let mut connection = Connection { active, ..Connection::new(server) };
         let worked = connection.work(sockets.get_mut(server), &Dns::default(), &Arc::default());

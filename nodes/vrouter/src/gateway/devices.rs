@@ -1,5 +1,5 @@
-//! The plain devices behind one gateway: which of them are connected, and what a controller knows of that. It is told of
-//! changes alone, so that thousands of devices cost nothing while they stay or stay away.
+//! Tracks which devices behind a gateway are connected, and reports that to a controller. Only
+//! changes are reported, so thousands of devices in a steady state cost nothing.
 
 use super::Gateway;
 use cvlan_proto::v1::{DeviceNews, DevicesHeardRequest};
@@ -12,23 +12,24 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-/// A device that has no session for so long is no longer connected. A phone that wakes up now and then is no news each
-/// time.
+/// A device without a session for this long counts as offline. This keeps a phone that wakes up
+/// occasionally from being reported each time.
 const GONE: Duration = Duration::from_secs(300);
-/// Changes are gathered for so long.
+/// Changes are batched for this long.
 const GATHER: Duration = Duration::from_secs(10);
-/// Between two parts of a long report.
+/// Delay between the parts of a long report.
 const NEXT: Duration = Duration::from_millis(200);
-/// All devices are named again after this time: a controller may have lost what it knew.
+/// Interval for reporting all devices again, in case a controller has lost its data.
 const REPEAT: Duration = Duration::from_secs(3_600);
-/// Earlier controllers know nothing of devices. They may be upgraded.
+/// Retry delay for an older controller that does not support device reports. It may be upgraded.
 const REFUSED: Duration = Duration::from_secs(600);
-/// A session lives for so long after its handshake. Where VPP renews it, the age of the first one is known.
+/// Lifetime of a session after its handshake. If VPP renews a session, only the age of the first is
+/// known.
 const SESSION: Duration = Duration::from_secs(180);
-/// Devices in a report.
+/// Maximum number of devices per report.
 const DEVICES_MAX: usize = 1_000;
 
-/// What is known of the devices of one gateway, by node.
+/// The presence of one gateway's devices, by node.
 #[derive(Default)]
 pub(super) struct Devices {
     heard: RefCell<Heard>,
@@ -37,16 +38,16 @@ pub(super) struct Devices {
 
 #[derive(Default)]
 struct Heard {
-    /// Since when this vrouter listens for them.
+    /// When this vrouter started tracking them.
     since: Option<Instant>,
-    /// When each device was last heard, and whether it has a session.
+    /// When each device was last seen, and whether it has a session.
     last: BTreeMap<Uuid, (Instant, bool)>,
-    /// What a controller knows; `None` until one has taken a report.
+    /// The state last reported; `None` until a controller has accepted a report.
     told: Option<(Instant, BTreeMap<Uuid, bool>)>,
 }
 
 impl Heard {
-    /// The data plane has looked: each device, with the age of its session.
+    /// Records the result of a poll: each device with the age of its session.
     fn note_sessions(
         &mut self,
         now: Instant,
@@ -69,12 +70,12 @@ impl Heard {
         }
     }
 
-    /// What a controller does not know yet, as far as there is room.
+    /// Returns the unreported changes, up to the size of one report.
     fn news(&self, now: Instant) -> Vec<DeviceNews> {
         let told = |id: &Uuid| self.told.as_ref().and_then(|(_, told)| told.get(id)).copied();
         let changed = self.last.iter().filter_map(|(id, (at, has_session))| {
             let silent = now.duration_since(*at);
-            // The device may have a session with the vrouter that played the gateway until now.
+            // The device may still have a session with the previously active vrouter.
             let online = match has_session {
                 false if silent < GONE => return None,
                 has_session => *has_session,
@@ -86,7 +87,7 @@ impl Heard {
         changed.take(DEVICES_MAX).collect()
     }
 
-    /// A controller has taken these news.
+    /// Marks these changes as accepted by a controller.
     fn taken(&mut self, now: Instant, news: &[DeviceNews]) {
         let (_, told) = self.told.get_or_insert_with(|| (now, BTreeMap::new()));
         told.extend(news.iter().filter_map(|it| Some((it.node_id.parse().ok()?, it.online))));
@@ -95,7 +96,7 @@ impl Heard {
 }
 
 impl Gateway {
-    /// The data plane has looked: each device, with the age of its session.
+    /// Records the result of a poll: each device with the age of its session.
     pub fn devices_found(&self, devices: impl Iterator<Item = (Uuid, Option<Duration>)>) {
         let mut heard = self.devices.heard.borrow_mut();
         if !self.plays() {
@@ -104,14 +105,14 @@ impl Gateway {
         }
         let now = Instant::now();
         heard.note_sessions(now, devices);
-        // Until the vrouter has reported its version, a controller may take it for an earlier one.
+        // Until the vrouter has reported its version, a controller may assume an older one.
         let is_listed = self.common.list_at.get().is_some();
         if is_listed && (heard.told.is_none() || !heard.news(now).is_empty()) {
             self.devices.changed.notify_one();
         }
     }
 
-    /// Tells a controller which devices came and went.
+    /// Reports device presence changes to a controller.
     pub async fn report_devices(&self) -> Infallible {
         loop {
             self.devices.changed.notified().await;
@@ -125,7 +126,7 @@ impl Gateway {
                     if devices.len() == DEVICES_MAX { NEXT } else { GATHER }
                 }
                 Err((error, is_final)) => {
-                    tracing::debug!(cvlan = %self.name(), "its devices are reported later: {error}");
+                    tracing::debug!(cvlan = %self.name(), "cannot report devices; will retry: {error}");
                     if is_final { REFUSED } else { GATHER }
                 }
             };
@@ -133,7 +134,8 @@ impl Gateway {
         }
     }
 
-    /// Sends a report to the first controller that takes it. The error comes with true if the next report would fail, too.
+    /// Sends a report to the first controller that accepts it. The error's flag is true if a retry
+    /// would fail too.
     async fn send_devices(&self, devices: &[DeviceNews]) -> Result<(), (String, bool)> {
         let request = DevicesHeardRequest { devices: devices.to_vec() };
         let body = serde_json::to_vec(&request).map_err(|error| (error.to_string(), true))?;
@@ -157,7 +159,7 @@ mod tests {
     fn only_changes_are_reported() {
         let (start, [phone, tablet]) = (Instant::now(), [1, 2].map(Uuid::from_u128));
         let mut heard = Heard::default();
-        // At this second: the age of the sessions of both, and what is reported.
+        // At this second: the session ages of both devices, and the expected report.
         let mut at = |second: u64, ages: [Option<u64>; 2], wanted: &[(Uuid, bool, u32)]| {
             let now = start + Duration::from_secs(second);
             let ages = ages.map(|age| age.map(Duration::from_secs));
@@ -173,14 +175,14 @@ mod tests {
         at(0, [None, None], &[]);
         at(10, [Some(2), None], &[(phone, true, 2)]);
         at(100, [Some(92), None], &[]);
-        // Another vrouter may have heard the tablet until second 0.
+        // Another vrouter may have seen the tablet until second 0.
         at(300, [Some(1), None], &[(tablet, false, 300)]);
-        // A phone that wakes up now and then is no news.
+        // A phone that wakes up occasionally is not reported again.
         at(500, [None, None], &[]);
         at(600, [Some(1), None], &[]);
         at(898, [None, None], &[]);
         at(899, [None, None], &[(phone, false, 300)]);
-        // VPP knows the age of the first session alone.
+        // VPP only knows the age of the first session.
         at(1_200, [Some(250), None], &[(phone, true, 0)]);
         at(1_400, [None, None], &[]);
         at(1_500, [None, None], &[(phone, false, 300)]);

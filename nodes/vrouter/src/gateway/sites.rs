@@ -1,4 +1,4 @@
-//! The sites of one gateway: which there are, which are connected, and what a controller knows of that.
+//! Tracks which of a gateway's sites are connected, and reports that to a controller.
 
 use super::Gateway;
 use cvlan_link::controller::{ControllerError, ControllerUrl};
@@ -11,14 +11,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// How soon a controller is told again: it takes one change of a tunnel in this time.
+/// Minimum interval between reports. A controller accepts one change per tunnel in this time.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// What is known of the tunnels of one gateway. Sites are named by id.
+/// The tunnel state of one gateway, by site id.
 #[derive(Default)]
 pub(super) struct Tunnels {
     connected: RefCell<BTreeSet<String>>,
-    /// As a controller last knew it; `None` until one was told.
+    /// The state last confirmed by a controller; `None` until the first report.
     reported: RefCell<Option<BTreeSet<String>>>,
     changed: Notify,
 }
@@ -31,19 +31,19 @@ struct SitesAnswer {
 }
 
 impl Gateway {
-    /// Its sites, as a controller lists them.
+    /// Returns the sites that the controller lists for this gateway.
     pub fn sites_wanted(&self) -> Vec<VRouterSite> {
         self.listed.borrow().sites.clone()
     }
 
-    /// The same, and whether each is connected.
+    /// Returns each site and whether it is connected.
     pub fn sites(&self) -> Vec<(VRouterSite, bool)> {
         let connected = self.tunnels.connected.borrow();
         let sites = self.sites_wanted().into_iter();
         sites.map(|site| (site.clone(), connected.contains(&site.site_id))).collect()
     }
 
-    /// The data plane has looked. It may name sites of other gateways.
+    /// Records the connected sites from a poll. The set may include sites of other gateways.
     pub fn sites_found(&self, connected: BTreeSet<String>) {
         let listed = self.listed.borrow();
         let own = listed.sites.iter().map(|site| &site.site_id);
@@ -56,11 +56,11 @@ impl Gateway {
         }
     }
 
-    /// Tells a controller which sites are connected, whenever that is news.
+    /// Reports the connected sites to a controller whenever they change.
     pub async fn report_sites(&self) -> Infallible {
         loop {
             self.tunnels.changed.notified().await;
-            // The other vrouter speaks for its own tunnels.
+            // The other vrouter reports its own tunnels.
             if !self.plays() {
                 continue;
             }
@@ -68,7 +68,7 @@ impl Gateway {
             match self.send_sites(&connected).await {
                 Ok(known) => drop(self.tunnels.reported.replace(Some(known))),
                 Err(error) => {
-                    tracing::warn!(cvlan = %self.name(), "the state of its sites: {error}")
+                    tracing::warn!(cvlan = %self.name(), "cannot report site status: {error}")
                 }
             }
             sleep(AGAIN).await;

@@ -22,19 +22,20 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use vpp_api_client::control::ShowVersion;
 use vpp_api_client::{Client, Counter, Error, StatsSegment};
 
-/// Between two attempts to connect.
+/// Delay between connection attempts.
 const RECONNECT: Duration = Duration::from_millis(20);
-/// The same, if VPP answered and cannot be used; and between two attempts at something it refused.
+/// Retry delay if VPP responded but is unusable, or rejected a request.
 const RETRY: Duration = Duration::from_secs(2);
-/// VPP's state is read again this soon after a connection: its operator may still be at work.
+/// Delay of the first check after connecting. It is short because VPP's operator may still be
+/// configuring it.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
 const CHECK: Duration = Duration::from_secs(300);
-/// How long VPP may take for one plan. 10,000 peers take 2 s.
+/// Timeout for one plan. 10,000 peers take 2 s.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 type Done<T> = oneshot::Sender<Result<T, String>>;
 
-/// A gateway or a tool wants something.
+/// A request from a gateway or a local tool.
 pub(super) enum Request {
     Expect { number: Number, private_key: [u8; 32], listen_port: u16 },
     Settled,
@@ -49,14 +50,14 @@ pub(super) enum Request {
     Resync { answer: Done<usize> },
 }
 
-/// Why VPP is not as it should be.
+/// Why VPP is not in the desired state.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
     #[error("{0}")]
     Vpp(#[from] Error),
     #[error("{0}")]
     Uplink(String),
-    #[error("VPP has not answered for {} s", ANSWER_MAX.as_secs())]
+    #[error("VPP has not responded for {} s", ANSWER_MAX.as_secs())]
     Stuck,
 }
 
@@ -67,21 +68,21 @@ pub(super) struct Driver {
     pub wanted: Wanted,
     /// VPP's address on the uplink.
     source: Option<IpAddr>,
-    /// Where the peers were last. It outlives VPP.
+    /// The last known peer endpoints. They survive a restart of VPP.
     pub endpoints: Endpoints,
-    /// Peers with a session, and since when this is known.
+    /// Peers with a session, and when it was first observed.
     pub sessions: BTreeMap<PublicKey, Instant>,
 }
 
 /// A connection, and VPP's state as of the last call.
 pub(super) struct Connection {
-    /// VPP was not compared yet.
+    /// VPP's state has not been compared yet.
     pub is_new: bool,
     pub vpp: Client,
     pub state: State,
     pub indexes: Indexes,
     pub stats: Option<StatsSegment>,
-    /// Bytes to each destination, by the place of its route's counter.
+    /// Bytes sent to each destination, indexed by its route's counter index.
     pub to_routes: Vec<Counter>,
     pub peers_read: Option<Instant>,
 }
@@ -96,18 +97,18 @@ impl Driver {
         Self { settings, requests, news, wanted, source, endpoints, sessions }
     }
 
-    /// Goes on until no gateway and no tool can ask any more.
+    /// Runs until all request senders are dropped.
     pub async fn run(mut self) {
         while let Some(connection) = self.connect().await {
             let Some(ended) = self.serve(connection).await else { return };
             self.sessions.clear();
-            // Its tunnels to sites ended with it.
+            // The site tunnels went down with VPP.
             self.news(|news| news.connected.clear());
             self.fail(&ended);
         }
     }
 
-    /// Requests are heard meanwhile: they change what is wanted.
+    /// Connects to VPP. Requests that arrive meanwhile still update the desired state.
     async fn connect(&mut self) -> Option<Connection> {
         let mut wait = Duration::ZERO;
         loop {
@@ -158,7 +159,7 @@ impl Driver {
         }
     }
 
-    /// Returns why the connection ended; `None` if no requests come any more.
+    /// Returns why the connection ended, or `None` if all request senders are dropped.
     async fn serve(&mut self, mut connection: Connection) -> Option<Trouble> {
         let vpp = connection.vpp.clone();
         let mut check_at = Instant::now();
@@ -189,7 +190,7 @@ impl Driver {
         }
     }
 
-    /// Brings VPP to what is wanted, whatever its state is, and says how many calls that took.
+    /// Converges VPP to the desired state from any state. Returns the number of API calls.
     async fn sync(&mut self, connection: &mut Connection) -> Result<usize, Trouble> {
         self.open_counters(connection).await;
         let is_check = !std::mem::replace(&mut connection.is_new, false);
@@ -203,7 +204,7 @@ impl Driver {
                 connection.state = wanted;
                 self.news(|news| news.refused.clear());
                 if calls > 0 {
-                    tracing::info!("VPP differed from what the gateways need: {calls} calls");
+                    tracing::info!("VPP differed from the gateways' desired state: {calls} API calls");
                 }
             }
             Err(Trouble::Vpp(Error::Refused { .. } | Error::Invalid { .. })) => {
@@ -218,7 +219,7 @@ impl Driver {
         Ok(calls)
     }
 
-    /// One gateway's refusal must not hold up the others.
+    /// Syncs the gateways one by one, so that a rejection for one does not block the others.
     async fn sync_each(
         &mut self,
         connection: &mut Connection,
@@ -238,8 +239,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Brings one gateway to what is wanted, with no more calls than the difference takes. VPP's
-    /// refusal goes into the news.
+    /// Converges one gateway with the minimum of API calls. A rejection by VPP is recorded in the
+    /// shared status.
     async fn change(&mut self, connection: &mut Connection, number: Number) -> Result<(), Trouble> {
         let source = match self.source {
             Some(source) => source,
@@ -265,7 +266,7 @@ impl Driver {
         }
     }
 
-    /// VPP calls the peers of an interface when that is switched on.
+    /// Toggles the interface, because VPP initiates handshakes with its peers when it comes up.
     async fn call(&self, connection: &mut Connection, number: Number) -> Result<(), Trouble> {
         let parts = connection.state.get(&number);
         let Some(parts) = parts.filter(|parts| parts.interface.is_some()) else { return Ok(()) };
@@ -276,8 +277,8 @@ impl Driver {
         in_time(run(&connection.vpp, &mut connection.indexes, steps)).await
     }
 
-    /// Reads all of VPP's state, and returns the address of the uplink. A check looks for another one:
-    /// right after a restart of VPP its operator's interfaces may still be on their way.
+    /// Reads VPP's entire state, and returns the uplink address. A periodic check selects the
+    /// address again, because the operator's interfaces may still be coming up after a restart.
     async fn read(
         &mut self,
         connection: &mut Connection,
@@ -319,7 +320,7 @@ impl Driver {
             RemainingWork::Call(number) => self.call(connection, number).await,
             RemainingWork::Peers(number, done) => {
                 let read = self.read_peers(connection).await;
-                // Where the peers were last is known all the same.
+                // Even after an error, the last known endpoints are available.
                 let _ = done.send(Ok(self.peers(number, Some(connection))));
                 read
             }
@@ -347,10 +348,10 @@ impl Driver {
         }
     }
 
-    /// Answers while there is no connection.
+    /// Handles a request while disconnected.
     fn refuse(&mut self, request: Request) {
         let error = self.news(|news| match news.error.is_empty() {
-            true => "VPP was not reached yet".to_owned(),
+            true => "not yet connected to VPP".to_owned(),
             false => news.error.clone(),
         });
         // The caller may have stopped waiting.
@@ -364,7 +365,7 @@ impl Driver {
         };
     }
 
-    /// Notes the change that a request wants, and returns the rest of the work.
+    /// Updates the desired state from a request, and returns the remaining work.
     fn want(&mut self, request: Request) -> RemainingWork {
         let gateways = &mut self.wanted.gateways;
         let mut wish = |number, wish| {
@@ -374,7 +375,8 @@ impl Driver {
         };
         match request {
             Request::Expect { number, private_key, listen_port } => {
-                // The parts of a gateway that was taken down are not those of its successor.
+                // A new gateway must not inherit the VPP objects of a removed one with the same
+                // number.
                 let is_successor = gateways.contains_key(&number);
                 let wish = if is_successor { Wish::Nothing } else { Wish::Same };
                 let external = ExternalNetworks::default();
@@ -424,7 +426,7 @@ impl Driver {
         change(&mut self.news.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Logs the same trouble once.
+    /// Records an error, and logs it unless it is a repeat.
     fn fail(&self, trouble: &Trouble) {
         let text = trouble.to_string();
         if self.news(|news| std::mem::replace(&mut news.error, text.clone()) != text) {
@@ -433,7 +435,7 @@ impl Driver {
     }
 }
 
-/// What is left to do of a request.
+/// The part of a request that needs VPP.
 enum RemainingWork {
     Nothing,
     Change(Number, Done<()>),
@@ -453,15 +455,15 @@ fn send_answer<T, A>(
     let _ = done.send(result.as_ref().map_err(ToString::to_string).and_then(answer));
 }
 
-/// A timer alone is late by up to a millisecond. A request that came before the first check would meet
-/// a VPP of which nothing is known.
+/// Returns immediately if the deadline has passed. A timer can be a millisecond late, which would
+/// let a request run before VPP's state is first read.
 async fn until(at: Instant) {
     if Instant::now() < at {
         sleep_until(at).await;
     }
 }
 
-/// Fails if VPP does not answer.
+/// Fails if VPP does not respond in time.
 pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Trouble> {
     Ok(timeout(ANSWER_MAX, call).await.map_err(|_| Trouble::Stuck)??)
 }

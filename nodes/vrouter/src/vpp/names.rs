@@ -1,10 +1,11 @@
-//! Names on VPP, which has no answer to DNS queries: `vrouterd` answers them as one more peer of each
-//! gateway, at the address that CVLANs keep for that.
+//! DNS for gateways on VPP, which has no DNS server. `vrouterd` joins each gateway as an extra
+//! peer, and answers at the CVLAN's reserved DNS address.
 //!
 //! ```text
 //!  device ─ WireGuard ─► VPP ─ WireGuard ─► NameServer ─► the same way back
 //! ```
-//! So it takes no privilege, and nothing of VPP's operator. VPP's uplink has to be reachable from here.
+//! This needs no privileges and no setup by VPP's operator. VPP's uplink must be reachable from
+//! this host.
 
 use super::Vpp;
 use crate::dns::Resolvers;
@@ -20,22 +21,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 use x25519_dalek::StaticSecret;
 
-/// How long VPP may take to answer the first call.
+/// Time that VPP may take to complete the first handshake.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// The peer of one gateway that answers queries.
+/// The peer that answers one gateway's DNS queries.
 pub(super) struct NameServer {
     hub: Hub<CvlanSwitch>,
     switch: CvlanSwitch,
-    /// The gateway's key.
+    /// The gateway's public key.
     gateway: PublicKey,
     port: u16,
-    /// Where the gateway was last called, and when.
+    /// The endpoint and time of the last handshake initiation.
     called: Option<(SocketAddr, Instant)>,
 }
 
-/// The private key of a gateway's name server. It stays the same, so that VPP keeps the peer while
-/// `vrouterd` is away.
+/// Derives the private key of a gateway's name server. It is stable, so that VPP keeps the peer
+/// while `vrouterd` is down.
 pub(super) fn key(gateway: &[u8; 32]) -> StaticSecret {
     let mut key = [0; 32];
     // 32 bytes are always a valid length.
@@ -43,7 +44,7 @@ pub(super) fn key(gateway: &[u8; 32]) -> StaticSecret {
     key.into()
 }
 
-/// The address at which a gateway with these addresses answers queries.
+/// Returns the DNS address of a gateway with these addresses.
 pub(super) fn address(own: &[IpNet]) -> Option<IpNet> {
     own.iter().find_map(|net| match net {
         IpNet::V4(net) => IpNet::new(names_ipv4(*net).into(), net.prefix_len()).ok(),
@@ -52,12 +53,12 @@ pub(super) fn address(own: &[IpNet]) -> Option<IpNet> {
 }
 
 impl NameServer {
-    /// It is down, and knows no names yet.
+    /// Creates a server that is down and has no names.
     pub fn new(private_key: &[u8; 32], port: u16, resolvers: Resolvers) -> Self {
         let switch = CvlanSwitch::new(resolvers);
         let own = key(private_key).to_bytes();
         let gateway = x25519_dalek::PublicKey::from(&StaticSecret::from(*private_key)).to_bytes();
-        // Any free port will do: it calls.
+        // Any free port works, because this side initiates.
         let hub = Hub::new(own, 0, switch.clone());
         Self { hub, switch, gateway, port, called: None }
     }
@@ -67,14 +68,14 @@ impl NameServer {
         self.switch.network_map()
     }
 
-    /// The gateway has these addresses.
+    /// Sets the gateway's addresses.
     pub fn addresses_set(&self, own: &[IpNet]) {
         let addresses = address(own).into_iter().collect();
         self.switch.configure(&Config { addresses, peers: Vec::new() });
     }
 
-    /// Calls the gateway where VPP has another address than before. Says whether devices can be told of
-    /// this server: not if VPP has left it without an answer.
+    /// Connects to the gateway if VPP's address has changed. Returns true if this server can be
+    /// announced to devices, which is not the case if VPP has not responded.
     pub async fn check_connection(&mut self, vpp: &Vpp) -> Result<bool, TunnelError> {
         let Some(at) = vpp.address().map(|ip| SocketAddr::new(ip, self.port)) else {
             return Ok(true);
@@ -91,13 +92,13 @@ impl NameServer {
         let is_connected = self.hub.stats().await.iter().any(|peer| peer.last_handshake.is_some());
         let is_new = self.called.is_none_or(|(_, since)| since.elapsed() < ANSWER_MAX);
         if !is_connected && !is_new {
-            // WireGuard itself gives up after a while.
+            // WireGuard stops retrying after a while.
             self.hub.call(&[self.gateway]).await;
         }
         Ok(is_connected || is_new)
     }
 
-    /// Ends it.
+    /// Stops the server.
     pub async fn down(&mut self) {
         self.hub.down().await;
         self.called = None;

@@ -1,5 +1,5 @@
-//! How the peers in VPP are doing. VPP tells whether a peer has a session and where it is, and counts
-//! the bytes of interfaces and routes.
+//! Reads peer statistics from VPP, which reports each peer's session state and endpoint, and byte
+//! counters for interfaces and routes.
 
 use super::driver::{Connection, Driver, Trouble, in_time};
 use super::wanted::{Gateway, Wish};
@@ -14,11 +14,11 @@ use vpp_api_client::interface::{IfStatusFlags, SwInterfaceDetails, SwInterfaceDu
 use vpp_api_client::wireguard::{WireguardPeerFlags, WireguardPeersDump};
 use vpp_api_client::{Code, Counter, Prefix, Stat, StatsSegment};
 
-/// How long a list of VPP's peers counts as new: each gateway asks for its own.
+/// How long VPP's peer list is cached, because each gateway polls separately.
 const PEERS_AGE: Duration = Duration::from_secs(1);
 
 impl Driver {
-    /// Learns where the peers are and what was sent.
+    /// Reads the peers' endpoints and the traffic counters.
     pub(super) async fn read_peers(&mut self, connection: &mut Connection) -> Result<(), Trouble> {
         if connection.peers_read.is_some_and(|read| read.elapsed() < PEERS_AGE) {
             return Ok(());
@@ -43,7 +43,7 @@ impl Driver {
         self.read_tunnels(connection).await
     }
 
-    /// VPP switches a tunnel on while its keys are good.
+    /// Reads the state of the site tunnels. VPP keeps a tunnel admin-up while its keys are valid.
     async fn read_tunnels(&self, connection: &Connection) -> Result<(), Trouble> {
         let tunnels = &connection.indexes.tunnels;
         let mut up = BTreeSet::new();
@@ -69,7 +69,7 @@ impl Driver {
         Ok(())
     }
 
-    /// VPP's counters are in memory that it shares, at a socket beside that of its API.
+    /// Opens VPP's stats segment: shared memory, through a socket next to the API socket.
     pub(super) async fn open_counters(&self, connection: &mut Connection) {
         if connection.stats.is_some() {
             return;
@@ -85,9 +85,9 @@ impl Driver {
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        // Said once for each connection.
+        // Logged once per connection.
         if connection.is_new {
-            tracing::warn!("traffic is not counted: {failed}");
+            tracing::warn!("traffic counters are unavailable: {failed}");
         }
     }
 
@@ -97,7 +97,7 @@ impl Driver {
             Ok(Some(Stat::Combined(counters))) => counters,
             Ok(_) => Vec::new(),
             Err(error) => {
-                tracing::debug!("VPP's counters {name}: {error}");
+                tracing::debug!("cannot read VPP counters {name}: {error}");
                 Vec::new()
             }
         };
@@ -111,8 +111,8 @@ impl Driver {
         self.news(|news| news.bytes = bytes);
     }
 
-    /// The peers of one gateway, ordered by key, as they were last read. VPP does not count the bytes
-    /// that come from each.
+    /// Returns one gateway's peers as last read, ordered by key. VPP does not count received bytes
+    /// per peer.
     pub(super) fn peers(&self, number: Number, connection: Option<&Connection>) -> Vec<PeerStats> {
         let Some(Gateway { wish: Wish::All(config), .. }) = self.wanted.gateways.get(&number)
         else {
@@ -143,7 +143,7 @@ impl Driver {
         peers
     }
 
-    /// Where peers were that no gateway has any more does not matter.
+    /// Drops the endpoints of peers that no gateway has any more.
     pub(super) fn endpoints_forget(&mut self) {
         let gateways = self.wanted.gateways.values();
         let configs = gateways.filter_map(|gateway| match &gateway.wish {
@@ -156,7 +156,7 @@ impl Driver {
         self.endpoints.retain(|key, _| known.contains(key));
     }
 
-    /// All gateways as VPP has them.
+    /// Returns all gateways as they exist in VPP.
     pub(super) fn views(&self, connection: &Connection) -> Vec<GatewayView> {
         let bytes = self.news(|news| news.bytes.clone());
         let gateways = connection.state.iter();
@@ -177,13 +177,13 @@ impl Driver {
     }
 }
 
-/// VPP's reason, for people.
+/// Returns a human-readable reason for VPP's error code.
 fn refusal(code: Code) -> String {
     match code {
         Code::IF_ALREADY_EXISTS => {
-            "another CVLAN of this vrouter has a site with this router".to_owned()
+            "another CVLAN on this vrouter has a site with the same router".to_owned()
         }
-        code => format!("VPP refuses its tunnel: {code}"),
+        code => format!("VPP rejected its tunnel: {code}"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! VPP's address on the uplink. VPP's operator sets it; packets to peers come from it.
+//! Determines VPP's uplink address, the source of packets to peers. VPP's operator configures it.
 
 use super::VppSettings;
 use cvlan_vpp_plan::Dumps;
@@ -9,17 +9,16 @@ use vpp_api_client::interface::{IfStatusFlags, SwInterfaceGetTable};
 use vpp_api_client::ip::IpAddressDump;
 use vpp_api_client::{Client, Error};
 
-/// How long a name server may take.
+/// Timeout for resolving the endpoint.
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 
-/// How long VPP's operator may take to set up the uplink after a restart. VPP itself waits 2 s before
-/// it runs the commands of its `startup.conf`.
+/// Maximum time for VPP's operator to set up the uplink after a restart. VPP itself waits 2 s
+/// before it runs the commands in its `startup.conf`.
 const SETUP_MAX: Duration = Duration::from_secs(10);
-/// Between two looks.
 const SETUP_LOOK: Duration = Duration::from_millis(20);
 
-/// Waits until VPP has this address. Without it VPP would call its peers in vain, and again only after
-/// 5 s.
+/// Waits until VPP has this address. Without it, VPP's handshakes would fail and only be retried
+/// after 5 s.
 pub(super) async fn wait(vpp: &Client, address: IpAddr) -> Result<(), Error> {
     let started = Instant::now();
     while !addresses(vpp, &Dumps::read(vpp).await?).await?.contains(&address) {
@@ -32,8 +31,8 @@ pub(super) async fn wait(vpp: &Client, address: IpAddr) -> Result<(), Error> {
     Ok(())
 }
 
-/// The addresses of the operator's interfaces in VPP's main table, IPv4 first. An interface that is
-/// down does not count.
+/// Returns the addresses of the operator's interfaces in VPP's main table, IPv4 first. Interfaces
+/// that are down are skipped.
 pub(super) async fn addresses(vpp: &Client, dumps: &Dumps) -> Result<Vec<IpAddr>, Error> {
     let is_tunnel = |index| dumps.wireguard.iter().any(|found| found.sw_if_index == Some(index));
     let up = IfStatusFlags::ADMIN_UP | IfStatusFlags::LINK_UP;
@@ -54,7 +53,7 @@ pub(super) async fn addresses(vpp: &Client, dumps: &Dumps) -> Result<Vec<IpAddr>
     Ok(found)
 }
 
-/// The one that peers reach: the address of `--endpoint`, or the only one there is.
+/// Selects the address that peers reach: that of `--endpoint`, or the only one.
 pub(super) async fn choose(settings: &VppSettings, found: &[IpAddr]) -> Result<IpAddr, String> {
     match found {
         [] => {
@@ -74,15 +73,15 @@ pub(super) async fn choose(settings: &VppSettings, found: &[IpAddr]) -> Result<I
     if let Some(address) = found.iter().find(|address| public.contains(address)) {
         return Ok(*address);
     }
-    // Behind an address translator VPP has another address than peers see.
+    // Behind NAT, VPP's address differs from the one that peers see.
     let ipv4: Vec<&IpAddr> = found.iter().filter(|address| address.is_ipv4()).collect();
     if let [address] = ipv4.as_slice() {
         return Ok(**address);
     }
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     Err(format!(
-        "VPP has the addresses {}, and --endpoint {endpoint} is none of them: choose one with \
-         --vpp-address",
+        "VPP has the addresses {}, and --endpoint {endpoint} matches none of them: select one \
+         with --vpp-address",
         found.join(", ")
     ))
 }
@@ -106,7 +105,7 @@ mod tests {
         let here = "192.0.2.1:51820";
         check(here, &["10.0.0.1", "192.0.2.1"], Ok("192.0.2.1")).await;
         check("[2001:db8::1]:1", &["192.0.2.1", "2001:db8::1"], Ok("2001:db8::1")).await;
-        // Behind an address translator.
+        // Behind NAT.
         check(here, &["10.0.0.1"], Ok("10.0.0.1")).await;
         check(here, &["10.0.0.1", "2001:db8::1"], Ok("10.0.0.1")).await;
         check(here, &["10.0.0.1", "10.1.0.1"], Err("10.0.0.1, 10.1.0.1")).await;

@@ -1,4 +1,4 @@
-//! The state that VPP should be in. No I/O.
+//! Computes VPP's desired state. No I/O.
 
 use super::names;
 use crate::gateway_plane::ExternalNetworks;
@@ -11,41 +11,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use vpp_api_client::{Prefix, Secret};
 
-/// Headers of IPv4 and TCP.
+/// Size of the IPv4 and TCP headers.
 const TCP_HEADERS: u16 = 40;
 
-/// All gateways.
+/// The desired state of all gateways.
 #[derive(Default)]
 pub(super) struct Wanted {
     pub gateways: BTreeMap<Number, Gateway>,
-    /// VPP should have no others than these.
+    /// The list is complete, so any other gateway in VPP must be removed.
     pub is_settled: bool,
 }
 
-/// One gateway.
+/// The desired state of one gateway.
 pub(super) struct Gateway {
     pub private_key: [u8; 32],
     pub listen_port: u16,
     pub wish: Wish,
-    /// It counts with the next configuration.
+    /// Takes effect with the next configuration.
     pub external: ExternalNetworks,
 }
 
-/// What VPP should have of a gateway.
+/// What VPP should contain for a gateway.
 #[derive(Default)]
 pub(super) enum Wish {
-    /// The parts that it has: `vrouterd` has just started.
+    /// Keep whatever VPP has, because `vrouterd` has just started.
     #[default]
     Same,
     Nothing,
     All(Config),
 }
 
-/// Where packets of each peer last came from.
+/// The last seen endpoint of each peer.
 pub(super) type Endpoints = BTreeMap<PublicKey, SocketAddr>;
 
 impl Wanted {
-    /// All of VPP's state that is ours. `actual` is the present one.
+    /// Returns the desired state of everything that `vrouterd` owns in VPP. `actual` is the current
+    /// state.
     pub fn state(&self, actual: &State, source: IpAddr, endpoints: &Endpoints) -> State {
         let known = actual.keys().chain(self.gateways.keys()).copied().collect::<BTreeSet<_>>();
         let parts = known
@@ -54,8 +55,8 @@ impl Wanted {
         parts.collect()
     }
 
-    /// The ranges that VPP's main table leads to this gateway. Of two gateways with one range, the first
-    /// has it: the networks of VPP's own can answer only one.
+    /// Returns the ranges that VPP's main table routes to this gateway. If two gateways overlap,
+    /// the first wins, because return traffic can only go to one.
     fn ranges(&self, number: Number) -> Vec<IpNet> {
         let mut own = self.gateways.get(&number).map(Gateway::ranges).unwrap_or_default();
         let before = self.gateways.range(..number).flat_map(|(_, gateway)| gateway.ranges());
@@ -64,7 +65,7 @@ impl Wanted {
         own
     }
 
-    /// The state of one gateway; `None` if VPP should have nothing of it.
+    /// Returns one gateway's desired state, or `None` if it should be absent.
     pub fn parts(
         &self,
         number: Number,
@@ -87,7 +88,7 @@ impl Wanted {
 }
 
 impl Gateway {
-    /// The ranges of its CVLAN, if networks of VPP's own must find their way back there.
+    /// Returns its CVLAN's ranges, if VPP's own networks need a return route to them.
     fn ranges(&self) -> Vec<IpNet> {
         match &self.wish {
             Wish::All(config) if !self.external.networks.is_empty() => {
@@ -119,7 +120,7 @@ impl Gateway {
             addresses: config.addresses.iter().copied().map(prefix).collect(),
             mtu: MTU.into(),
             mss: MTU - TCP_HEADERS,
-            // A vrouter that stands by has no gateway in VPP.
+            // A standby vrouter has no gateway in VPP.
             is_active: true,
             members: names
                 .iter()
@@ -132,12 +133,12 @@ impl Gateway {
         }
     }
 
-    /// The peer that answers DNS queries. No controller knows it.
+    /// Returns the key of the peer that answers DNS queries. Controllers do not know this peer.
     pub fn names_key(&self) -> PublicKey {
         x25519_dalek::PublicKey::from(&names::key(&self.private_key)).to_bytes()
     }
 
-    /// Changes the configuration; false if there is none to change.
+    /// Patches the configuration. Returns false if there is none.
     pub fn patch(&mut self, patch: Patch) -> bool {
         let Wish::All(config) = &mut self.wish else { return false };
         if let Some(addresses) = patch.addresses {
@@ -146,13 +147,13 @@ impl Gateway {
         let upserted = patch.upserts.iter().map(|peer| peer.public_key);
         let replaced: BTreeSet<PublicKey> = upserted.chain(patch.removed).collect();
         config.peers.retain(|peer| !replaced.contains(&peer.public_key));
-        // An address that two peers have belongs to the later one.
+        // If two peers have the same address, the later one wins.
         config.peers.extend(patch.upserts);
         true
     }
 }
 
-/// Leaves out what makes no sense.
+/// Returns `None` if the site's entry is invalid.
 fn site_of(listed: &VRouterSite, source: IpAddr) -> Option<(Ipv4Addr, Site)> {
     let site = Site {
         source,
@@ -165,7 +166,7 @@ fn site_of(listed: &VRouterSite, source: IpAddr) -> Option<(Ipv4Addr, Site)> {
     Some((listed.remote.parse().ok()?, site))
 }
 
-/// VPP takes no peer without an address.
+/// Returns `None` for a peer without an address, which VPP would reject.
 fn member(peer: &Peer, source: IpAddr, endpoints: &Endpoints) -> Option<Member> {
     let own = peer.addresses.iter().copied().map(Prefix::host);
     let prefixes: Vec<Prefix> = own.chain(peer.networks.iter().copied().map(prefix)).collect();
@@ -175,7 +176,7 @@ fn member(peer: &Peer, source: IpAddr, endpoints: &Endpoints) -> Option<Member> 
         public_key: peer.public_key,
         prefixes,
         endpoint: endpoints.find(|at| at.is_ipv4() == source.is_ipv4()).copied(),
-        // Peers keep their ways open, as they are behind address translators.
+        // Peers behind NAT send their own keepalives.
         keepalive: 0,
     };
     (!member.prefixes.is_empty()).then_some(member)

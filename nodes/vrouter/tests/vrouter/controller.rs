@@ -1,4 +1,4 @@
-//! A scripted controller with one gateway to play: real TLS, real certificates, real frames.
+//! A scripted controller with one gateway to assign: real TLS, real certificates, real frames.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -46,7 +46,7 @@ pub struct Controller {
     pub list: watch::Sender<(u64, Vec<Value>)>,
     /// The gateway's WireGuard key, once it was offered.
     pub wg_key: Mutex<Option<[u8; 32]>>,
-    /// Whether the vrouter cannot play its gateway, as its last sign of life said.
+    /// Whether the vrouter's last heartbeat reported that it cannot host its gateway.
     pub fails: watch::Sender<bool>,
 }
 

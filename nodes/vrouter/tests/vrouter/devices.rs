@@ -1,4 +1,4 @@
-//! Plain WireGuard devices, as phones are: real sessions over loopback, without a TUN device.
+//! Plain WireGuard devices, like phones: real sessions over loopback, without a TUN device.
 
 use cvlan_testkit::{PATIENCE, until};
 use etherparse::{Icmpv4Type, PacketBuilder, SlicedPacket, TransportSlice};
@@ -18,9 +18,9 @@ use x25519_dalek::{PublicKey, StaticSecret};
 pub const NETWORK: &str = "10.9.0.0/24";
 pub const NETWORK_IPV6: &str = "fd09::/64";
 pub const GATEWAY: &str = "10.9.0.1";
-/// A network that may be behind one of them.
+/// A subnet that may be behind one of them.
 pub const LAN: &str = "192.168.9.0/24";
-/// A network of the internet (RFC 5737).
+/// A range that represents the internet (RFC 5737).
 pub const INTERNET: &str = "203.0.113.0/24";
 /// The ICMP identifier of the pings of [`Device::answered`].
 const PROBE_ID: u16 = 2;

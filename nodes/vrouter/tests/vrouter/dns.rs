@@ -1,4 +1,4 @@
-//! Names for devices: queries to a gateway, with a resolver of the test's own for other names.
+//! DNS for devices: queries to a gateway, with a test resolver for other names.
 
 use crate::devices::{Device, GATEWAY, free_port, loopback, public};
 use cvlan_link::network_map::SharedMap;
@@ -20,9 +20,9 @@ use std::sync::mpsc;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-/// The port of the device that asks.
+/// The source port of the querying device.
 const PORT: u16 = 40_000;
-/// Queries that may wait for a resolver at a time.
+/// Maximum number of queries that wait for the upstream resolver.
 const WAITING_MAX: u16 = 128;
 
 /// A message that is being written, and a name in it.
@@ -105,11 +105,11 @@ fn switch() -> CvlanSwitch {
     switch
 }
 
-/// The packet with the answer to this message.
+/// Sends a query, and returns the packet with the answer.
 fn asked(switch: &CvlanSwitch, sent: &[u8]) -> Vec<u8> {
     match switch.pass(&packet("10.9.0.9".parse().unwrap(), GATEWAY, sent)) {
         Verdict::Answer(answer) => answer,
-        other => panic!("{other:?} where an answer was expected"),
+        other => panic!("expected a query response, got {other:?}"),
     }
 }
 
@@ -211,7 +211,7 @@ fn broken_messages_are_refused_or_dropped() {
     };
     let notify = asked(&switch, &changed(&|header| header.set_opcode(Opcode::NOTIFY)));
     assert_eq!(message(&notify).header().rcode(), Rcode::NOTIMP);
-    // Two servers that answer each other's answers would never end.
+    // Two servers that answered each other's responses would loop forever.
     let answer =
         packet("10.9.0.9".parse().unwrap(), GATEWAY, &changed(&|header| header.set_qr(true)));
     assert_eq!(switch.pass(&answer), Verdict::Drop);
@@ -263,7 +263,7 @@ async fn other_names_are_passed_on_to_a_resolver() {
     let (asked, from) = received(&resolver).await;
     let name: Name = "www.example.com".parse().unwrap();
     assert_eq!(Message::from_slice(&asked).unwrap().sole_question().unwrap().qname(), &name);
-    // An answer to another query is not the answer.
+    // A response to another query is ignored.
     let mut other = asked.clone();
     Header::for_message_slice_mut(&mut other).set_id(99);
     for (query, last) in [(&other, 8), (&asked, 7)] {
@@ -276,7 +276,7 @@ async fn other_names_are_passed_on_to_a_resolver() {
     let wanted: [IpAddr; 2] = ["192.0.2.7", "2001:db8::7"].map(|ip| ip.parse().unwrap());
     assert_eq!(found(message(&device.next().await)), wanted);
 
-    // An answer that is longer than a packet says so.
+    // An answer that does not fit into a packet is marked as truncated.
     device.send(second).await;
     let (asked, from) = received(&resolver).await;
     let query = Message::from_slice(&asked).unwrap();
@@ -290,7 +290,7 @@ async fn other_names_are_passed_on_to_a_resolver() {
     assert_eq!((short.header().id(), short.header().tc()), (2, true));
     assert_eq!(short.header_counts().ancount(), 0);
 
-    // The resolver is silent, and the gateway says that it found none.
+    // The resolver does not respond, and the gateway reports a failure.
     tokio::time::resume();
     device.send(third).await;
     assert_eq!(message(&device.next().await).header().rcode(), Rcode::SERVFAIL);

@@ -1,4 +1,4 @@
-//! Answers that are too long for a packet: the resolver of a phone's own system asks for them by TCP.
+//! Answers that are too large for UDP: the phone's system resolver retries them over TCP.
 
 use crate::dns::{builder, query};
 use crate::namespaces::Netns;
@@ -18,7 +18,7 @@ const ADDRESSES: u8 = 120;
 pub fn resolver(netns: &Netns, address: Ipv4Addr) {
     let udp = inside(netns, || UdpSocket::bind((address, 53)).unwrap());
     let tcp = inside(netns, || TcpListener::bind((address, 53)).unwrap());
-    // Both end with the tests.
+    // Both run until the tests exit.
     thread::spawn(move || {
         let mut query = [0; 1500];
         while let Ok((length, from)) = udp.recv_from(&mut query) {
@@ -33,7 +33,7 @@ pub fn resolver(netns: &Netns, address: Ipv4Addr) {
     });
 }
 
-/// With no addresses it says that there are more.
+/// With no addresses, the answer is marked as truncated.
 fn answer(query: &[u8], addresses: u8) -> Vec<u8> {
     let query = Message::from_slice(query).unwrap();
     let question = query.sole_question().unwrap();
@@ -61,14 +61,14 @@ fn write(stream: &mut TcpStream, message: &[u8]) {
     stream.write_all(&[&length, message].concat()).unwrap();
 }
 
-/// The phone asks its gateway, which has the resolver.
+/// The phone queries its gateway, which uses the resolver.
 pub fn check(phone: &Netns, gateway: &str) {
     let found = phone.command("getent").args(["ahostsv4", "big.example"]).output().unwrap();
     let found = String::from_utf8(found.stdout).unwrap();
     let count = found.lines().filter(|line| line.contains("STREAM")).count();
     assert_eq!(count, usize::from(ADDRESSES), "{found}");
 
-    // One connection takes several queries, and ends with a query that is too long.
+    // One connection accepts several queries, and is closed by an oversized one.
     let mut stream = inside(phone, || TcpStream::connect((gateway, 53)).unwrap());
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     for name in ["late.office.internal", "gateway.office.internal"] {

@@ -27,13 +27,13 @@ fn config(peers: Vec<Peer>) -> Config {
 
 async fn gateway(key: [u8; 32], port: u16, peers: Vec<Peer>) -> SoftwareGateway {
     let (mut gateway, config) = (Software::default().gateway(key, port), config(peers));
-    // The one before may hold the port for a moment.
+    // The previous gateway may hold the port for a moment.
     let configure = async || gateway.configure(&config).await.map_err(|error| error.to_string());
     until("the gateway has its port", configure).await;
     gateway
 }
 
-/// A ping from one device to the other, and its answer.
+/// A ping from one device to the other, and its reply.
 async fn reaches(from: &mut Device, to: &mut Device, number: u16) {
     let packet = from.ping(&to.address.to_string(), number);
     from.send(packet.clone()).await;
@@ -52,7 +52,7 @@ async fn devices_reach_each_other_through_the_hub() {
     let mut a = Device::new([2; 32], "10.9.0.2", public(KEY), at).await;
     let mut b = Device::new([3; 32], "10.9.0.3", public(KEY), at).await;
 
-    // The gateway answers, and learns where they are.
+    // The gateway replies, and learns their endpoints.
     a.answered(GATEWAY).await;
     b.answered(GATEWAY).await;
     let ipv6 = "fd09::2".parse().unwrap();
@@ -60,7 +60,7 @@ async fn devices_reach_each_other_through_the_hub() {
     assert_eq!(source(&a.next().await), "fd09::1".parse::<std::net::IpAddr>().unwrap());
     reaches(&mut a, &mut b, 1).await;
 
-    // Under another one's address nothing gets through: the next packet is an honest one.
+    // A packet with a spoofed source is dropped: the next one to arrive is a valid one.
     a.send(ping("10.9.0.77".parse().unwrap(), b.address, 2)).await;
     a.send(ping(b.address, b.address, 3)).await;
     reaches(&mut a, &mut b, 4).await;
@@ -164,7 +164,7 @@ async fn a_device_that_went_to_another_hub_is_called_back() {
             if after > before { Ok(()) } else { Err("it sends elsewhere".to_owned()) }
         })
         .await;
-        // Replies come in order, so none is on its way after this one.
+        // Replies come in order, so none is in flight after this one.
         device.send(device.ping(GATEWAY, 1)).await;
         device.next().await;
     }
@@ -186,7 +186,7 @@ async fn a_network_is_reached_through_its_router_alone() {
     let packet = phone.ping("192.168.9.9", 1);
     phone.send(packet.clone()).await;
     assert_eq!(router.next().await, packet);
-    // Another peer cannot answer in the place of the network.
+    // Another peer cannot spoof a reply from the subnet.
     let answer = pong(&packet).unwrap();
     other.send(answer.clone()).await;
     reaches(&mut other, &mut phone, 2).await;
@@ -223,7 +223,7 @@ async fn each_device_has_its_own_way_into_the_internet() {
         exit.send(answer.clone()).await;
         assert_eq!(phone.next().await, answer);
     }
-    // A phone cannot answer in the place of the internet.
+    // A phone cannot spoof a reply from the internet.
     b.send(ping("203.0.113.9".parse().unwrap(), a.address, 2)).await;
     reaches(&mut b, &mut a, 3).await;
 }

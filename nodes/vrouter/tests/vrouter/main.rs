@@ -1,4 +1,4 @@
-//! Gateways: the switch, real WireGuard devices around a hub, and the whole program.
+//! Tests of gateways: the switch, real WireGuard devices around a hub, and the whole program.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod controller;

@@ -11,7 +11,7 @@
 //! With VPP as data plane, 192.0.2.10 is VPP's own address, and vrouterd is at 192.0.2.11.
 //!
 //! Needs root, iproute2, nftables, ping, wireguard-go and wireguard-tools, and all programs of the
-//! workspace beside the tested ones; says so and passes where it cannot run.
+//! workspace beside the tested ones. If any is missing, the tests report that and pass.
 
 use crate::namespaces::{Netns, Pings, ip, tool, wait_for};
 use crate::probe::transfer;
@@ -59,7 +59,8 @@ pub fn wait_for_endpoints(folder: &Path, count: usize) {
     });
 }
 
-/// The network that all others are connected to; `None`, and a word about it, where it cannot be made.
+/// The network that all others are connected to. Prints a notice and returns `None` if it cannot be
+/// created.
 pub fn net() -> Option<Netns> {
     let here =
         ["cvlan-api", "cvlanctl", "cvland", "cvlan-ctrl"].iter().all(|name| program(name).exists());
@@ -172,7 +173,7 @@ pub struct Phone {
     ipv6: String,
 }
 
-/// Where wireguard-go is told its settings.
+/// The UAPI socket of wireguard-go.
 fn wireguard_socket(device: &str) -> PathBuf {
     format!("/var/run/wireguard/{device}.sock").into()
 }
@@ -185,7 +186,7 @@ impl Drop for Phone {
 
 impl Phone {
     pub fn start(netns: &Netns, folder: &Path, name: &str, settings: &str) -> Self {
-        // Its socket has this name, in one folder for the whole computer.
+        // Its socket has this name, in a directory that the whole host shares.
         static MADE: AtomicU32 = AtomicU32::new(0);
         let device = format!("w{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let mut wireguard = netns.command("wireguard-go");
@@ -193,7 +194,7 @@ impl Phone {
         let wireguard = Running(quiet.spawn().unwrap());
         let socket = wireguard_socket(&device);
         wait_for("wireguard-go listens", || UnixStream::connect(&socket).is_ok());
-        // `wg` takes all but what wg-quick does.
+        // `wg` accepts everything except wg-quick's own settings.
         let is_quick = |line: &&str| line.starts_with("Address") || line.starts_with("DNS");
         let bare: Vec<&str> = settings.lines().filter(|line| !is_quick(line)).collect();
         let file = folder.join(name);
@@ -206,7 +207,7 @@ impl Phone {
         };
         let addresses = list("Address = ");
         for address in &addresses {
-            // An address of IPv6 is checked for a second otherwise.
+            // Otherwise duplicate address detection delays an IPv6 address by a second.
             let nodad = if address.contains(':') { "nodad" } else { "" };
             ip(&format!("-n {} addr add {address} dev {device} {nodad}", netns.0));
         }
@@ -219,13 +220,13 @@ impl Phone {
             ip(&format!("-n {} route replace {network} dev {device}", netns.0));
         }
         let mut plain = addresses.iter().map(|own| own.split('/').next().unwrap().to_owned());
-        // A CVLAN may have no range of IPv6.
+        // A CVLAN may have no IPv6 range.
         let (address, ipv6) = (plain.next().unwrap(), plain.next().unwrap_or_default());
         Self { _wireguard: wireguard, device, address, ipv6 }
     }
 }
 
-/// What wg-quick tells the system's resolver.
+/// The DNS settings that wg-quick passes to the system's resolver.
 fn dns(settings: &str) -> Option<(&str, &str)> {
     settings.lines().find_map(|line| line.strip_prefix("DNS = "))?.split_once(", ")
 }
@@ -242,7 +243,7 @@ fn phones_reach_each_other_and_machines_through_vpp() {
     }
 }
 
-/// The whole life of a gateway, on the software data plane or with this VPP.
+/// Tests the whole lifecycle of a gateway, on the software data plane or with this VPP.
 fn play(vpp: Option<OsString>) {
     let Some(net) = net() else { return };
     let edge = if vpp.is_some() { 11 } else { 10 };
@@ -270,7 +271,7 @@ fn play(vpp: Option<OsString>) {
         controller.ctl(&format!("-t {tenant} cvlan create office {ranges}"));
     }
 
-    // The gateway joins, and plays the CVLAN.
+    // The vrouter joins, and hosts the CVLAN's gateway.
     let printed = controller.ctl("vrouter add edge1 -o name");
     let token = printed.split_whitespace().find(|word| word.starts_with("cvr_")).unwrap();
     let vrouterd = gateway(&edge, folder, &[&plane[..], &["--join-token", token]].concat());
@@ -335,7 +336,7 @@ fn play(vpp: Option<OsString>) {
     assert!(!one.pings("c") && !one.pings("other.example"), "another tenant's phone");
     dns_tcp::check(&one, "10.20.0.254");
 
-    // A network behind that machine, for which a phone needs settings that name it.
+    // A subnet behind that machine. A phone needs a configuration that includes it.
     let lan = Netns::new("lan").unwrap();
     ip(&format!("-n {} link add lan type veth peer name lan netns {}", late.0, lan.0));
     for (netns, address) in [(&late, "192.168.7.1"), (&lan, "192.168.7.9")] {
@@ -345,10 +346,10 @@ fn play(vpp: Option<OsString>) {
     controller.ctl("-t acme route add 192.168.7.0/24 --via late");
     let d = phone(&third, "d");
     third.reaches("192.168.7.9");
-    // Neither end knows how large a packet may be on the way.
+    // Neither end knows the path MTU.
     ip(&format!("-n {} link set {} mtu 1500", third.0, d.device));
     let segment = transfer(&third, &lan, "192.168.7.9");
-    // VPP limits the segments, so that no packet has to be split on the way.
+    // VPP clamps the MSS, so that no packet is fragmented.
     assert!(vpp.is_none() || segment <= 1380, "{segment}");
 
     // Tools see all of it, on both data planes.
@@ -368,7 +369,7 @@ fn play(vpp: Option<OsString>) {
     let (code, text) = vrouterctl(folder, "diff");
     assert_eq!(code, 0, "{text}");
 
-    // Killed, and back from its own state: it has stored where the phones are.
+    // After a kill it recovers from its own state, which has the phones' endpoints.
     wait_for_endpoints(folder, 5);
     // Otherwise they would reconnect by themselves after 15 s.
     for netns in [&one, &other, &third, &late] {
@@ -381,7 +382,7 @@ fn play(vpp: Option<OsString>) {
     one.reaches(&b.address);
 
     if let (Some(program), Some(pings)) = (&vpp, pings) {
-        // VPP goes on meanwhile.
+        // VPP keeps forwarding in the meantime.
         pings.assert_no_loss(150);
         drop(pings);
         assert_eq!(Some(real_vpp::foreign(&vpp_folder)), foreign);

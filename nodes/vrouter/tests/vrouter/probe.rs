@@ -9,7 +9,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::thread;
 
-/// Runs `work` in the namespace. A socket that it makes stays there.
+/// Runs `work` in the namespace. A socket that it creates stays there.
 pub fn inside<T: Send>(netns: &Netns, work: impl FnOnce() -> T + Send) -> T {
     let file = File::open(format!("/var/run/netns/{}", netns.0)).unwrap();
     let enter_and_work = || {

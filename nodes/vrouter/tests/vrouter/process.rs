@@ -1,5 +1,5 @@
-//! `vrouterd` as a process, between a scripted controller and real WireGuard devices: it joins, plays
-//! a gateway, and comes back after kill -9 without a controller.
+//! Tests the `vrouterd` process between a scripted controller and real WireGuard devices: it joins,
+//! hosts a gateway, and recovers from kill -9 without a controller.
 
 use crate::controller::{Controller, NODE, gateway};
 use crate::devices::{Device, GATEWAY, free_port, loopback, public};
@@ -29,12 +29,12 @@ pub fn peer(n: u8) -> v1::Peer {
     }
 }
 
-/// A device that uses this exit.
+/// A device that uses this exit node.
 pub fn uses_exit(n: u8, exit: u8) -> v1::Peer {
     v1::Peer { exit_id: Some(Uuid::from_bytes([exit; 16]).to_string()), ..peer(n) }
 }
 
-/// A machine that these networks are behind.
+/// A subnet router for these networks.
 pub fn leads_to(n: u8, networks: &[&str]) -> v1::Peer {
     let networks: Vec<String> = networks.iter().map(|network| (*network).to_owned()).collect();
     v1::Peer { routes: Some(networks.into()), ..peer(n) }
@@ -102,7 +102,7 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
         Vrouterd::start(Vrouterd::command(folder, port).args(["--join-token", &token]));
     status_is(folder, |status| status.connected && status.name == "edge1").await;
 
-    // It becomes the gateway of a CVLAN: it makes a key, and follows as that node.
+    // It becomes the gateway of a CVLAN: it generates a key, and syncs as that node.
     controller.list.send_modify(|list| *list = (list.0 + 1, vec![gateway("")]));
     let mut stream = timeout(PATIENCE, streams.recv()).await.expect("a stream").unwrap();
     let hello = stream.hello().await;
@@ -152,7 +152,8 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     assert_eq!(vrouterctl_json(folder, "resync")[0]["gateways"], 1);
     reaches(&mut a, &mut b).await;
 
-    // Killed, and no controller answers: it calls the devices where they were.
+    // After a kill, with no controller reachable, it initiates handshakes with the devices at their
+    // saved endpoints.
     door.abort();
     let _ = door.await;
     drop(stream);
@@ -163,7 +164,7 @@ async fn a_vrouter_joins_plays_a_gateway_and_comes_back_alone() {
     b.answered(GATEWAY).await;
     reaches(&mut a, &mut b).await;
 
-    // Asked to end, it frees its port.
+    // On a clean shutdown it releases its port.
     vrouterd.signal("-TERM");
     assert_eq!(vrouterd.ended().await, Some(0));
     std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap();

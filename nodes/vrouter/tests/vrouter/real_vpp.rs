@@ -1,5 +1,5 @@
-//! A real VPP in a network namespace, and its operator, who sets up the uplink after each start. The
-//! operator also has a table and a tunnel that are no gateway's.
+//! A real VPP in a network namespace, and its operator, who sets up the uplink after each start.
+//! The operator also has a table and a tunnel that belong to no gateway.
 
 use crate::namespaces::{Netns, ip};
 use crate::real::{self, RealVpp};
@@ -14,7 +14,7 @@ use vpp_api_client::control::CliInband;
 /// VPP's end of the uplink.
 const DEVICE: &str = "up0";
 
-/// Connects the namespace with the bridge `br0` of `net`, for VPP alone.
+/// Connects the namespace with the bridge `br0` of `net`, exclusively for VPP.
 pub fn connect(netns: &Netns, net: &Netns) {
     static MADE: AtomicU32 = AtomicU32::new(0);
     let far = format!("tovpp{}", MADE.fetch_add(1, Ordering::Relaxed));
@@ -24,7 +24,7 @@ pub fn connect(netns: &Netns, net: &Netns) {
     ip(&format!("-n {netns} link set {DEVICE} up"));
 }
 
-/// Starts it with its sockets and log in `folder`, and sets up the uplink with this address. VPP runs
+/// Starts it with its sockets and log in `dir`, and sets up the uplink with this address. VPP runs
 /// the commands of a `startup.conf` 2 s later, which would be too late here.
 pub fn start(program: &OsString, netns: &Netns, folder: &Path, address: &str) -> RealVpp {
     let running = RealVpp::start(netns.command(program.to_str().unwrap()), folder);
@@ -52,7 +52,7 @@ fn commands(folder: &Path, commands: &[&str]) {
     });
 }
 
-/// All that belongs to the operator, as text.
+/// The operator's own objects in VPP, as text.
 pub fn foreign(folder: &Path) -> String {
     with_vpp(folder, async |vpp| foreign_parts(&Dumps::read(&vpp).await.unwrap()))
 }
@@ -62,7 +62,7 @@ fn with_vpp<T>(folder: &Path, work: impl AsyncFnOnce(Client) -> T) -> T {
     runtime.block_on(async { work(real::connect(folder, APIS).await).await })
 }
 
-/// The API socket of a VPP in this folder.
+/// The API socket of a VPP in this directory.
 pub fn socket(folder: &Path) -> PathBuf {
     folder.join("api.sock")
 }

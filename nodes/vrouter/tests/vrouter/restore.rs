@@ -293,7 +293,7 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
         until("the machine refuses the retired CA", check).await;
         status_is(network.dir.path(), |status| is_refusal(&status.error)).await;
         assert_eq!(network.trusted(), later_ca);
-        // Only an administrator's tokens bring that CA back.
+        // Only new tokens from an administrator restore that CA.
         network.start_daemons("spare").await;
     }
     if changes.contains(&Change::GatewayKey) {
@@ -312,7 +312,8 @@ async fn check(earlier: &[Change], changes: &[Change], keys: Keys) {
         assert_eq!(ca["formerFingerprint"], "", "the retired CA is back");
     }
 
-    // A CA that the restore lost goes at once, or with the next retirement if a token brought back the first CA.
+    // A CA that the restore lost is dropped immediately, or at the next retirement if a token has
+    // restored the first CA.
     if needs_tokens {
         network.apply(Change::CaReplaced).await;
         network.apply(Change::CaRetired).await;

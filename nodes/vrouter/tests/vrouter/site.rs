@@ -1,11 +1,13 @@
-//! A site: strongSwan on its router, with the file that `cvlanctl site add` prints, calls a real VPP.
+//! A site: strongSwan on its router, with the file that `cvlanctl site add` prints, connects to a
+//! real VPP.
 //!
 //! ```text
 //!  phone 192.0.2.20 ── WireGuard ─┐
 //!                                 ├─ 192.0.2.10: VPP ── IPsec ── 192.0.2.70: strongSwan ─ 10.77.0.1
 //! machine 192.0.2.40 ─ WireGuard ─┘              └─ 172.30.1.10
 //! ```
-//! Needs what `phones.rs` needs, strongSwan, and `VPP_BIN`; says so and passes where it cannot run.
+//! Needs what `phones.rs` needs, strongSwan, and `VPP_BIN`. If any is missing, the tests report
+//! that and pass.
 
 use crate::namespaces::{Netns, Pings, ip, tool, wait_for};
 use crate::phones::{Controller, Phone, Running, gateway_at, host, machine, net};
@@ -19,7 +21,7 @@ use std::process::Stdio;
 
 const CHARON: &str = "/usr/lib/ipsec/charon";
 
-/// strongSwan on a site's router. It has no kernel with IPsec here, and does that itself.
+/// strongSwan on a site's router. It uses userspace IPsec, because the kernel here has none.
 struct Router<'a> {
     netns: &'a Netns,
     folder: PathBuf,
@@ -144,14 +146,15 @@ fn a_site_and_a_cvlan_reach_each_other_also_while_keys_are_renewed() {
     let _vpp = real_vpp::start(&program, &edge, &vpp_folder, "192.0.2.10/24");
     phone.reaches("10.77.0.1");
 
-    // A network of VPP's own, which sends the CVLAN's packets to VPP as all others.
+    // A network attached to VPP, which routes the CVLAN's range to VPP like everything else.
     let lan = Netns::new("lan").unwrap();
     ip(&format!("-n {} link add lan0 type veth peer name lan0 netns {}", edge.0, lan.0));
     ip(&format!("-n {} link set lan0 up", edge.0));
     ip(&format!("-n {} addr add 172.30.1.10/24 dev lan0", lan.0));
     ip(&format!("-n {} link set lan0 up", lan.0));
     ip(&format!("-n {} route add default via 172.30.1.1", lan.0));
-    // VPP takes packets as they are, and the kernel leaves checksums to a card that is not there.
+    // VPP receives packets unmodified, and the kernel would offload checksums to a NIC that does
+    // not exist.
     assert!(lan.command("ethtool").args(["-K", "lan0", "tx", "off"]).status().unwrap().success());
     real_vpp::interface(&vpp_folder, "lan0", "172.30.1.1/24");
     let foreign = real_vpp::foreign(&vpp_folder);

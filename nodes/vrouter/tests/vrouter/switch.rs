@@ -1,4 +1,4 @@
-//! Where the packets of a CVLAN go.
+//! Tests the forwarding decisions of a CVLAN's switch.
 
 use crate::devices::{self, destination, public};
 use crate::process::{self, leads_to, uses_exit};
@@ -60,7 +60,7 @@ fn udp(from: &str, to: &str) -> Vec<u8> {
 fn answer(switch: &CvlanSwitch, packet: &[u8]) -> Vec<u8> {
     match switch.pass(packet) {
         Verdict::Answer(answer) => answer,
-        other => panic!("{other:?} where an answer was expected"),
+        other => panic!("expected a query response, got {other:?}"),
     }
 }
 
@@ -149,7 +149,7 @@ fn errors_are_bounded() {
     let started = std::time::Instant::now();
     let verdicts = (0..500).map(|_| switch.pass(&packet));
     let sent = verdicts.filter(|verdict| matches!(verdict, Verdict::Answer(_))).count();
-    // 100 in each second that has begun.
+    // At most 100 per started second.
     let seconds = started.elapsed().as_secs() as usize + 1;
     assert!((100..=100 * seconds).contains(&sent), "{sent} in {seconds} s");
 }
@@ -207,7 +207,7 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
         let got = Some(verdict).filter(|verdict| matches!(verdict, Verdict::ForwardTo(_)));
         assert_eq!(got, wanted, "{from} to {to}");
     };
-    // An exit is no router of all networks.
+    // An exit node is not the router of every subnet.
     let networks = vec!["0.0.0.0/0".parse().unwrap()];
     let upserts = vec![Peer { networks, ..peer(3, &["10.9.0.3"]) }];
     switch.patch(&Patch { upserts, ..Patch::default() });
@@ -227,7 +227,7 @@ fn packets_for_the_internet_go_to_the_exit_of_the_device() {
     switch.network_map().apply_delta(None, &[phone(4)], &[]);
     check("10.9.0.2", "8.8.8.8", Some(4));
     check("fd09::2", "2606:4700::1111", None);
-    // The exit is deleted.
+    // The exit node is deleted.
     switch.network_map().apply_delta(None, &[], &[uuid::Uuid::from_bytes([4; 16])]);
     check("10.9.0.2", "8.8.8.8", None);
     assert!(switch.network_map().read().has_exit_users());
@@ -304,7 +304,7 @@ fn access_rules_hold_back_packets_between_peers() {
         let expected = if passes { Verdict::Forward } else { Verdict::Drop };
         assert_eq!(switch.pass(&error), expected, "about {quoted}");
     }
-    // The gateway itself answers all machines.
+    // The gateway itself replies to all machines.
     answer(&switch, &ping("10.9.0.3", "10.9.0.1"));
     table.invalidate(&map.apply_delta(Some(&v1::Self_::default()), &[], &[]));
     table.update_filter(|filter| switch.filter_set(filter));

@@ -1,5 +1,5 @@
-//! Two vrouters for one gateway: the second takes over when the first is killed or paused, and gives the
-//! gateway back when it is drained.
+//! Gateway failover between two vrouters: the second takes over when the first is killed or paused,
+//! and the gateway fails back when the second is drained.
 //!
 //! ```text
 //!   phone 192.0.2.20 ─┐                            ┌─ edge1 192.0.2.10
@@ -29,8 +29,8 @@ fn the_second_vpp_takes_over() {
     }
 }
 
-/// Both vrouters are software, or each has this VPP beside it, with the address that is the vrouter's
-/// otherwise.
+/// Both vrouters use the software data plane, or each has this VPP next to it. VPP then has the
+/// address that would be the vrouter's.
 fn play(vpp: Option<OsString>) {
     let Some(net) = net() else { return };
     let edges = if vpp.is_some() { [12, 13] } else { [10, 11] };
@@ -116,7 +116,7 @@ fn play(vpp: Option<OsString>) {
     lines_are(0, "active", 1);
     assert!(said(1, "active").is_err());
     wait_for_endpoints(&folders[1], 3);
-    // From here on only a vrouter can begin a session. By itself a phone would do so after 15 s.
+    // From here on only a vrouter can initiate a session. By itself a phone would do so after 15 s.
     for netns in [&one, &other, &late] {
         netns.block_handshake_initiations();
     }
@@ -126,7 +126,7 @@ fn play(vpp: Option<OsString>) {
     assert_eq!(gateway()["active"], "edge2");
     lines_are(1, "active", 1);
 
-    // The first one comes back, and stands by.
+    // The first vrouter returns as the standby.
     let _vpp1 = vpp_start(0);
     assert!(said(0, "standby").is_err());
     let first = start(0, &[]);
@@ -141,10 +141,10 @@ fn play(vpp: Option<OsString>) {
     lines_are(0, "active", 2);
     all_reach();
 
-    // A vrouter that was paused goes on as the active one for a moment, and peers follow it.
+    // A vrouter that was paused briefly continues as the active one, and peers roam to it.
     controller.ctl("vrouter drain edge2 --off");
     first.signal("-STOP");
-    // VPP carries packets on meanwhile.
+    // VPP keeps forwarding in the meantime.
     wait_for("the other one has taken over", || gateway()["active"] == "edge2");
     lines_are(1, "active", 2);
     all_reach();

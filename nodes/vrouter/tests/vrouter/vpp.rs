@@ -1,5 +1,5 @@
-//! `vrouterd` with VPP as data plane, against the fake VPP: it has no packets, but everything that
-//! gateways make in VPP. `phones.rs` has a real one.
+//! Tests `vrouterd` with VPP as its data plane, against the fake VPP. The fake carries no packets,
+//! but has every object that gateways create. `phones.rs` uses a real VPP.
 
 use crate::controller::{Controller, NODE, Stream, gateway};
 use crate::devices::{GATEWAY, free_port, public};
@@ -22,7 +22,8 @@ use vpp_api_client::wireguard::{
 };
 use vpp_api_client::{Client, Prefix};
 
-/// vrouterd calls it, to answer DNS queries: nothing but this computer hears that.
+/// vrouterd connects to this address to answer DNS queries. It is on loopback, so nothing leaves
+/// this host.
 const UPLINK: &str = "127.0.0.77";
 
 /// Each gateway has a peer that answers DNS queries.
@@ -70,7 +71,7 @@ impl Vpp {
         self.operator.call(WireguardPeerAdd { peer }).await.unwrap().peer_index
     }
 
-    /// VPP refuses a question about an interface that vrouterd deletes meanwhile.
+    /// VPP rejects a dump of an interface that vrouterd deletes in the meantime.
     async fn dumps(&self) -> Dumps {
         let read = async || Dumps::read(&self.operator).await.map_err(|error| error.to_string());
         until("VPP's state is read", read).await
@@ -89,7 +90,7 @@ impl Vpp {
         .await
     }
 
-    /// The operator's own things, as text.
+    /// The operator's own objects, as text.
     async fn foreign(&self) -> String {
         foreign_parts(&self.dumps().await)
     }
@@ -110,7 +111,7 @@ fn is_ours(interface: &str) -> bool {
     interface.starts_with("wg1") || interface.starts_with("ipip1")
 }
 
-/// All in VPP that is no gateway's, as text.
+/// Everything in VPP that belongs to no gateway, as text.
 pub fn foreign_parts(dumps: &Dumps) -> String {
     let tables = dumps.tables.iter().filter(|table| !table.name.starts_with("cvlan:"));
     let interfaces = dumps.interfaces.iter().filter(|found| !is_ours(&found.interface_name));
@@ -190,7 +191,7 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     assert!(interface.is_up && interface.addresses.contains(&own));
     assert_eq!(parts.routes.len(), 200 + NAMES);
 
-    // A new machine takes two calls, one that has another address four.
+    // A new machine takes two API calls, and a machine with a new address takes four.
     vpp.changes();
     change(&mut stream, 11, vec![peer(202)]).await;
     assert_eq!(vpp.changes(), ["wireguard_peer_add", "ip_route_add_del"]);
@@ -203,7 +204,8 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     let prefix: Prefix = "10.9.0.203/32".parse().unwrap();
     assert_eq!(parts.routes.get(&prefix), Some(&Some(NextHop::Peer(prefix.address))));
 
-    // VPP tells where a phone is. Killed and empty, it gets everything back, and calls the phone.
+    // VPP reports a phone's endpoint. After a kill it is fully reprogrammed, and initiates a
+    // handshake with the phone.
     let phone: SocketAddr = "127.0.0.7:4500".parse().unwrap();
     vpp.fake.connect_peer(public([9; 32]), phone);
     status_is(folder, |status| status.gateways.iter().any(|found| found.peers_connected == 1))
@@ -228,7 +230,7 @@ async fn vpp_has_what_its_gateways_need_also_after_restarts() {
     assert_eq!(vpp.state().await, before);
     status_is(folder, |status| status.data_plane_error.is_empty()).await;
 
-    // vrouterd is killed, or ends, and comes back without a controller: VPP stays as it is.
+    // vrouterd is killed or stopped, and restarts without a controller. VPP is left unchanged.
     door.abort();
     let _ = door.await;
     drop(stream);
@@ -299,7 +301,7 @@ async fn tools_show_vpp_and_put_it_right() {
     assert_eq!(vrouterctl(folder, "diff").0, 0);
     assert_eq!(vpp.state().await[&0].peers.len(), 2 + NAMES);
 
-    // The gateway is taken away, and with it all that was ours.
+    // The gateway is removed, and all its objects with it.
     controller.list.send_modify(|list| *list = (list.0 + 1, Vec::new()));
     until("VPP has no gateway", async || {
         let state = vpp.state().await;
@@ -338,7 +340,7 @@ async fn trouble_with_vpp_is_named_and_passes() {
     status_is(folder, |status| status.data_plane_error.is_empty()).await;
     fails(false).await;
 
-    // The operator has a peer in a tunnel of his own. VPP refuses it a second time.
+    // The operator has the same peer in another tunnel. VPP rejects the duplicate.
     let tunnel = vpp.dumps().await.wireguard;
     let tunnel = tunnel.iter().find(|found| found.user_instance == Some(7)).unwrap();
     let index = vpp.add_peer(tunnel.sw_if_index.unwrap(), public([50; 32])).await;
@@ -353,7 +355,7 @@ async fn trouble_with_vpp_is_named_and_passes() {
     })
     .await;
 
-    // It cannot judge packets.
+    // VPP cannot enforce access rules.
     let self_ = Some(v1::Self_ {
         node_id: NODE.to_string(),
         addresses: vec![format!("{GATEWAY}/24")],

@@ -1,4 +1,4 @@
-//! The database as a disk: what is synced stays, what is damaged is said.
+//! Tests of the sled disk: synced data survives, and damage is reported.
 
 use super::*;
 use crate::fault_injection::FaultInjection;
@@ -155,7 +155,7 @@ fn segments_of(segment_bytes: u64) -> Limits {
     Limits { segment_bytes, ..Limits::default() }
 }
 
-/// What a process that is killed leaves: what it had handed to the system.
+/// A killed process leaves behind what it had handed to the kernel.
 #[test]
 fn what_was_acknowledged_is_there_whenever_the_process_ends() {
     let (mut folder, mut rng, mut acknowledged) = (tempfile::tempdir().unwrap(), Rng(7), 0);
@@ -198,7 +198,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn a_folder_has_one_store() {
     let (wal, sled) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    // The one before lets go of the folder once its threads have ended.
+    // The previous disk releases the directory once its threads have exited.
     let open = |asked, folder: &Path| {
         until_blocking("the directory is unlocked", || match LogStore::open(asked, folder) {
             Err(error @ OpenError::Locked { .. }) => Err(error.to_string()),
@@ -218,7 +218,7 @@ fn a_folder_has_one_store() {
         assert_eq!(open(Some(other), folder.path()), Some("data_folder_other_store"));
         assert_eq!((open(None, folder.path()), open(Some(store), folder.path())), (None, None));
     }
-    // Who does not ask finds no empty log either.
+    // Opening it without naming the store does not yield an empty log either.
     let disk = until_blocking("the directory is unlocked", || {
         crate::disk::FileDisk::open(sled.path()).map_err(|error| error.to_string())
     });

@@ -1,13 +1,12 @@
-//! `rss_agent`: the memory of an idle machine, beside a real controller and another
-//! machine.
+//! `rss_agent`: the memory of an idle machine that is connected to a real controller and one peer.
 //!
 //! ```text
 //!  namespace a: cvlan-api, cvland, cvlan-ctrl       namespace b: cvland, cvlan-ctrl
 //!          198.18.0.1 ─────────────── veth ─────────────── 198.18.0.2
 //! ```
-//! Nothing is made in this machine's own network, and the namespaces have no names: each is held by
-//! a child that ends with this process, and goes with the last process in it. There is nothing that
-//! could be left behind.
+//! Nothing is created in the host's network namespace, so nothing can be left behind. The
+//! namespaces are anonymous: each is held by a child that exits with this process, and disappears
+//! with its last process.
 
 use super::https::IDLE;
 use super::process::{Controller, START, post};
@@ -24,29 +23,30 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The programs of a machine, in its folder.
+/// A machine's binaries, relative to its directory.
 const CVLAND: &str = "bin/cvland";
 const CTRL: &str = "bin/cvlan-ctrl";
-/// 198.18.0.0/15 is set aside for such tests (RFC 2544).
+/// 198.18.0.0/15 is reserved for benchmarks (RFC 2544).
 pub(super) const ADDRESSES: [&str; 2] = ["198.18.0.1", "198.18.0.2"];
 
-/// `rss_agent`: what cvland and cvlan-ctrl of one machine take together, the mean of two. Their common pages count once.
+/// `rss_agent`: the combined memory of one machine's cvland and cvlan-ctrl, averaged over two
+/// machines. Shared pages count once.
 pub fn rss_agent(bench: &Bench) -> anyhow::Result<Sample> {
     let (folder, [a, b]) = (bench.folder()?, wired()?);
     let controller = a.inside(|| Controller::start(folder.path(), ADDRESSES[0]))?;
     let token = a.inside(|| token(&controller, 2))?;
     let machines = [Machine::start(bench, &a, &token)?, Machine::start(bench, &b, &token)?];
     let meets = |machine: &Machine| {
-        machine.until("it knows the other", |s| s.pointer("/peers/0/ipv4").is_some())
+        machine.until("the machine knows its peer", |s| s.pointer("/peers/0/ipv4").is_some())
     };
     let other = meets(&machines[0])?;
     meets(&machines[1])?;
-    // A first packet, so that the pair has a session.
+    // Send a first packet to establish a session.
     let other =
-        other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("it has no address")?;
+        other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("the peer has no address")?;
     a.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (other, 9))?))?;
     for machine in &machines {
-        machine.until("it has a session", |s| {
+        machine.until("the machine has a session", |s| {
             s.pointer("/peers/0/handshake_age_ms").is_some_and(Value::is_u64)
         })?;
     }
@@ -60,7 +60,7 @@ pub fn rss_agent(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(cvland + ctrl, keys))
 }
 
-/// Founds the network of a new controller, and makes a token for so many machines.
+/// Bootstraps a new controller's network and creates a registration token for `machines` machines.
 pub(super) fn token(controller: &Controller, machines: usize) -> anyhow::Result<String> {
     on_one_thread(async {
         let target = controller.target()?;
@@ -72,17 +72,17 @@ pub(super) fn token(controller: &Controller, machines: usize) -> anyhow::Result<
     })
 }
 
-/// A network namespace without a name.
+/// An anonymous network namespace.
 pub(super) struct Namespace {
     link: File,
-    /// Ends when its standard input does.
+    /// Exits when its standard input is closed.
     pub(super) holder: Process,
 }
 
 impl Namespace {
     pub(super) fn new() -> anyhow::Result<Self> {
         let refused = |why: String| {
-            Skipped(format!("{why}; it takes the right to make network namespaces (root)"))
+            Skipped(format!("{why}; creating network namespaces requires root"))
         };
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo here && exec cat"]);
@@ -93,7 +93,7 @@ impl Namespace {
         let read = holder.0.stdout.as_mut().map(|out| out.read_exact(&mut said));
         if !matches!(read, Some(Ok(()))) {
             let mut why = String::new();
-            // It has ended, or ends now: what it wrote is all there is.
+            // The child has exited or is exiting, so its stderr can be read to the end.
             let _ = holder.0.stderr.take().map(|mut err| err.read_to_string(&mut why));
             return Err(refused(why.trim().to_owned()).into());
         }
@@ -101,8 +101,8 @@ impl Namespace {
         Ok(Self { link, holder })
     }
 
-    /// Does something in a thread of its own that is in this namespace: its sockets and its
-    /// children are, too.
+    /// Runs `work` on a new thread in this namespace. Its sockets and child processes inherit the
+    /// namespace.
     pub(super) fn inside<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
@@ -126,10 +126,10 @@ impl Namespace {
     }
 }
 
-/// Two namespaces and a cable between them.
+/// Creates two namespaces connected by a veth pair.
 pub(super) fn wired() -> anyhow::Result<[Namespace; 2]> {
     if let Err(error) = File::options().read(true).write(true).open("/dev/net/tun") {
-        return Err(Skipped(format!("/dev/net/tun: {error}; it takes TUN devices")).into());
+        return Err(Skipped(format!("/dev/net/tun: {error}; TUN devices are required")).into());
     }
     let pair = [Namespace::new()?, Namespace::new()?];
     let [a, b] = &pair;
@@ -142,7 +142,7 @@ pub(super) fn wired() -> anyhow::Result<[Namespace; 2]> {
     Ok(pair)
 }
 
-/// Both daemons of a machine, in a folder of their own.
+/// Both daemons of a machine, in their own directory.
 pub(super) struct Machine {
     pub(super) cvland: Process,
     ctrl: Process,
@@ -154,7 +154,7 @@ impl Machine {
         Self::start_with(bench, at, token, &[])
     }
 
-    /// `options`: more arguments of `cvland`.
+    /// `options` are extra arguments for `cvland`.
     pub(super) fn start_with(
         bench: &Bench,
         at: &Namespace,
@@ -163,7 +163,7 @@ impl Machine {
     ) -> anyhow::Result<Self> {
         let folder = bench.folder()?;
         let file = |name: &str| folder.path().join(name);
-        // As an installation has them: one file. Another machine has another copy of it.
+        // As in an installation, both binaries are one file. Each machine has its own copy.
         std::fs::create_dir(file("bin"))?;
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
@@ -179,14 +179,14 @@ impl Machine {
 
     fn ctrl(folder: &Path, verb: &[&str]) -> Command {
         let mut command = Command::new(folder.join(CTRL));
-        // A namespace without a name would share this machine's own /etc/hosts.
+        // An anonymous namespace would share the host's /etc/hosts.
         command.env("CVLAN_LOG", "error").env("CVLAN_HOSTS_FILE", "none").args(verb);
         command.arg("--state-dir").arg(folder.join("ctrl"));
         command.arg("--ctrl-socket").arg(folder.join("ctrl.sock"));
         command
     }
 
-    /// Its status, once something holds.
+    /// Polls the status until `holds` is true, and returns it.
     pub(super) fn until(
         &self,
         what: &str,

@@ -1,4 +1,4 @@
-//! A cluster in this process: members on real files, connections as channels.
+//! An in-process cluster whose members use real files and connect over channels.
 
 use super::write::{Real, START};
 use anyhow::{Context, anyhow, ensure};
@@ -13,12 +13,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Frames that a connection holds in each direction.
+/// Number of frames that a connection buffers in each direction.
 const DEPTH: usize = 64;
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Connects members by their ids.
+/// A transport that connects members by id.
 struct Wires<M: Machine> {
     me: u64,
     members: Arc<Mutex<BTreeMap<u64, Real<M>>>>,
@@ -42,15 +41,15 @@ impl<M: Machine> Transport<TokioRuntime> for Wires<M> {
     }
 }
 
-/// Members 1, 2, …, all of which vote; the first leads.
+/// Members 1, 2, …, all voters. The first is the leader.
 pub(super) struct Cluster<M: Machine> {
     members: Arc<Mutex<BTreeMap<u64, Real<M>>>>,
     pub(super) first: Real<M>,
 }
 
 impl<M: Machine> Cluster<M> {
-    /// Opens them in folders of their own below `path`, empty; `found` bootstraps the log through
-    /// the first.
+    /// Opens the members in empty directories under `path`. `found` bootstraps the log through the
+    /// first.
     pub(super) async fn open<T>(
         path: &Path,
         voters: u64,
@@ -58,7 +57,7 @@ impl<M: Machine> Cluster<M> {
     ) -> anyhow::Result<(Self, T)> {
         let members = Arc::default();
         let first = Self::member(path, 1, &members).await?;
-        ensure!(first.writable(START).await, "the first member does not lead");
+        ensure!(first.writable(START).await, "the first member is not the leader");
         let founded = found(&first).await?;
         let refused = |error| anyhow!("{error}");
         for id in 2..=voters {
@@ -68,7 +67,7 @@ impl<M: Machine> Cluster<M> {
             while first.promote(id).await.is_err() || member.status().leader.is_none() {
                 ensure!(
                     Instant::now() < end,
-                    "member {id} cannot be made a voter: {:?}",
+                    "failed to promote member {id} to voter: {:?}",
                     first.status()
                 );
                 tokio::time::sleep(LOOK).await;
@@ -91,7 +90,7 @@ impl<M: Machine> Cluster<M> {
         Ok(member)
     }
 
-    /// Stops them, the leader last.
+    /// Stops the members, the leader last.
     pub(super) async fn shutdown(self) -> anyhow::Result<()> {
         let members =
             std::mem::take(&mut *self.members.lock().unwrap_or_else(PoisonError::into_inner));

@@ -1,6 +1,6 @@
-//! etcd beside it: the same machine, the same generator, puts over gRPC and TLS with certificates
-//! on both sides, every one synced as etcd does by default. Binaries are found by `ETCD_BIN` (paths
-//! with colons between) and PATH.
+//! etcd as a baseline, on the same host and with the same load generator. Puts use gRPC over mutual
+//! TLS, and each is synced, as is etcd's default. Binaries are found through `ETCD_BIN`
+//! (colon-separated paths) and PATH.
 
 use super::load::{Ask, Layout, Took, closed, open};
 use super::process::START;
@@ -21,7 +21,8 @@ use std::time::Duration;
 /// A measurement that only finds the highest rate is shorter by this factor.
 pub(super) const HALF: u32 = 2;
 
-/// Connections and puts on each at 200 callers: the layout in which etcd is fastest.
+/// Connections, and concurrent puts per connection, for 200 callers. etcd is fastest with this
+/// layout.
 const MANY: Layout = Layout { connections: 20, each: 10 };
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -38,7 +39,7 @@ pub(super) struct Put {
 }
 
 impl Put {
-    /// Of a value.
+    /// Size of a value.
     pub(super) const BYTES: usize = 256;
 
     fn body(i: u64) -> Vec<u8> {
@@ -65,17 +66,16 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// The server that was best.
+/// The etcd server with the best result.
 pub(super) struct Best {
     /// `etcd-<version>`.
     pub(super) name: String,
-    /// Its value.
     pub(super) value: f64,
     /// The values of the other servers, `version:value,…`.
     pub(super) others: String,
 }
 
-/// A cluster under load, by its leader.
+/// An etcd cluster under load, addressed through its leader.
 pub(super) struct Etcd {
     _processes: Vec<Process>,
     _folder: tempfile::TempDir,
@@ -85,7 +85,8 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    /// The server of which `measure` gives most, each in a cluster of its own.
+    /// Runs `measure` on a separate cluster of each etcd version, and returns the one with the
+    /// highest value.
     pub(super) fn best(
         bench: &Bench,
         members: usize,
@@ -165,7 +166,7 @@ impl Etcd {
         on_one_thread(load(&ask))
     }
 
-    /// Puts from callers in a closed loop.
+    /// Sends puts from callers in a closed loop.
     pub(super) fn closed(&self, callers: usize, length: Duration) -> anyhow::Result<Took> {
         let layout = if callers == MANY.connections * MANY.each {
             MANY
@@ -175,7 +176,7 @@ impl Etcd {
         self.ask(async |ask| closed(ask, layout, length).await)
     }
 
-    /// Puts at an even rate.
+    /// Sends puts at a constant rate.
     pub(super) fn open(
         &self,
         connections: usize,
@@ -186,8 +187,8 @@ impl Etcd {
     }
 }
 
-/// The etcd programs of this machine, each once. `go install` refuses the newest etcd, because its
-/// module has replace directives. Build it from a module of its own whose main calls
+/// Returns the distinct etcd binaries on this host. `go install` rejects the newest etcd, because
+/// its module has replace directives. Build it from a separate module whose main calls
 /// `etcdmain.Main(os.Args)`.
 fn programs() -> anyhow::Result<BTreeSet<PathBuf>> {
     let named = std::env::var_os("ETCD_BIN").unwrap_or_default();
@@ -202,7 +203,7 @@ fn programs() -> anyhow::Result<BTreeSet<PathBuf>> {
         .collect();
     if found.is_empty() {
         return Err(Skipped(
-            "there is no etcd on PATH and ETCD_BIN names none (docs/benchmarks.md)".to_owned(),
+            "etcd not found on PATH or in ETCD_BIN (see docs/benchmarks.md)".to_owned(),
         )
         .into());
     }
@@ -212,7 +213,7 @@ fn programs() -> anyhow::Result<BTreeSet<PathBuf>> {
         .collect()
 }
 
-/// The door of the member that leads, and its version.
+/// Returns the leader's client endpoint and version.
 async fn leader(ports: &[u16], files: &Files) -> anyhow::Result<(Target, String)> {
     let look = async || {
         let mut last = "no member".to_owned();
@@ -235,10 +236,10 @@ async fn leader(ports: &[u16], files: &Files) -> anyhow::Result<(Target, String)
         }
         Err(last)
     };
-    poll("a member leads", START, look).await
+    poll("a leader is elected", START, look).await
 }
 
-/// One certificate serves servers, members and callers.
+/// TLS files. One certificate is used for servers, peers and clients.
 struct Files {
     ca: PathBuf,
     certificate: PathBuf,

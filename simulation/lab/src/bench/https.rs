@@ -1,6 +1,6 @@
-//! Writes through the real door: `POST nodes` over TLS against controllers that are processes of
-//! their own, with authentication, allocation and the view on; beside it the same door with an
-//! empty handler, in a process of its own too, and etcd. One connection a caller, HTTP/1.1.
+//! Benchmarks `POST nodes` over TLS against controller processes, with authentication, allocation
+//! and projections enabled. The baselines are etcd and the same listener with an empty handler.
+//! Each caller uses one HTTP/1.1 connection.
 
 use super::etcd::{Etcd, HALF, Put};
 use super::load::{Ask, Layout, Took, closed, open};
@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// A process is idle so long before its memory is read.
+/// How long a process idles before its memory use is read.
 pub(super) const IDLE: Duration = Duration::from_secs(3);
 
-/// Where nodes are made.
+/// The API path that creates nodes.
 pub(super) const NODES: &str = "/api/v1/tenants/acme/nodes";
 
 /// `https_write_m{voters}_c{callers}`.
@@ -38,7 +38,7 @@ pub(super) fn write<const VOTERS: usize, const CALLERS: usize>(
     Ok(took.sample(1.0, vec![("callers", CALLERS.to_string())]))
 }
 
-/// `https_latency_m1_c1`: the median time of one caller's write, beside etcd's.
+/// `https_latency_m1_c1`: median write latency with one caller, compared with etcd.
 pub(super) fn latency(bench: &Bench) -> anyhow::Result<Sample> {
     let theirs =
         Etcd::best(bench, 1, |etcd| Ok(-(etcd.closed(1, bench.length())?.quantile(0.5) as f64)))?;
@@ -46,8 +46,8 @@ pub(super) fn latency(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(ours.quantile(0.5) as f64, Vec::new()).beside(&theirs.name, -theirs.value))
 }
 
-/// `https_p99_open_m1`: the slowest hundredth of writes at 70 % of what the slower of the two can
-/// do, beside etcd's.
+/// `https_p99_open_m1`: p99 write latency, compared with etcd, at 70 % of the slower server's
+/// throughput.
 pub(super) fn p99_open(bench: &Bench) -> anyhow::Result<Sample> {
     let ours = Ours::start(bench, 1)?;
     let most = ours.closed(CONNECTIONS, bench.length() / HALF)?.rate();
@@ -62,12 +62,12 @@ pub(super) fn p99_open(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(took.quantile(0.99) as f64, keys).beside(&theirs.name, -theirs.value))
 }
 
-/// Connections of an open load.
+/// Number of connections of an open-loop load.
 const CONNECTIONS: usize = 200;
-/// Of what a server can do.
+/// Open-loop rate, as a fraction of the server's maximum throughput.
 const SHARE: f64 = 0.7;
 
-/// Controllers with a tenant and a CVLAN, under load.
+/// The cluster under test, with one tenant and one CVLAN.
 struct Ours {
     _cluster: Cluster,
     target: Target,
@@ -104,7 +104,7 @@ impl Ours {
     }
 }
 
-/// The body that makes node `i`.
+/// Returns the request body that creates node `i`.
 pub(super) fn node(i: u64) -> Vec<u8> {
     use base64::Engine as _;
     let mut key = [0x5a; 32];
@@ -114,13 +114,13 @@ pub(super) fn node(i: u64) -> Vec<u8> {
     format!(r#"{{"cvlan":"net","name":"node-{i}","wgPublicKey":"{key}"}}"#).into_bytes()
 }
 
-/// `floor_http`: our door, an empty handler, 200 callers.
+/// `floor_http`: the controller's listener with an empty handler, 200 callers.
 pub(super) fn floor(bench: &Bench) -> anyhow::Result<Sample> {
     let folder = bench.folder()?;
     let program = std::env::current_exe()?;
     let _floor = Process::start(Command::new(program).arg("floor").arg(folder.path()))?;
     let port: u16 =
-        wait_for(&folder.path().join("port"))?.trim().parse().context("the floor's port")?;
+        wait_for(&folder.path().join("port"))?.trim().parse().context("parsing the baseline server's port")?;
     let target = Target::controller(port, &folder.path().join("ca.pem"))?;
     let (next, headers) = (AtomicU64::new(1), headers("none"));
     let ask = Ask { target: &target, path: "/floor", headers: &headers, body: &node, next: &next };
@@ -135,7 +135,7 @@ pub(super) fn rss_controller(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(cluster.first()?.process.resident_mib()?, Vec::new()))
 }
 
-/// `etcd_write_m{members}_c{callers}`: puts into the faster of the servers that were found.
+/// `etcd_write_m{members}_c{callers}`: puts into the fastest etcd server found.
 pub(super) fn etcd<const MEMBERS: usize, const CALLERS: usize>(
     bench: &Bench,
 ) -> anyhow::Result<Sample> {
@@ -156,16 +156,15 @@ pub(super) fn etcd<const MEMBERS: usize, const CALLERS: usize>(
     Ok(sample)
 }
 
-/// Reads the body, answers with as much as a node's creation does.
+/// Reads the body and returns a response as large as that of a node creation.
 async fn empty(request: Request) -> impl IntoResponse {
-    // What is measured is the way to the handler and back; a broken body shows as a broken
-    // connection.
+    // Only the round trip to the handler is measured; a bad body shows up as a broken connection.
     let _ = body_read(request.into_body(), BODY_MAX).await;
     ([(CONTENT_TYPE, "application/json")], bytes::Bytes::from_static(&[b'x'; 620]))
 }
 
-/// The process behind `floor_http`: writes its CA and port into `folder` and serves until it is
-/// ended.
+/// The server process of `floor_http`. Writes its CA and port into `folder` and serves until it is
+/// killed.
 pub fn floor_serve(folder: &Path) -> anyhow::Result<()> {
     on_tokio(async {
         let now_ms = u64::try_from(

@@ -1,11 +1,12 @@
-//! `hub`: one TCP connection between two phones, through vrouterd's software data plane and through
-//! wireguard-go with the kernel's forwarding, in turns. [`WireGuard`] is the program beside which tunnels are
-//! measured.
+//! `hub`: measures one TCP connection between two phones, first through vrouterd's software data
+//! plane, then through wireguard-go with kernel forwarding. [`WireGuard`] is the baseline for the
+//! tunnel benchmarks.
 //!
 //! ```text
 //!  phone 198.18.0.2 ── 198.18.0.1: cvlan-api, and vrouterd or wireguard-go ── phone 198.18.0.3
 //! ```
-//! The phones are wireguard-go, too. Nothing of this is in this machine's own network.
+//! The phones also run wireguard-go. Everything runs in separate network namespaces, off the host's
+//! network.
 
 use super::agents::Namespace;
 use super::process::{Controller, START, headers, post};
@@ -56,12 +57,12 @@ pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
     let peers = phones.each_ref().map(peer).concat();
     other.set(&key, &format!("ListenPort = {PORT}\n{peers}"))?;
     hub.ip(&format!("address add 10.0.0.1/8 dev {}", other.name))?;
-    // This file is that of the namespace of the thread that writes.
+    // This sysctl applies to the network namespace of the writing thread.
     hub.inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
     Ok(Sample::new(own, Vec::new()).beside("wireguard-go", measure(&key.public)?))
 }
 
-/// A WireGuard key.
+/// A WireGuard key pair.
 #[derive(Clone)]
 pub(super) struct Key {
     private: String,
@@ -69,7 +70,7 @@ pub(super) struct Key {
 }
 
 pub(super) fn key_new() -> anyhow::Result<Key> {
-    let absent = |error| Skipped(format!("wg: {error}; it takes wireguard-tools"));
+    let absent = |error| Skipped(format!("wg: {error}; wireguard-tools is required"));
     let private = Command::new("wg").arg("genkey").output().map_err(absent)?;
     let mut public = Command::new("wg");
     let mut public = public
@@ -125,7 +126,7 @@ impl Network {
     }
 }
 
-/// A field of a thing, once that is not empty.
+/// Polls a resource until `field` is non-empty, and returns its value.
 async fn reads(target: &Target, bearer: &str, path: &str, field: &str) -> anyhow::Result<String> {
     let path = format!("/api/v1{path}");
     let look = async || {
@@ -138,8 +139,8 @@ async fn reads(target: &Target, bearer: &str, path: &str, field: &str) -> anyhow
     poll(&format!("{field} of {path}"), START, look).await
 }
 
-/// wireguard-go with a device in a namespace. The variable `WIREGUARD_GO` names another build of it than that
-/// on PATH: distributions have versions that are several times slower than today's.
+/// wireguard-go with its interface in a namespace. Set `WIREGUARD_GO` to override the build on
+/// PATH: distribution packages can be several times slower than the current release.
 pub(super) struct WireGuard {
     at: Arc<Namespace>,
     pub(super) name: String,
@@ -149,24 +150,24 @@ pub(super) struct WireGuard {
 
 impl WireGuard {
     pub(super) fn start(at: Arc<Namespace>, folder: &Path, n: u8) -> anyhow::Result<Self> {
-        // Its socket has this name, in one folder for the whole computer.
+        // The control socket is named after the interface, in a directory shared by the whole host.
         let name = format!("wb{}-{n}", std::process::id());
         let program = std::env::var_os("WIREGUARD_GO").filter(|program| !program.is_empty());
         let mut command = Command::new(program.unwrap_or_else(|| "wireguard-go".into()));
         command.args(["-f", &name]).stdout(Stdio::null()).stderr(Stdio::null());
         let process = at.inside(|| Process::start(&mut command));
         let process =
-            process.map_err(|error| Skipped(format!("{error:#}; it takes wireguard-go")))?;
+            process.map_err(|error| Skipped(format!("{error:#}; wireguard-go is required")))?;
         let device = Self { at, name, settings: folder.join(n.to_string()), process };
         let look = async || {
             let up = format!("link set {} mtu 1420 up", device.name);
             device.at.ip(&up).map_err(|error| format!("{error:#}"))
         };
-        on_one_thread(poll("wireguard-go makes its device", START, look))?;
+        on_one_thread(poll("wireguard-go creates its interface", START, look))?;
         Ok(device)
     }
 
-    /// `more` is the rest of the section `Interface`, and the peers.
+    /// `more` holds the rest of the `Interface` section, followed by the peers.
     pub(super) fn set(&self, key: &Key, more: &str) -> anyhow::Result<()> {
         let settings = format!("[Interface]\nPrivateKey = {}\n{more}", key.private);
         std::fs::write(&self.settings, settings)?;
@@ -184,7 +185,7 @@ impl Drop for WireGuard {
     }
 }
 
-/// A plain device, which has the hub as its only peer.
+/// A device whose only peer is the hub.
 struct Phone {
     device: WireGuard,
     key: Key,
@@ -212,12 +213,12 @@ impl Phone {
 
     fn hub_set(&self, key: &str) -> anyhow::Result<()> {
         let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {HUB}:{PORT}\n");
-        // The other phone cannot call before the hub knows where this one is.
+        // The other phone cannot connect until the hub has learned this phone's endpoint.
         self.device.set(&self.key, &format!("[Peer]\n{peer}PersistentKeepalive = 1\n"))
     }
 }
 
-/// One end sends to the other, which has this address, for some time. Returns Mbit/s.
+/// Sends from one namespace to `address` in the other for `length`. Returns Mbit/s.
 pub(super) fn transfer(
     [from, to]: [&Namespace; 2],
     address: &str,
@@ -230,7 +231,7 @@ pub(super) fn transfer(
     sent(client, server, length)
 }
 
-/// One end of a connection sends to the other for some time. Returns Mbit/s.
+/// Sends from `client` to `server` for `length`. Returns Mbit/s.
 pub(super) fn sent(
     mut client: TcpStream,
     mut server: TcpStream,

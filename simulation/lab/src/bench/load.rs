@@ -1,5 +1,5 @@
-//! The load generator: callers in a closed loop, or requests at an even rate. It runs on one thread
-//! and is the same for every server; only the [`Ask`] differs.
+//! The load generator, closed-loop or at a constant rate. It runs on one thread and treats every
+//! server alike; only the [`Ask`] differs.
 
 use super::Sample;
 use super::wire::{Target, Wire};
@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Before a measurement begins.
+/// Warm-up time before each measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// The requests of a load, and their server.
+/// The requests of a load and their target server.
 pub(super) struct Ask<'a> {
     pub(super) target: &'a Target,
     pub(super) path: &'a str,
     pub(super) headers: &'a [(&'a str, &'a str)],
-    /// The body of request `i`; no two are equal.
+    /// Builds the body of request `i`; every body is unique.
     pub(super) body: &'a dyn Fn(u64) -> Vec<u8>,
-    /// Numbers of requests, so that several loads of one server do not repeat any.
+    /// Request counter, shared so that successive loads on one server repeat no request.
     pub(super) next: &'a AtomicU64,
 }
 
@@ -33,29 +33,29 @@ impl Ask<'_> {
     }
 }
 
-/// Connections, and requests on their way on each.
+/// Number of connections, and of in-flight requests on each.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
     pub(super) connections: usize,
     pub(super) each: usize,
 }
 
-/// The times that a load measured.
+/// The latencies measured during a load.
 pub(super) struct Took {
-    /// Of each operation, sorted, microseconds.
+    /// Latency of each operation in microseconds, sorted.
     micros: Vec<u64>,
     seconds: f64,
 }
 
 impl Took {
-    /// An error if nothing was acknowledged.
+    /// Fails if no operation was acknowledged.
     pub(super) fn new(mut micros: Vec<u64>, time: Duration) -> anyhow::Result<Self> {
         micros.sort_unstable();
         micros.first().context("nothing was acknowledged")?;
         Ok(Self { micros, seconds: time.as_secs_f64() })
     }
 
-    /// Operations a second.
+    /// Operations per second.
     pub(super) fn rate(&self) -> f64 {
         self.micros.len() as f64 / self.seconds
     }
@@ -69,7 +69,7 @@ impl Took {
             .unwrap_or_default()
     }
 
-    /// The rate as a figure; an operation counts for `each`.
+    /// Converts the rate to a sample; each operation counts as `each` units.
     pub(super) fn sample(&self, each: f64, keys: Vec<(&'static str, String)>) -> Sample {
         let times = [("p50_us", 0.5), ("p99_us", 0.99)]
             .map(|(name, q)| (name, self.quantile(q).to_string()));
@@ -77,8 +77,8 @@ impl Took {
     }
 }
 
-/// Every caller asks again as soon as it is answered; counts what was acknowledged after the
-/// warm-up.
+/// Closed loop: each caller sends its next request as soon as it has a response. Counts the
+/// requests acknowledged after the warm-up.
 pub(super) async fn closed(
     ask: &Ask<'_>,
     layout: Layout,
@@ -97,7 +97,7 @@ pub(super) async fn closed(
             for id in answered.drain(..) {
                 let now = Instant::now();
                 let (begin, counted) =
-                    begun.remove(&id).context("an answer to nothing that was asked")?;
+                    begun.remove(&id).context("received a response without a matching request")?;
                 if stop.load(Relaxed) {
                     continue;
                 }
@@ -122,8 +122,8 @@ pub(super) async fn closed(
     Took::new(micros?.into_iter().flatten().collect(), time)
 }
 
-/// Requests at an even rate, whether those before are answered or not: the time of one that had to
-/// wait for its connection counts from when it was due.
+/// Open loop: sends requests at a constant rate, regardless of responses. If a request has to wait
+/// for its connection, its latency counts from when it was due.
 pub(super) async fn open(
     ask: &Ask<'_>,
     connections: usize,
@@ -143,7 +143,7 @@ pub(super) async fn open(
         while due < end {
             let begin = if Instant::now() < due {
                 tokio::time::sleep_until(due.into()).await;
-                // A timer that is late is the generator's fault.
+                // A late timer is the generator's fault, so it does not count as latency.
                 Instant::now()
             } else {
                 due

@@ -1,12 +1,12 @@
-//! Many machines at one controller: their registrations, a change that all of them hear, their
-//! return after a crash, and the memory that each costs.
+//! Benchmarks many machines on one controller: registration, fan-out of a change, reconnection
+//! after a crash, and memory per machine.
 //!
 //! ```text
 //!  keys, proofs ─► register, 64 at once ─► a stream each ─► one change ─► kill -9, start ─► all are back ─► one change
 //!   not timed       value, cpu_ms           kib       │      change_ms             back_s, resumed_percent
 //!                                                     └────► with access rules: another rule, another tag
 //! ```
-//! The machines share the processors with the controller, and take about as much of them.
+//! The machines share the CPUs with the controller and use about as much CPU time.
 
 use super::https::IDLE;
 use super::process::{Controller, headers, post};
@@ -32,23 +32,23 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Registrations at once.
+/// Number of concurrent registrations.
 const AT_ONCE: usize = 64;
-/// All must be there, or have heard of a change, within this.
+/// Deadline for all machines to connect or to receive a change.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Names of the plain devices that are made, one before and one after the crash, and of an access rule.
+/// Names of the devices created before and after the crash, and of an access rule.
 const CHANGES: [&str; 3] = ["change-before", "change-after", "change-of-rules"];
-/// What each tenant begins with, as a rule of its own, and another one that names a tag: without that, machines are not told
-/// who has it.
+/// The default rule of every tenant, plus one that names a tag. Without the latter, machines would
+/// not be sent the tag's holders.
 const RULES: &str = r#"{"rules":[
     {"name":"within-cvlan","allow":["all"],"from":["any"],"to":["same-cvlan"]},
     {"name":"db","allow":["tcp/5432"],"from":["any"],"to":["tag:db"]}]}"#;
-/// Waits of an agent whose stream broke: at first anything up to this.
+/// Maximum random delay before an agent first reconnects after its stream broke.
 const SPREAD: Duration = Duration::from_millis(1_500);
-/// Then these, doubled at each try.
+/// Initial and maximum backoff of later attempts; it doubles each time.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// `machines_{COUNT}`: registrations a second.
+/// `machines_{COUNT}`: registrations per second.
 pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
     let folder = bench.folder()?;
     let mut controller = Controller::start(folder.path(), "127.0.0.1")?;
@@ -59,7 +59,7 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
         let crashed = Instant::now();
         tokio::task::block_in_place(|| controller.crash_and_start())?;
         let ready = async || controller.ready().then_some(()).ok_or_else(|| "not yet".to_owned());
-        poll("it is ready", PATIENCE, ready).await?;
+        poll("the controller is ready", PATIENCE, ready).await?;
         let ready = crashed.elapsed();
         let fleet = &crowd.fleet;
         fleet.all(&fleet.opened, 2 * COUNT).await?;
@@ -80,9 +80,9 @@ pub(super) fn machines<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Samp
     })
 }
 
-/// `policy_streams`: milliseconds until the last of so many machines has heard of a new access rule. `cpu_ms`: the processor
-/// time of the controller alone, which shares the cores with the machines here. `tag_bytes`: what each machine is sent because
-/// one has another tag.
+/// `policy_streams`: milliseconds until all `COUNT` machines have received a new access rule.
+/// `cpu_ms`: CPU time of the controller alone, which shares the cores with the machines.
+/// `tag_bytes`: bytes sent to each machine when one node's tags change.
 pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample> {
     let folder = bench.folder()?;
     let controller = Controller::start(folder.path(), "127.0.0.1")?;
@@ -117,19 +117,19 @@ pub(super) fn rules<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample>
     })
 }
 
-/// Machines that follow their streams, and what it took until they did.
+/// Machines connected to their sync streams, and the cost of connecting them.
 struct Crowd {
     fleet: Arc<Fleet>,
     bearer: String,
     registered: Duration,
-    /// The controller's processor time for the registrations.
+    /// The controller's CPU time for the registrations.
     cpu: Duration,
-    /// The controller's memory for each machine.
+    /// The controller's memory per machine.
     kib: f64,
 }
 
 impl Crowd {
-    /// `rules`: the access rules of the tenant, as its API takes them.
+    /// `rules`: the tenant's access rules, in the API's format.
     async fn gather(
         controller: &Controller,
         count: usize,
@@ -166,7 +166,7 @@ impl Crowd {
             .await?;
         let (registered, cpu) = (started.elapsed(), controller.process.cpu()? - cpu);
 
-        // Machines of a large network get no map with their certificate, so no checkpoint either.
+        // In a large network, registration returns no network map, and therefore no checkpoint.
         let status = target.once("GET", "/api/v1/cluster", &headers(&bearer), b"").await?;
         let status: v1::ClusterStatus = serde_json::from_slice(&status)?;
         let checkpoint: Arc<str> = status.checkpoint.into();
@@ -180,9 +180,10 @@ impl Crowd {
         Ok(Self { fleet, bearer, registered, cpu, kib })
     }
 
-    /// How long it takes until all machines have heard of a new device, which has the `nth` name of [`CHANGES`].
+    /// Creates a device with the `nth` name of [`CHANGES`] and returns the time until all machines
+    /// have received it.
     async fn device_create(&self, controller: &Controller, nth: usize) -> anyhow::Result<Duration> {
-        let (name, heard) = CHANGES.get(nth).zip(self.fleet.heard.get(nth)).context("a change")?;
+        let (name, heard) = CHANGES.get(nth).zip(self.fleet.heard.get(nth)).context("change index out of range")?;
         let (target, key) = (controller.target()?, cvlan_testkit::wg_key());
         let count = self.fleet.opened.load(Relaxed) / (nth + 1);
         let body = format!(r#"{{"cvlan":"net","name":"{name}","wgPublicKey":"{key}"}}"#);
@@ -193,37 +194,38 @@ impl Crowd {
     }
 }
 
-/// Machines and the controller that they come to.
+/// The simulated machines and the controller that they connect to.
 struct Fleet {
     address: SocketAddr,
-    /// Without a certificate of a machine.
+    /// Connects without a client certificate.
     tls: TlsConnector,
     ca: CertificateDer<'static>,
-    /// What machines say that they know.
+    /// The features that the machines advertise.
     features: Vec<String>,
-    /// Streams that were opened: one a machine, and another after the crash.
+    /// Streams opened: one per machine, and another after the crash.
     opened: AtomicUsize,
-    /// Those whose TLS session went on from an earlier one: after the crash, with tickets of before.
+    /// Streams with a resumed TLS session, using tickets issued before the crash.
     resumed: AtomicUsize,
-    /// What all machines were sent.
+    /// Total bytes sent to all machines.
     bytes: AtomicUsize,
-    /// Machines that heard of each of [`CHANGES`].
+    /// Number of machines that received each of [`CHANGES`].
     heard: [AtomicUsize; CHANGES.len()],
-    /// What the label of the tag `db` begins with, and how often machines were sent it.
+    /// The hash whose prefix is the label of the tag `db`; `labelled` counts how often machines
+    /// received it.
     label: [u8; 32],
     labelled: AtomicUsize,
 }
 
-/// A machine that can register: the body of its request.
+/// A machine with its prepared registration request.
 struct Request {
     machine: Machine,
-    /// Its own address, because registrations are limited for each.
+    /// A distinct source address, because registrations are rate-limited per address.
     from: Ipv4Addr,
     body: Vec<u8>,
 }
 
-/// The field of a `RegisterResponse` that a machine needs here. The others are skipped: they may
-/// have hundreds of KiB of peers.
+/// The only field of a `RegisterResponse` needed here. The others are skipped: they can hold
+/// hundreds of KiB of peers.
 #[derive(serde::Deserialize)]
 struct Registered {
     certificate: String,
@@ -245,7 +247,7 @@ impl Fleet {
         let requests = (0..count).map(|n| {
             let machine = Machine::new(&format!("machine-{n}"));
             let body = machine.request_for(token, &discovered.challenge_key).to_string().into();
-            // 127.1.0.0 and on.
+            // 127.1.0.0 and up.
             let from = Ipv4Addr::from_bits(0x7f01_0000 + n as u32);
             Request { machine, from, body }
         });
@@ -292,7 +294,7 @@ impl Fleet {
         Ok(Member { tls, from })
     }
 
-    /// Follows its stream as an agent does, and comes again when that ends.
+    /// Follows the sync stream like an agent, and reconnects when it closes.
     async fn live(self: Arc<Self>, member: Member, checkpoint: Arc<str>) {
         let mut wait = AGAIN.0;
         loop {
@@ -328,7 +330,7 @@ impl Fleet {
         Ok(stream)
     }
 
-    /// Until the stream ends.
+    /// Reads until the stream closes.
     async fn listen(&self, mut stream: TlsStream<TcpStream>) {
         let (mut buffer, mut have) = ([0; 2048], 0);
         loop {
@@ -345,7 +347,7 @@ impl Fleet {
                 heard.fetch_add(1, Relaxed);
                 named = true;
             }
-            // A name may be in two parts.
+            // A name may be split across two reads.
             let keep = if named { 0 } else { have.min(32) };
             buffer.copy_within(have - keep..have, 0);
             have = keep;
@@ -363,7 +365,7 @@ impl Fleet {
     }
 }
 
-/// Between 0 and 1.
+/// Returns a random number between 0 and 1.
 fn drawn() -> f64 {
     f64::from(u32::from_le_bytes(cvlan_testkit::random())) / f64::from(u32::MAX)
 }

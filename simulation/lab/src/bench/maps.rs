@@ -1,5 +1,5 @@
-//! First maps: after a restart of a controller each machine gets all its peers, and all machines
-//! come at once.
+//! Benchmarks the initial network map. After a controller restart, all machines reconnect at once
+//! and each receives all its peers.
 
 use super::replay::fill;
 use super::write::{Fleet, open};
@@ -13,13 +13,13 @@ use cvlan_raft::Head;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-/// Machines of the two networks that are compared.
+/// Sizes of the two networks that are compared.
 const MACHINES: [u64; 2] = [2_000, 10_000];
-/// Machines that get their map at the same time.
+/// Number of machines that receive their map concurrently.
 const STREAMS: usize = 200;
 
-/// `first_map`: to make the map of one machine, for each of its peers; and the slope, which is what
-/// one peer more costs. TLS and the network come on top.
+/// `first_map`: time per peer to build one machine's map, and the slope, the marginal cost of a
+/// peer. Excludes TLS and the network.
 pub(super) fn first_map(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
         let folder = bench.folder()?;
@@ -32,7 +32,7 @@ pub(super) fn first_map(bench: &Bench) -> anyhow::Result<Sample> {
             took.push(map_time(&member.head())?);
         }
         member.shutdown().await;
-        let [(few, short), (many, long)] = took.as_slice() else { bail!("two networks") };
+        let [(few, short), (many, long)] = took.as_slice() else { bail!("expected two networks") };
         ensure!(few < many, "{few} machines, then {many}");
         let nanos = |took: &Duration| took.as_nanos() as f64;
         let slope = (nanos(long) - nanos(short)) / (many - few) as f64;
@@ -45,7 +45,7 @@ pub(super) fn first_map(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// Machines of the state, and the time for the map of one while others get theirs.
+/// Returns the number of machines, and the time to build one map while others are being built.
 fn map_time(head: &Head<cvlan_core::State>) -> anyhow::Result<(usize, Duration)> {
     let nodes: Vec<NodeId> = head.machine.nodes().map(|node| node.id).collect();
     let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
@@ -58,7 +58,7 @@ fn map_time(head: &Head<cvlan_core::State>) -> anyhow::Result<(usize, Duration)>
         sessions.push(session);
     }
     let maps = sessions.len() as u32;
-    // A part each, in turn.
+    // Round-robin, one part per session.
     while !sessions.is_empty() {
         sessions.retain_mut(|session| match session.poll_shared(0, view, &peers) {
             Some(SharedOutput::Map(part)) => !black_box(part).is_empty(),

@@ -1,11 +1,12 @@
-//! The figures of `make bench`: the real log on real files, with real syncs, in this process.
+//! The benchmarks of `make bench`. They run the real log on real files, with real fsyncs, in this
+//! process.
 //!
 //! ```text
 //! FIGURES ─► each round measures every figure once, so that a disturbance of the machine hits all of them
 //!         ─► the median round of each: a table, then one line  CVLAN_BENCH name=… value=… unit=… key=…
 //! ```
-//! A figure is one line in [`FIGURES`] and one function that measures one round. Compare two builds
-//! in random order: in a fixed order the first one wins, even against itself.
+//! A benchmark is one line in [`FIGURES`] and one function that measures one round. Compare two
+//! builds in random order: in a fixed order the first one wins, even against itself.
 
 mod agents;
 mod cluster;
@@ -36,25 +37,25 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The figures to measure, and for how long.
+/// Select the benchmarks to run and their duration.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// Only these figures.
+    /// Run only these benchmarks.
     #[arg(long)]
     pub only: Vec<String>,
-    /// Rounds; the median one counts.
+    /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// Length of one measurement, seconds.
+    /// Duration of one measurement, in seconds.
     #[arg(long, default_value_t = 3.0)]
     pub seconds: f64,
-    /// Callers at once.
+    /// Number of concurrent callers.
     #[arg(long, default_value_t = 200)]
     pub callers: usize,
-    /// Events of the log that is replayed.
+    /// Number of events in the replayed log.
     #[arg(long, default_value_t = 200_000)]
     pub events: u64,
-    /// Where the files lie; on a disk, not in memory.
+    /// Directory for the benchmark files; must be on a disk, not in memory.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
 }
@@ -62,13 +63,13 @@ pub struct Options {
 /// One measurement.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The figure.
+    /// The benchmark's main result.
     pub value: f64,
-    /// Further numbers of the same round.
+    /// Additional values from the same round.
     pub keys: Vec<(&'static str, String)>,
-    /// The exact subject, if the figure's name does not say it.
+    /// The exact subject, if the benchmark's name does not identify it.
     pub label: Option<String>,
-    /// The value of the peer, measured by the same function.
+    /// Name and value of a baseline measured by the same function.
     pub peer: Option<(String, f64)>,
 }
 
@@ -83,17 +84,17 @@ impl Sample {
     }
 }
 
-/// All figures.
+/// A benchmark definition.
 pub struct Figure {
-    /// As in the output.
+    /// The name in the output.
     pub name: &'static str,
-    /// Of the value.
     pub unit: &'static str,
-    /// The figure beside which it is shown, if that was measured too.
+    /// The benchmark to compare with, if it was also run.
     pub peer: Option<&'static str>,
-    /// The floor beside which it is shown; it takes the peer's place where there is none.
+    /// The baseline that shows the lower bound on cost. It is printed as the peer if there is no
+    /// peer.
     pub floor: Option<&'static str>,
-    /// Takes other programs, beside this one or on PATH.
+    /// Requires other programs, next to this executable or on PATH.
     pub programs: bool,
     /// Measures one round.
     pub round: Round,
@@ -122,7 +123,7 @@ const fn beside(
     Figure { name, unit, peer, floor, programs: true, round }
 }
 
-/// All of them, in the order in which a round measures them.
+/// All benchmarks, in the order in which a round runs them.
 pub const FIGURES: &[Figure] = &[
     here("floor_disk", "writes/s", None, None, write::floor_disk),
     here("floor_log", "writes/s", None, Some("floor_disk"), write::floor_log::<1>),
@@ -220,7 +221,8 @@ pub const FIGURES: &[Figure] = &[
     beside("userspace", "Mbit/s", None, None, userspace::one_stream),
 ];
 
-/// Why a figure cannot be measured on this machine; it is said, and the others go on.
+/// The reason why a benchmark cannot run on this host. It is printed, and the other benchmarks
+/// continue.
 #[derive(Debug)]
 pub struct Skipped(pub String);
 
@@ -232,7 +234,7 @@ impl std::fmt::Display for Skipped {
     }
 }
 
-/// Folders that the rounds share.
+/// Options and directories shared by all rounds.
 pub struct Bench {
     options: Options,
     long_log: OnceLock<replay::LongLog>,
@@ -244,33 +246,31 @@ impl Bench {
         Self { options: options.clone(), long_log: OnceLock::new(), grown: OnceLock::new() }
     }
 
-    /// A folder that goes when it is dropped.
+    /// Creates a temporary directory that is removed on drop.
     pub fn folder(&self) -> anyhow::Result<tempfile::TempDir> {
         let made = tempfile::Builder::new().prefix(".cvlan-bench-").tempdir_in(&self.options.dir);
-        made.with_context(|| format!("making a folder in {}", self.options.dir.display()))
+        made.with_context(|| format!("creating a directory in {}", self.options.dir.display()))
     }
 
-    /// Length of one measurement.
+    /// Duration of one measurement.
     pub fn length(&self) -> Duration {
         Duration::from_secs_f64(self.options.seconds)
     }
 
-    /// Callers at once.
     pub fn callers(&self) -> usize {
         self.options.callers
     }
 
-    /// Events of the log that is replayed.
     pub fn events(&self) -> u64 {
         self.options.events
     }
 
-    /// The log that is replayed; made once.
+    /// The log to replay, created on first use.
     fn long_log(&self) -> anyhow::Result<&replay::LongLog> {
         once(&self.long_log, || replay::LongLog::make(self))
     }
 
-    /// The controller with a large state; made once.
+    /// The controller with a large state, created on first use.
     fn grown(&self) -> anyhow::Result<&ready::Grown> {
         once(&self.grown, || ready::Grown::make(self))
     }
@@ -284,24 +284,23 @@ fn once<T>(cell: &OnceLock<T>, make: impl FnOnce() -> anyhow::Result<T>) -> anyh
     Ok(cell.get_or_init(|| made))
 }
 
-/// Runs a client on this thread alone, so that an answer wakes it without a switch to another
-/// thread.
+/// Runs a client on the current thread, so that a response wakes it without a thread switch.
 fn on_one_thread<T>(asks: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(asks)
 }
 
-/// Runs what `figure` measures on the runtime that a controller has.
+/// Runs `figure` on the same kind of runtime as a controller uses.
 fn on_tokio<T>(figure: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(figure)
 }
 
-/// Measures, prints a table on stderr and the lines on stdout.
+/// Runs the benchmarks, printing a table on stderr and the result lines on stdout.
 pub fn main(options: &Options) -> anyhow::Result<()> {
     if let Some(unknown) =
         options.only.iter().find(|name| FIGURES.iter().all(|figure| figure.name != **name))
     {
         let names: Vec<_> = FIGURES.iter().map(|figure| figure.name).collect();
-        bail!("there is no figure {unknown}; there are {}", names.join(", "));
+        bail!("unknown benchmark {unknown}; available: {}", names.join(", "));
     }
     let chosen: Vec<_> = FIGURES
         .iter()
@@ -336,7 +335,7 @@ pub fn main(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The sample in the middle by its value.
+/// Returns the sample with the median value.
 fn median(mut samples: Vec<Sample>) -> Option<Sample> {
     samples.sort_by(|a, b| a.value.total_cmp(&b.value));
     let middle = samples.len().checked_sub(1)? / 2;
@@ -376,7 +375,7 @@ fn line(figure: &Figure, sample: &Sample, peer: Option<&Sample>, floor: Option<&
     line
 }
 
-/// Bytes of the files below a folder.
+/// Total size of the files under a directory, in bytes.
 fn folder_bytes(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(path)? {
@@ -405,7 +404,7 @@ mod tests {
             dir: std::env::temp_dir(),
         };
         let bench = Bench::new(&options);
-        // The others need programs; `make bench` builds ours.
+        // The others need external programs; `make bench` builds ours.
         for figure in FIGURES.iter().filter(|f| !f.programs && is_chosen(f.name)) {
             let sample = (figure.round)(&bench).unwrap();
             assert!(sample.value > 0.0, "{}", figure.name);

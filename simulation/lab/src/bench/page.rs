@@ -1,4 +1,5 @@
-//! What web pages cost a controller with many machines: the requests of a page, sent without a browser.
+//! Measures the load that the web UI puts on a controller with many machines. It sends the UI's
+//! requests without a browser.
 
 use super::https::{NODES, node};
 use super::load::{Ask, Took, open};
@@ -10,14 +11,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 const MACHINES: u32 = 100_000;
-/// Nodes of one request: the answer has all of them.
+/// Nodes per bulk request; the response contains all of them.
 const AT_ONCE: u32 = 50;
-/// Writes beside the pages.
+/// Write rate while the pages are loading.
 const WRITES_PER_SECOND: f64 = 1_000.0;
 const CONNECTIONS: usize = 50;
-/// A page is opened so often.
+/// Interval between page loads.
 const PAGE_EVERY: Duration = Duration::from_secs(1);
-/// What a page asks for when it is opened, below the tenant.
+/// The paths that a page requests on load, relative to the tenant.
 const ASKED: [&str; 9] = [
     "nodes:columns",
     "cvlans?limit=1000",
@@ -30,7 +31,7 @@ const ASKED: [&str; 9] = [
     "policy",
 ];
 
-/// `page_p99`: the slowest hundredth of writes while a page is opened every second, beside the same without pages.
+/// `page_p99`: p99 write latency with one page load per second, compared with no page loads.
 pub(super) fn p99(bench: &Bench) -> anyhow::Result<Sample> {
     let cluster = Cluster::of(bench, 1)?;
     let target = cluster.first()?.target()?;
@@ -58,13 +59,13 @@ pub(super) fn p99(bench: &Bench) -> anyhow::Result<Sample> {
         is_over.store(true, Relaxed);
         (beside, pages.join())
     });
-    let pages = pages.map_err(|_| anyhow::anyhow!("the pages panicked"))??;
+    let pages = pages.map_err(|_| anyhow::anyhow!("the page loader panicked"))??;
     let keys = vec![("machines", MACHINES.to_string()), ("pages", pages.to_string())];
     let beside = Sample::new(beside?.quantile(0.99) as f64, keys);
     Ok(beside.beside("without_pages", alone.quantile(0.99) as f64))
 }
 
-/// Opens pages until it is over; says how many.
+/// Loads pages until `is_over` is set. Returns the number of loads.
 async fn pages_open(target: &Target, bearer: &str, is_over: &AtomicBool) -> anyhow::Result<usize> {
     let headers = [&headers(bearer)[..], &[("accept-encoding", "gzip")]].concat();
     let mut pages = 0;

@@ -1,5 +1,5 @@
-//! `pairs`: how soon machines behind routers of every kind reach each other, with real daemons and
-//! 60 ms from any place to any other and back.
+//! `pairs`: measures how quickly machines behind every kind of NAT connect, with real daemons and a
+//! 60 ms RTT between any two hosts.
 //!
 //! ```text
 //!  machine ── router ──┐                            ┌── router ── machine
@@ -7,10 +7,10 @@
 //!        …             │  arrives 30 ms later       │        …
 //!                      └──────── cvlan-api ─────────┘
 //! ```
-//! Two machines are behind each kind of router. The pairs of one step share no machine, and are
-//! measured at once. The time of a ping tells its way: 60 ms directly, 120 ms through the relay.
-//! From the second step on, machines know already how others see them, which saves up to two round
-//! trips on the way to a direct path.
+//! Two machines sit behind each kind of router. The pairs of one step share no machine and are
+//! measured concurrently. A ping's RTT identifies its path: 60 ms direct, 120 ms relayed. From the
+//! second step on, machines already know their public endpoints, which saves up to two round trips
+//! in establishing a direct path.
 
 use super::agents::{Machine, Namespace, token};
 use super::process::Controller;
@@ -30,33 +30,33 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
-/// From any place to any other.
+/// One-way delay between any two hosts.
 const ONE_WAY: Duration = Duration::from_millis(30);
-/// A ping that took less went directly, there and back.
+/// A ping with a lower RTT took the direct path in both directions.
 const DIRECT_MS: f64 = 75.0;
-/// Packets on their way; more are dropped.
+/// Maximum number of packets in flight; further packets are dropped.
 const PACKETS_MAX: usize = 65_536;
-/// The controller's place in 192.0.2.0/24.
+/// The controller's host number in 192.0.2.0/24.
 const CONTROLLER: u8 = 1;
-/// Pings while a path is looked for, and while it breaks: how many, and seconds between them.
+/// Pings during path discovery and during a path failure: count, and interval in seconds.
 const SEARCHING: (usize, f64) = (30, 0.1);
 const BREAKING: (usize, f64) = (8, 1.0);
-/// When the direct paths break, from the first of those pings.
+/// Time from the first of those pings until the direct paths are cut.
 const BREAK: Duration = Duration::from_millis(2_500);
 
-/// What is between a machine and the internet.
+/// The kind of NAT or firewall between a machine and the internet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Router {
     None,
-    /// Lets in answers, and translates no address.
+    /// Stateful firewall without NAT.
     Firewall,
-    /// Lets in everything for the port.
+    /// Forwards all inbound traffic for the port.
     FullCone,
-    /// Lets in whatever comes from an address that was sent to.
+    /// Accepts packets from any address that the machine has sent to.
     AddressRestricted,
-    /// Lets in answers, as at home.
+    /// Accepts only replies, like a typical home router.
     PortRestricted,
-    /// Chooses a port for each destination.
+    /// Maps a different port for each destination.
     Symmetric,
     NoUdp,
 }
@@ -72,7 +72,7 @@ const ROUTERS: [Router; 7] = [
 ];
 
 impl Router {
-    /// Rules of nftables for the machine itself, or for the router before it.
+    /// The nftables rules for the machine itself, or for the router in front of it.
     fn rules(self) -> String {
         let (mut before, mut after, mut more) = (String::new(), "masquerade", String::new());
         let forward = |port: &str| {
@@ -116,7 +116,7 @@ impl Router {
     }
 }
 
-/// `pairs`: the median of the first pings, ms.
+/// `pairs`: median RTT of the first ping, in ms.
 pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
     for (tool, version) in [("nft", "--version"), ("ping", "-V")] {
         let there = Command::new(tool).arg(version).output();
@@ -135,7 +135,8 @@ pub(super) fn pairs(bench: &Bench) -> anyhow::Result<Sample> {
     let (left, right) = sides.split_at(ROUTERS.len());
 
     let (mut found, mut direct) = (Vec::new(), Vec::new());
-    // Each step has another distance in the circle of routers; the others are the same pairs again.
+    // Each step uses a different offset in the ring of routers; larger offsets would repeat the
+    // same pairs.
     for distance in 0..=ROUTERS.len() / 2 {
         let right = right.iter().cycle().skip(distance);
         let step: Vec<(&Side, &Side)> = left.iter().zip(right).collect();
@@ -171,12 +172,12 @@ fn middle(values: impl Iterator<Item = f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-/// A machine and what is between it and the internet.
+/// A machine and its router, if it has one.
 struct Side {
     machine: Machine,
     home: Namespace,
     _router: Option<Namespace>,
-    /// In the CVLAN.
+    /// The machine's overlay address.
     address: String,
 }
 
@@ -199,24 +200,24 @@ impl Side {
         Ok(Self { machine, home, _router: router, address: String::new() })
     }
 
-    /// Waits until it reaches so many others, for which the relay is enough.
+    /// Waits until the machine reaches `others` peers, directly or relayed.
     fn meet(&mut self, others: usize) -> anyhow::Result<()> {
         let reached = |peer: &&Value| {
             let path = peer.get("path").and_then(Value::as_str);
             matches!(path, Some("direct" | "relayed"))
         };
-        let status = self.machine.until("it reaches all others", |status| {
+        let status = self.machine.until("the machine reaches all its peers", |status| {
             let peers = status.get("peers").and_then(Value::as_array);
             peers.is_some_and(|peers| peers.iter().filter(reached).count() == others)
         })?;
         let own = status.pointer("/addresses/0").and_then(Value::as_str);
-        let own = own.and_then(|own| own.split('/').next()).context("it has no address")?;
+        let own = own.and_then(|own| own.split('/').next()).context("the machine has no address")?;
         self.address = own.to_owned();
         Ok(())
     }
 }
 
-/// A network behind a router.
+/// Creates a LAN behind a router.
 fn home(router: &Namespace) -> anyhow::Result<Namespace> {
     let home = Namespace::new()?;
     router.ip(&format!("link add lan type veth peer name lan netns {}", home.holder.0.id()))?;
@@ -235,21 +236,21 @@ fn filter(at: &Namespace, rules: &str) -> anyhow::Result<()> {
         let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
         nft.stdin.take().context("no stdin")?.write_all(rules.as_bytes())?;
         if !nft.wait()?.success() {
-            bail!("nft refused:\n{rules}");
+            bail!("nft rejected the rules:\n{rules}");
         }
         Ok(())
     })
 }
 
-/// What became of a series of pings.
+/// The result of a series of pings.
 struct Pinged {
     first_ms: Option<f64>,
-    /// From the first answer to the first that came directly.
+    /// Time from the first reply to the first reply over a direct path.
     direct_ms: Option<f64>,
     lost: usize,
 }
 
-/// Pings from the first to the second machine of each pair, and does something meanwhile.
+/// Pings from the first to the second machine of each pair, while running `meanwhile`.
 fn ping_all(
     pairs: &[(&Side, &Side)],
     series: (usize, f64),
@@ -307,13 +308,14 @@ struct Packet {
 
 type Ends = Mutex<BTreeMap<u8, Arc<AsyncDevice>>>;
 
-/// Carries packets between the `wan` devices of namespaces: kernels without netem delay none.
+/// Forwards packets with a delay between the namespaces' `wan` devices, because the kernel may lack
+/// netem.
 struct Internet {
-    /// Ends everything when it is dropped.
+    /// Dropping the runtime stops all forwarding.
     runtime: Runtime,
     ends: Arc<Ends>,
     packets: mpsc::Sender<Packet>,
-    /// No UDP passes between machines.
+    /// If set, UDP between machines is dropped.
     cut: Arc<AtomicBool>,
 }
 
@@ -332,21 +334,21 @@ impl Internet {
             while let Some(Packet { due, to, bytes }) = arriving.recv().await {
                 sleep_until(due).await;
                 let end = lock(&known).get(&to).cloned();
-                // A full device drops, as a full link does.
+                // A full device queue drops the packet, as a congested link would.
                 let _ = end.map(|end| end.try_send(&bytes));
             }
         });
         Ok(Self { runtime, ends, packets, cut: Arc::default() })
     }
 
-    /// Gives a namespace the address of this place.
+    /// Attaches a namespace with the address of host number `place`.
     fn connect(&self, at: &Namespace, place: u8) -> anyhow::Result<()> {
         at.ip("link set lo up")?;
         let device = at.inside(|| {
             let _runtime = self.runtime.enter();
             let device = DeviceBuilder::new().name("wan").mtu(1500);
             let device = device.ipv4(address(place), 24, None).build_async();
-            Ok(device.map_err(|error| Skipped(format!("making a TUN device: {error}")))?)
+            Ok(device.map_err(|error| Skipped(format!("creating a TUN device: {error}")))?)
         })?;
         let device = Arc::new(device);
         lock(&self.ends).insert(place, device.clone());
@@ -355,7 +357,7 @@ impl Internet {
             let mut buffer = [0; 2048];
             while let Ok(length) = device.recv(&mut buffer).await {
                 let bytes = buffer.get(..length).unwrap_or_default().to_vec();
-                // Version and protocol of an IPv4 packet, and its receiver.
+                // The IPv4 version, protocol and destination.
                 let (Some(0x45..=0x4f), Some(protocol), Some([192, 0, 2, to])) =
                     (bytes.first(), bytes.get(9), bytes.get(16..20))
                 else {

@@ -1,4 +1,4 @@
-//! Access rules of a large tenant: 10,000 machines, 200 groups and 1,000 rules.
+//! Benchmarks the access rules of a large tenant: 10,000 machines, 200 groups and 1,000 rules.
 
 use super::process::{Cluster, headers, post};
 use super::wire::Target;
@@ -21,20 +21,20 @@ const MACHINES: u32 = 10_000;
 const GROUPS: u32 = 200;
 const TAGS: u32 = 50;
 const RULES: u32 = 1_000;
-/// Subnets behind the machine that filters.
+/// Number of subnets behind the filtering subnet router.
 const SUBNETS: u32 = 1_000;
-/// Nodes of one request.
+/// Nodes per bulk request.
 const AT_ONCE: u32 = 200;
-/// Questions of one round.
+/// Explain queries per round.
 const QUESTIONS: usize = 200;
 const PREVIEWS: usize = 20;
 /// Rules that a preview changes.
 const CHANGED: u32 = 10;
-/// Packets of one round.
+/// Packets per round.
 const PACKETS: u32 = 5_000_000;
-/// Packets of a millisecond, by the filter's clock: 4 Gbit/s of long ones.
+/// Packets per millisecond of the filter's clock: 4 Gbit/s of full-size packets.
 const A_MS: u32 = 350;
-/// Machines that this one talks to at a time.
+/// Number of concurrently active peers.
 const BUSY: u32 = 64;
 
 fn rule(n: u32, first_port: u32) -> Value {
@@ -43,14 +43,14 @@ fn rule(n: u32, first_port: u32) -> Value {
     json!({"name": format!("r{n}"), "allow": ports, "from": [format!("group:g{group}")], "to": [format!("tag:t{tag}")]})
 }
 
-/// The rules of all; `changed` of them open other ports.
+/// The complete policy; the first `changed` rules open different ports.
 fn rules(changed: u32) -> String {
     let rules = (0..RULES).map(|n| rule(n, if n < changed { 20_000 } else { 1_000 }));
     json!({ "rules": rules.collect::<Vec<_>>() }).to_string()
 }
 
-/// `policy_explain`: microseconds until the controller has said whether a machine may reach another one; the median of
-/// one caller. `preview_ms`: until it has said who gains and loses by ten changed rules.
+/// `policy_explain`: median latency in microseconds, with one caller, of a query whether one
+/// machine may reach another. `preview_ms`: latency of previewing the effect of ten changed rules.
 pub(super) fn explain(bench: &Bench) -> anyhow::Result<Sample> {
     let cluster = Cluster::of(bench, 1)?;
     on_tokio(async {
@@ -88,7 +88,7 @@ pub(super) fn explain(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// The time of one request, on a connection that is open.
+/// Median latency of a request on an established connection.
 async fn median(
     target: &Target,
     bearer: &str,
@@ -108,7 +108,7 @@ async fn median(
     Ok(took.get(count / 2).copied().unwrap_or_default())
 }
 
-/// A label of 8 bytes, as a controller makes one for each tag and group.
+/// An 8-byte label, like those that a controller derives for each tag and group.
 fn label(kind: u8, n: u32) -> Vec<u8> {
     [&[kind, 0, 0, 0][..], &n.to_be_bytes()].concat()
 }
@@ -134,7 +134,7 @@ fn member(n: u32) -> FilterMember {
     }
 }
 
-/// A packet without a body; `own`: its first bytes behind the IP header.
+/// Builds a packet without payload; `own` holds the first bytes after the IP header.
 fn packet(from: u32, protocol: u8, own: [u8; 14]) -> Vec<u8> {
     let mut packet = vec![0; 40];
     let parts: [(usize, &[u8]); 5] = [
@@ -150,31 +150,32 @@ fn packet(from: u32, protocol: u8, own: [u8; 14]) -> Vec<u8> {
     packet
 }
 
-/// Ports of a packet, one of which the rules open.
+/// Source and destination port of a packet that the rules allow.
 const PORTS: [u8; 4] = [0xc0, 0, 0, 22];
 
-/// `filter_packet`: nanoseconds to judge a packet of an open TCP connection, on the router of 1,000 subnets.
+/// `filter_packet`: nanoseconds to filter a packet of an established TCP connection, on a router
+/// with 1,000 subnets.
 pub(super) fn filter(_: &Bench) -> anyhow::Result<Sample> {
     let [a, b, c, d] = PORTS;
     let tcp = |flags: u8| [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags];
     judge(6, tcp(0x02), tcp(0x10))
 }
 
-/// `filter_packet_udp`: one of a UDP exchange.
+/// `filter_packet_udp`: the same for a UDP flow.
 pub(super) fn filter_udp(_: &Bench) -> anyhow::Result<Sample> {
     let [a, b, c, d] = PORTS;
     let udp = [a, b, c, d, 0, 20, 0, 0, 0, 0, 0, 0, 0, 0];
     judge(17, udp, udp)
 }
 
-/// The time of one packet behind an earlier one that `opens` its flow.
+/// Measures the time to filter one packet of a flow that an earlier packet, `opens`, established.
 fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample> {
     let end =
         |label: Vec<u8>| Some(v1::AccessEnd { any_of: vec![label], ..v1::AccessEnd::default() });
     let rule = |n: u32| v1::AccessRule {
         number: n + 1,
         name: format!("r{n}"),
-        // The last one opens what the packets below are for.
+        // The last rule allows the packets below.
         ports: vec![if n + 1 == RULES { "all".to_owned() } else { format!("tcp/{}", 1_000 + n) }],
         from: end(label(1, n % GROUPS)),
         to: end(label(3, n % SUBNETS)),
@@ -198,13 +199,13 @@ fn judge(protocol: u8, opens: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample
     let memory = Arc::<FilterMemory>::default();
     let filter = Filter::new(access, Some(&member(0)), &members, memory);
 
-    // All with the second tag.
+    // All of these peers have the second tag.
     let peers: Vec<u32> = (0..BUSY).map(|n| n * TAGS + 1).collect();
     let lets = |peer: u32| {
         let packet = packet(peer, protocol, opens);
         filter.lets_in(&packet, Some(&member(peer).public_key), 1)
     };
-    ensure!(peers.iter().all(|peer| lets(*peer)), "the rules close it");
+    ensure!(peers.iter().all(|peer| lets(*peer)), "the rules deny the flow");
     let packets: Vec<_> = peers
         .iter()
         .map(|peer| (packet(*peer, protocol, data), member(*peer).public_key))

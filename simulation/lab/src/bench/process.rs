@@ -1,5 +1,5 @@
-//! Controllers as processes of their own, on loopback, with a folder of their own: one, or three
-//! that vote.
+//! Runs controllers as separate processes on loopback, each with its own directory: a single one,
+//! or three voters.
 
 use super::wire::Target;
 use super::{Bench, on_one_thread, on_tokio};
@@ -13,10 +13,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A process must be up within this.
+/// Deadline for a process to start.
 pub(super) const START: Duration = Duration::from_secs(20);
 
-/// What `look` finds, as soon as it finds something.
+/// Polls `look` until it returns a value.
 pub(super) fn wait<T>(
     what: &str,
     limit: Duration,
@@ -26,14 +26,14 @@ pub(super) fn wait<T>(
     on_one_thread(poll(what, limit, look))
 }
 
-/// The text of a file, once it ends with a line's end.
+/// Waits until a file ends with a newline, and returns its contents.
 pub(super) fn wait_for(path: &Path) -> anyhow::Result<String> {
     wait(&path.display().to_string(), START, || {
         std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
     })
 }
 
-/// A controller of its own.
+/// A controller in a separate process.
 pub(super) struct Controller {
     pub(super) process: Process,
     ports: [u16; 4],
@@ -42,13 +42,13 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    /// Founds a cluster in an empty folder, or continues the one that is there. `node_listen` is
+    /// Bootstraps a cluster in an empty directory, or resumes the existing one. `node_listen` is
     /// the host that agents connect to.
     pub(super) fn start(folder: &Path, node_listen: &str) -> anyhow::Result<Self> {
         Self::with(folder, node_listen, &[])
     }
 
-    /// The same, with flags as the environment has them.
+    /// Like `start`, with extra flags given as environment variables.
     pub(super) fn with(
         folder: &Path,
         node_listen: &str,
@@ -75,7 +75,7 @@ impl Controller {
         Ok(Self { process, ports, password, folder: folder.to_owned() })
     }
 
-    /// Kills it and starts it again on the same ports.
+    /// Kills the controller and restarts it on the same ports.
     pub(super) fn crash_and_start(&mut self) -> anyhow::Result<()> {
         self.process.signal(Signal::KILL)?;
         self.process.0.wait()?;
@@ -83,34 +83,34 @@ impl Controller {
         Ok(())
     }
 
-    /// Where machines connect on loopback.
+    /// The loopback address of the agent listener.
     pub(super) fn node_address(&self) -> SocketAddr {
         let [_, nodes, ..] = self.ports;
         SocketAddr::from(([127, 0, 0, 1], nodes))
     }
 
-    /// Its CA's certificate, PEM.
+    /// Path of the CA certificate, in PEM.
     pub(super) fn ca(&self) -> PathBuf {
         Self::data(&self.folder).join("ca.pem")
     }
 
-    /// The data folder of a controller in `folder`.
+    /// The data directory of a controller in `folder`.
     pub(super) fn data(folder: &Path) -> PathBuf {
         folder.join("data")
     }
 
-    /// Its REST API.
+    /// The controller's REST API.
     pub(super) fn target(&self) -> anyhow::Result<Target> {
         let [rest, ..] = self.ports;
         Target::controller(rest, &self.ca())
     }
 
-    /// True once /readyz says so.
+    /// Returns true if /readyz returns 200.
     pub(super) fn ready(&self) -> bool {
         self.plain("/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
     }
 
-    /// A gauge of its metrics.
+    /// Reads a gauge from /metrics.
     pub(super) fn metric(&self, name: &str) -> Option<f64> {
         let answer = self.plain("/metrics")?;
         answer
@@ -134,14 +134,14 @@ impl Controller {
         Some(answer)
     }
 
-    /// Stops it in order.
+    /// Shuts the controller down gracefully.
     pub(super) fn stop(mut self) -> anyhow::Result<()> {
         self.process.signal(Signal::TERM)?;
         self.process.0.wait()?;
         Ok(())
     }
 
-    /// Logs in: the `Authorization` header from now on.
+    /// Logs in and returns the `Authorization` header value.
     pub(super) async fn login(&self, target: &Target) -> anyhow::Result<String> {
         let password = self.password.clone().context("no password was printed")?;
         let login = v1::LoginRequest { name: "admin".into(), password, ..Default::default() };
@@ -150,7 +150,8 @@ impl Controller {
         Ok(format!("Bearer {}", session.access_token))
     }
 
-    /// Logs in, makes tenant `acme` and its CVLAN `net`; the `Authorization` header from now on.
+    /// Logs in and creates tenant `acme` with CVLAN `net`. Returns the `Authorization` header
+    /// value.
     pub(super) async fn found(&self, target: &Target) -> anyhow::Result<String> {
         let bearer = self.login(target).await?;
         post(target, "/tenants", &bearer, r#"{"slug":"acme"}"#).await?;
@@ -160,7 +161,7 @@ impl Controller {
     }
 }
 
-/// One request to a route of the API.
+/// Sends one POST request to an API route.
 pub(super) async fn post(
     target: &Target,
     route: &str,
@@ -170,19 +171,18 @@ pub(super) async fn post(
     target.once("POST", &format!("/api/v1{route}"), &headers(bearer), body.as_bytes()).await
 }
 
-/// Headers of a request.
 pub(super) fn headers(bearer: &str) -> [(&str, &str); 1] {
     [("Authorization", bearer)]
 }
 
-/// Controllers that vote. The first founded the cluster and leads it.
+/// A cluster of voters. The first one bootstrapped the cluster and is its leader.
 pub(super) struct Cluster {
     members: Vec<Controller>,
     _folder: tempfile::TempDir,
 }
 
 impl Cluster {
-    /// One member, or several of which all vote.
+    /// Starts a cluster with this number of voters.
     pub(super) fn of(bench: &Bench, voters: usize) -> anyhow::Result<Self> {
         let folder = bench.folder()?;
         let founder = Controller::start(&folder.path().join("1"), "127.0.0.1")?;
@@ -213,11 +213,11 @@ impl Cluster {
             let count = members.map_or(0, |members| members.iter().filter(is).count());
             if count == voters { Ok(()) } else { Err(list.to_string()) }
         };
-        poll("all members vote", START, vote).await
+        poll("all cluster members are voters", START, vote).await
     }
 
-    /// The founder, which takes the writes.
+    /// The bootstrap member, which accepts the writes.
     pub(super) fn first(&self) -> anyhow::Result<&Controller> {
-        self.members.first().context("no member")
+        self.members.first().context("the cluster has no members")
     }
 }

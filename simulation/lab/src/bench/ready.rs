@@ -1,4 +1,5 @@
-//! What the size of the state costs: a controller's start, and writes while a snapshot is made.
+//! Measures how the size of the state affects controller startup, and write latency during a
+//! snapshot.
 
 use super::load::Took;
 use super::process::{Controller, wait};
@@ -23,15 +24,15 @@ use tempfile::TempDir;
 
 /// Events in the log of [`start_ready`].
 const EVENTS: u64 = 1_000_000;
-/// Entries read at once.
+/// Entries per read.
 const PAGE: usize = 1024;
 /// Nodes in the state.
 const NODES: u64 = 100_000;
 
-/// For a view to take up everything, at most.
+/// Deadline for the projection to catch up.
 const VIEW: Duration = Duration::from_secs(120);
 
-/// A controller's folder with [`EVENTS`] events, as it left it.
+/// The directory of a cleanly stopped controller with [`EVENTS`] events.
 pub(super) struct Grown(TempDir);
 
 impl Grown {
@@ -40,26 +41,26 @@ impl Grown {
         Controller::start(folder.path(), "127.0.0.1")?.stop()?;
         on_tokio(async {
             let member = open::<Rules>(&Controller::data(folder.path()), true).await?;
-            ensure!(member.writable(START).await, "it does not lead");
+            ensure!(member.writable(START).await, "the controller is not the leader");
             fill(&member, &Fleet::settle(&member, NODES).await?, EVENTS).await?;
             member.shutdown().await;
             Ok(())
         })?;
-        // The figures include its view.
+        // The measurements include the projection, so build it here.
         let controller = Controller::start(folder.path(), "127.0.0.1")?;
         let seen = || controller.metric("cvlan_view_lag_events").filter(|lag| *lag == 0.0);
-        wait("the view has everything", VIEW, seen)?;
+        wait("the projection has caught up", VIEW, seen)?;
         controller.stop()?;
         Ok(Self(folder))
     }
 }
 
-/// `start_ready`: from the start of the process until /readyz says 200, seconds.
+/// `start_ready`: seconds from process start until /readyz returns 200.
 pub(super) fn start_ready(bench: &Bench) -> anyhow::Result<Sample> {
     let folder = bench.grown()?.0.path();
     let started = Instant::now();
     let controller = Controller::start(folder, "127.0.0.1")?;
-    wait("it is ready", VIEW, || controller.ready().then_some(()))?;
+    wait("the controller is ready", VIEW, || controller.ready().then_some(()))?;
     let seconds = started.elapsed().as_secs_f64();
     controller.stop()?;
     let snapshots = std::fs::read_dir(Controller::data(folder).join("snapshots"))?.count();
@@ -67,8 +68,8 @@ pub(super) fn start_ready(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(seconds, vec![("events", EVENTS.to_string()), ("nodes", NODES.to_string())]))
 }
 
-/// `restore`: `cvlan-api restore` of a controller's own backup of [`EVENTS`] events, keys and all,
-/// seconds; and from the start of what was restored until /readyz says 200.
+/// `restore`: seconds for `cvlan-api restore` of a controller's backup of [`EVENTS`] events,
+/// including keys. Also measures the restored controller's start until /readyz returns 200.
 pub(super) fn restore(bench: &Bench) -> anyhow::Result<Sample> {
     let grown = bench.grown()?.0.path();
     let folder = bench.folder()?;
@@ -79,7 +80,7 @@ pub(super) fn restore(bench: &Bench) -> anyhow::Result<Sample> {
         let paths = std::fs::read_dir(&made).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
         paths.into_iter().find(|path| path.extension().is_some_and(|ending| ending == "cvbackup"))
     };
-    let file = wait("a backup is made, and read back", VIEW, whole)?;
+    let file = wait("a backup is written and verified", VIEW, whole)?;
     controller.stop()?;
     let started = Instant::now();
     let mut command = Command::new(program("cvlan-api")?);
@@ -94,7 +95,7 @@ pub(super) fn restore(bench: &Bench) -> anyhow::Result<Sample> {
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let started = Instant::now();
     let controller = Controller::start(folder.path(), "127.0.0.1")?;
-    wait("it is ready", VIEW, || controller.ready().then_some(()))?;
+    wait("the controller is ready", VIEW, || controller.ready().then_some(()))?;
     let ready = started.elapsed().as_secs_f64();
     controller.stop()?;
     let keys = vec![
@@ -106,16 +107,15 @@ pub(super) fn restore(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(seconds, keys))
 }
 
-/// Between two writes of one caller.
+/// Interval between the writes of one caller.
 const GAP: Duration = Duration::from_millis(20);
-/// Callers of [`snapshot_p99`], and of [`backup_p99`]: 5,000 writes a second.
+/// Callers of [`snapshot_p99`], and of [`backup_p99`]: 5,000 writes per second.
 const SNAPSHOT_CALLERS: u64 = 40;
 const BACKUP_CALLERS: u64 = 100;
-/// The work beside the writes, in a round.
+/// How often the background work runs per round.
 const TIMES: usize = 3;
 
-/// `snapshot_p99`: the slowest hundredth of writes while a snapshot is made, beside the same
-/// without one.
+/// `snapshot_p99`: p99 write latency during a snapshot, compared with no snapshot.
 pub(super) fn snapshot_p99(bench: &Bench) -> anyhow::Result<Sample> {
     let nodes = bench.events().min(NODES);
     beside_writes(bench, nodes, SNAPSHOT_CALLERS, "snapshot_ms", async |member: &Real<Rules>| {
@@ -123,12 +123,12 @@ pub(super) fn snapshot_p99(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// `backup_p99`: the same while the whole log is read as a backup has it, and written to a file,
-/// synced piece by piece.
+/// `backup_p99`: the same while the whole log is read in backup format and written to a file, with
+/// a sync per chunk.
 pub(super) fn backup_p99(bench: &Bench) -> anyhow::Result<Sample> {
     let folder = bench.folder()?;
     let path = folder.path().join("backup");
-    // Fewer where all is to be tried quickly.
+    // A quick run uses fewer events.
     let events = if bench.events() < NODES { bench.events() } else { EVENTS };
     beside_writes(bench, events, BACKUP_CALLERS, "backup_ms", async |member: &Real<Rules>| {
         let (to, mut from) = (member.head().seq, Seq(1));
@@ -152,7 +152,7 @@ pub(super) fn backup_p99(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// Writes at a steady rate into a log of `events`, and `work` beside them, some times.
+/// Writes at a constant rate to a log of `events` events, while running `work` several times.
 fn beside_writes(
     bench: &Bench,
     events: u64,
@@ -163,7 +163,7 @@ fn beside_writes(
     on_tokio(async {
         let folder = bench.folder()?;
         let member = open::<Rules>(folder.path(), false).await?;
-        ensure!(member.writable(START).await, "it does not lead");
+        ensure!(member.writable(START).await, "the controller is not the leader");
         let fleet = Fleet::found(&member).await?;
         fill(&member, &fleet, events).await?;
         let (working, stop) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -190,7 +190,8 @@ fn beside_writes(
                 working.store(true, Relaxed);
                 work(&member).await?;
                 took += begin.elapsed();
-                // Short work may end between two writes: one has to begin in it.
+                // Short work could finish between two writes, so wait until a write has started
+                // during it.
                 while !seen.load(Relaxed) && begin.elapsed() < START {
                     tokio::time::sleep(GAP / 20).await;
                 }

@@ -1,4 +1,5 @@
-//! The record as a file: how fast it is checked, and that nothing that was done to it is missed.
+//! Benchmarks the verification of a log export: its speed, and that it detects every kind of
+//! tampering.
 
 use super::replay::LongLog;
 use super::write::open;
@@ -18,11 +19,11 @@ use ed25519_dalek::SigningKey;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-/// Bytes that are checked at once, as read from a file.
+/// Size of the chunks that are verified, as if read from a file.
 const PIECE: usize = 1 << 20;
-/// Events of the export that is tampered with.
+/// Number of events in the export that is tampered with.
 const EVENTS: u64 = 100_000;
-/// Tampers in a round: with three rounds a thousand.
+/// Tampering attempts per round. Three rounds make a thousand.
 const TAMPERS: u64 = 334;
 
 fn key(n: u64) -> SigningKey {
@@ -35,7 +36,7 @@ fn voters(epoch: Epoch) -> Vec<Verifier> {
         .collect()
 }
 
-/// An export of a log's first events, signed by two of three; and the tree's head.
+/// An export of a log's first events, signed by two of three voters, with its tree head.
 struct Made {
     records: Vec<ExportRecord>,
     head: TreeHead,
@@ -63,7 +64,7 @@ fn make(log: &LongLog, to: u64) -> anyhow::Result<Made> {
         let mut half = head(&tree);
         while tree.size() < to {
             let page = member.history(Seq(tree.size() + 1), 4096).await?;
-            ensure!(!page.is_empty(), "event {} is not here", tree.size() + 1);
+            ensure!(!page.is_empty(), "event {} not found on this controller", tree.size() + 1);
             for (_, event) in page.into_iter().take((to - tree.size()) as usize) {
                 let leaf = leaf_hash(&event);
                 tree.push_hash(leaf);
@@ -89,8 +90,8 @@ fn make(log: &LongLog, to: u64) -> anyhow::Result<Made> {
     })
 }
 
-/// `export_verify`: events a second, on one core: every byte, leaf, number and checkpoint, the
-/// root, the signatures.
+/// `export_verify`: events per second on one core, verifying every byte, leaf, number and
+/// checkpoint, the root and the signatures.
 pub(super) fn verify(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     let made = make(log, log.events)?;
@@ -113,8 +114,8 @@ pub(super) fn verify(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(log.events as f64 / seconds, keys))
 }
 
-/// `export_tampers_noticed`: changes at random, each made to fit as far as one voter's key of three
-/// goes, that were noticed: all of them.
+/// `export_tampers_noticed`: the number of detected random changes, which must be all of them. Each
+/// is disguised as well as one of the three voter keys allows.
 pub(super) fn tampers(bench: &Bench) -> anyhow::Result<Sample> {
     static ROUNDS: AtomicU64 = AtomicU64::new(0);
     let made = make(bench.long_log()?, EVENTS.min(bench.events()))?;
@@ -130,7 +131,7 @@ pub(super) fn tampers(bench: &Bench) -> anyhow::Result<Sample> {
     for _ in 0..TAMPERS {
         noticed += u64::from(check(&tampered(&made, &mut rng)?).is_err());
     }
-    ensure!(noticed == TAMPERS, "{} tampers were missed", TAMPERS - noticed);
+    ensure!(noticed == TAMPERS, "{} tampered exports were not detected", TAMPERS - noticed);
     Ok(Sample::new(
         noticed as f64,
         vec![("tampers", TAMPERS.to_string()), ("events", made.head.size.to_string())],
@@ -149,7 +150,7 @@ fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
                 Some(Kind::Event(event)) => Some(event),
                 _ => None,
             });
-            let event = event.ok_or_else(|| anyhow!("record {at} is no event"))?;
+            let event = event.ok_or_else(|| anyhow!("record {at} is not an event"))?;
             let mut bytes = event.event.to_vec();
             let byte = rng.below(bytes.len() as u64) as usize;
             bytes.get_mut(byte).into_iter().for_each(|byte| *byte ^= 1 << rng.below(8));
@@ -165,8 +166,8 @@ fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
             records.insert(to, moved);
         }
         4 => {
-            // The tail is cut off before what is held, with a header and an end that fit, signed by
-            // one.
+            // Truncate before the trusted tree head, with a matching header and end record, signed
+            // by one voter.
             let size = rng.below(made.half.size).max(1);
             let mut tree = CompactRange::default();
             records.truncate(size as usize + 1);
@@ -182,7 +183,7 @@ fn tampered(made: &Made, rng: &mut Rng) -> anyhow::Result<Vec<ExportRecord>> {
             records.push(record(Kind::End(cvlan_proto::v1::ExportEnd { events: size, hidden: 0 })));
         }
         _ => {
-            // The right root, and a wrong one, signed by one of three.
+            // The right root or a wrong one, signed by one of the three voters.
             let root = if rng.one_in(2) { made.head.root } else { rng.bytes() };
             let head = TreeHead { root, ..made.head.clone() };
             if let Some(ExportRecord { kind: Some(Kind::Header(header)) }) = records.first_mut() {

@@ -1,5 +1,5 @@
-//! Reading a long log again: recovery from its first event, the scan that checks it, and what it
-//! takes on disk.
+//! Benchmarks on a long log: recovery from its first event, the verifying scan, and its size on
+//! disk.
 
 use super::write::{Fleet, Real, lot, open};
 use super::{Bench, Sample, folder_bytes, on_tokio};
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Callers that fill the log.
+/// Number of callers that fill the log.
 const CALLERS: usize = 32;
 
-/// Events that one caller writes, one by one.
+/// Number of events that a single caller writes one by one.
 const SINGLE: u64 = 5_000;
 
-/// Entries of one page of a scan.
+/// Number of entries per page of a scan.
 const PAGE: usize = 256;
 
-/// A log of bulks without a snapshot, closed in order.
+/// A log of bulk writes without a snapshot, closed cleanly.
 pub(super) struct LongLog {
     pub(super) folder: TempDir,
     pub(super) events: u64,
@@ -42,7 +42,7 @@ impl LongLog {
             let log = Self { folder, events: head.seq.0, entries, root: head.root };
             ensure!(
                 log.per_entry() >= 16.0,
-                "{} events in {entries} entries: not what a replay reads",
+                "{} events in {entries} entries: too few events per entry for the replay benchmark",
                 log.events
             );
             Ok(log)
@@ -61,7 +61,7 @@ impl LongLog {
     }
 }
 
-/// Bulks until the log has so many events.
+/// Writes in bulk until the log has this many events.
 pub(super) async fn fill(
     member: &Real<Rules>,
     fleet: &Arc<Fleet>,
@@ -84,7 +84,8 @@ pub(super) async fn fill(
     Ok(())
 }
 
-/// From the first event to a member that has applied all: reading, checks, decoding, state, tree.
+/// Measures a full recovery from the first event: reading, verifying, decoding, applying, and
+/// building the tree.
 pub(super) fn apply(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     on_tokio(async {
@@ -103,8 +104,8 @@ pub(super) fn apply(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// Every entry read, its checksum and its place in the chain of roots checked, every event a leaf
-/// of the tree.
+/// Reads every entry, verifies its checksum and its position in the chain of roots, and adds every
+/// event to the tree.
 pub(super) fn scan(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     on_tokio(async {
@@ -113,7 +114,7 @@ pub(super) fn scan(bench: &Bench) -> anyhow::Result<Sample> {
         let (tree, bytes) = scan_all(&member, log.events).await?;
         let seconds = started.elapsed().as_secs_f64();
         member.shutdown().await;
-        ensure!(tree.root() == log.root, "the scan ends at another root");
+        ensure!(tree.root() == log.root, "the scan ended at a different root");
         let mut keys = log.keys();
         keys.push(("mb_per_s", format!("{:.1}", bytes as f64 / 1e6 / seconds)));
         Ok(Sample::new(log.events as f64 / seconds, keys))
@@ -137,7 +138,7 @@ async fn scan_all(member: &Real<Rules>, events: u64) -> anyhow::Result<(CompactR
             );
             ensure!(
                 decoded.prev_root.as_ref() == tree.root(),
-                "event {}: another history",
+                "event {}: its previous root does not match",
                 decoded.first_seq
             );
             for event in &decoded.events {
@@ -149,14 +150,15 @@ async fn scan_all(member: &Real<Rules>, events: u64) -> anyhow::Result<(CompactR
     Ok((tree, bytes))
 }
 
-/// Bytes that the log's files hold for each byte of events: frames, records, blocks. What is
-/// prepared ahead is a key of its own.
+/// Bytes on disk per byte of events, including frames, records and blocks. Preallocated space is
+/// reported in a separate key.
 pub(super) fn disk_per_event(bench: &Bench) -> anyhow::Result<Sample> {
     let log = bench.long_log()?;
     on_tokio(on_disk(log.folder.path(), log.events, log.keys()))
 }
 
-/// The same where one caller waits for each write: every event is an entry of its own, and a block.
+/// Disk usage with one caller that waits for each write, so that every event has its own entry and
+/// block.
 pub(super) fn disk_per_event_single(bench: &Bench) -> anyhow::Result<Sample> {
     on_tokio(async {
         let folder = bench.folder()?;
@@ -171,7 +173,7 @@ pub(super) fn disk_per_event_single(bench: &Bench) -> anyhow::Result<Sample> {
         drop(member);
         ensure!(
             events < entries + entries / 50,
-            "{events} events in {entries} entries: not one by one"
+            "{events} events in {entries} entries: expected one event per entry"
         );
         on_disk(
             folder.path(),

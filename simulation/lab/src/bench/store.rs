@@ -1,5 +1,4 @@
-//! The two log stores side by side: batches of 1 KiB entries, each durable before the next one
-//! begins.
+//! Compares the two log stores: batches of 1 KiB entries, each durable before the next one starts.
 
 use super::{Bench, Sample};
 use anyhow::{anyhow, ensure};
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Bytes of an entry.
 const ENTRY: usize = 1024;
 
-/// A sled disk lets go of its folder once all its threads have ended.
+/// A sled disk releases its directory only once all its threads have exited.
 const LET_GO: Duration = Duration::from_secs(10);
 
 /// `store_wal_b{BATCH}`.
@@ -51,7 +50,7 @@ fn writes(bench: &Bench, store: LogStore, batch: usize) -> anyhow::Result<Sample
     let started = Instant::now();
     let log = open(store, folder.path())?;
     let opened = started.elapsed();
-    ensure!(log.count() == count as u64, "{} entries of {count} are there", log.count());
+    ensure!(log.count() == count as u64, "found {} of {count} entries", log.count());
     log.close()?;
     let payload = (count * ENTRY) as f64;
     let keys = vec![
@@ -80,8 +79,7 @@ fn open(store: LogStore, folder: &Path) -> anyhow::Result<BareLog> {
     }
 }
 
-/// Bytes that hold something, and bytes that the disk has given: of segments, the end is prepared
-/// ahead.
+/// Returns the used bytes and the allocated bytes. The end of a segment is preallocated.
 fn sizes(store: LogStore, folder: &Path) -> anyhow::Result<(u64, u64)> {
     let (mut used, mut held) = (0, 0);
     for entry in std::fs::read_dir(folder)? {

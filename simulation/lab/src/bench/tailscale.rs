@@ -1,5 +1,5 @@
-//! `tailscale_…`: the benchmark that Tailscale has of its own packet filter, run by Go. It has two rules, and judges packets
-//! that were parsed before.
+//! `tailscale_…`: runs Tailscale's own Go benchmark of its packet filter. It has two rules, and
+//! evaluates pre-parsed packets.
 
 use super::{Bench, Sample, Skipped};
 use anyhow::Context;
@@ -14,7 +14,7 @@ pub(super) fn tcp(bench: &Bench) -> anyhow::Result<Sample> {
     measure(bench, "tcp-not-syn-v4-no-logs")
 }
 
-/// A packet of a UDP flow that is known.
+/// A packet of a tracked UDP flow.
 pub(super) fn udp(bench: &Bench) -> anyhow::Result<Sample> {
     measure(bench, "udp-existing-flow-v4")
 }
@@ -25,17 +25,17 @@ fn measure(bench: &Bench, name: &str) -> anyhow::Result<Sample> {
     let mut go = Command::new("go");
     go.current_dir(folder.path()).args(["test", "-mod=mod", "-run", "^$", "-bench"]);
     go.arg(format!("FilterMatch/^{name}$")).arg(PACKAGE);
-    let done = go.output().map_err(|error| Skipped(format!("go: {error}; it takes Go")))?;
+    let done = go.output().map_err(|error| Skipped(format!("go: {error}; this benchmark requires Go")))?;
     let text = String::from_utf8_lossy(&done.stdout);
     if !done.status.success() {
         let why = format!("{text}{}", String::from_utf8_lossy(&done.stderr));
         return Err(Skipped(format!("go test {PACKAGE}: {}", why.trim())).into());
     }
-    let value = nanoseconds(&text).with_context(|| format!("no figure in: {text}"))?;
+    let value = nanoseconds(&text).with_context(|| format!("no result in: {text}"))?;
     Ok(Sample { label: Some("tailscale".to_owned()), ..Sample::new(value, Vec::new()) })
 }
 
-/// From a line as `BenchmarkFilterMatch/udp-2   100   35.1 ns/op`.
+/// Parses a line such as `BenchmarkFilterMatch/udp-2   100   35.1 ns/op`.
 fn nanoseconds(text: &str) -> Option<f64> {
     let line = text.lines().find(|line| line.contains("ns/op"))?;
     line.split_whitespace().rev().nth(1)?.parse().ok()

@@ -1,5 +1,5 @@
-//! `tunnel…`: what two machines send to each other through the tunnel, and through wireguard-go between the
-//! same two namespaces, in turns.
+//! `tunnel…`: throughput between two machines, measured in turn through the tunnel and through
+//! wireguard-go between the same two namespaces.
 //!
 //! ```text
 //!  namespace a: cvlan-api, cvland, cvlan-ctrl, wireguard-go      namespace b: cvland, cvlan-ctrl, wireguard-go
@@ -22,11 +22,11 @@ use std::time::{Duration, Instant};
 const PORT: u16 = 51_999;
 /// Addresses in wireguard-go's tunnel.
 const INSIDE: [&str; 2] = ["198.19.0.1", "198.19.0.2"];
-/// Bytes of a small packet: those of a voice call.
+/// Size of a small packet, as in a voice call.
 const SMALL: usize = 200;
-/// Measurements with access rules, and as many without.
+/// Number of measurements with access rules, and also without.
 const TURNS: u32 = 4;
-/// Access rules, of which the last one opens what is measured.
+/// Number of access rules. The last one allows the measured traffic.
 const RULES: u16 = 20;
 
 /// `tunnel`: one TCP connection.
@@ -34,25 +34,25 @@ pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
     Pair::new(bench, &[])?.compare(|ends, to| transfer(ends, to, bench.length()))
 }
 
-/// `tunnel_singly`: the network cards take no segments, so each datagram passes by itself.
+/// `tunnel_singly`: UDP segmentation offload is off, so each datagram is sent individually.
 pub(super) fn singly(bench: &Bench) -> anyhow::Result<Sample> {
     let off = ["ethtool", "-K", "up0", "tx-udp-segmentation", "off"];
     Pair::new(bench, &off)?.compare(|ends, to| transfer(ends, to, bench.length()))
 }
 
-/// `tunnel_narrow`: the link takes 1,280 bytes, and the tunnel's packets have up to 1,420.
+/// `tunnel_narrow`: the link MTU is 1,280 bytes, and the tunnel's packets have up to 1,420.
 pub(super) fn narrow(bench: &Bench) -> anyhow::Result<Sample> {
     let narrow = ["ip", "link", "set", "up0", "mtu", "1280"];
     Pair::new(bench, &narrow)?.compare(|ends, to| transfer(ends, to, bench.length()))
 }
 
-/// `tunnel_small`: UDP packets that arrive.
+/// `tunnel_small`: the rate of received UDP packets.
 pub(super) fn small(bench: &Bench) -> anyhow::Result<Sample> {
     Pair::new(bench, &[])?.compare(|ends, to| flood(ends, to, bench.length()))
 }
 
-/// `tunnel_rules`: one TCP connection between machines with access rules, as a part of what it is between others without.
-/// The two pairs take turns, because the computer's own speed changes by more than rules take.
+/// `tunnel_rules`: throughput of one TCP connection with access rules, as a percentage of that
+/// without. The two pairs alternate, because the host's speed varies by more than the rules cost.
 pub(super) fn rules(bench: &Bench) -> anyhow::Result<Sample> {
     let pairs = [Machines::new(bench, &[])?, Machines::new(bench, &[])?];
     pairs[1].set_rules()?;
@@ -79,7 +79,7 @@ struct Machines {
 }
 
 impl Machines {
-    /// `link`: a command for both ends of the link.
+    /// `link` is a command to run on both ends of the link.
     fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
         let (folder, ends) = (bench.folder()?, wired()?.map(Arc::new));
         if let Some((program, arguments)) = link.split_first() {
@@ -96,16 +96,17 @@ impl Machines {
         let token = a.inside(|| token(&controller, 2))?;
         let machines = [Machine::start(bench, a, &token)?, Machine::start(bench, b, &token)?];
         let other = machines[0]
-            .until("it knows the other", |status| status.pointer("/peers/0/ipv4").is_some())?;
+            .until("the peer in its network map", |status| status.pointer("/peers/0/ipv4").is_some())?;
         let to = other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("no address")?;
         let to = to.to_owned();
-        // An invitation to a machine that has no relay yet is lost, and the next one comes late.
+        // An invitation to a machine that has no relay yet is lost, and the next one follows only
+        // much later.
         for machine in &machines {
             machine.until("a relay", |status| {
                 status.get("relay").and_then(Value::as_str).is_some_and(|relay| !relay.is_empty())
             })?;
         }
-        // The first packet, whose answer shows that the pair is connected.
+        // The first packet makes the pair connect.
         a.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", (&*to, 9))?))?;
         machines[0].until("a direct path", |status| {
             status.pointer("/peers/0/path").and_then(Value::as_str) == Some("direct")
@@ -144,7 +145,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// `link`: a command for both ends of the link.
+    /// `link` is a command to run on both ends of the link.
     fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
         let own = Machines::new(bench, link)?;
         let ([a, b], folder) = (&own.ends, own.folder.path());
@@ -157,7 +158,7 @@ impl Pair {
                 Some((others.get(n)?, own.ends.get(n)?, key, inside, outside))
             };
             let ((device, at, key, address, _), (.., other_key, inside, outside)) =
-                end(here).zip(end(there)).context("there are two ends")?;
+                end(here).zip(end(there)).context("expected two ends")?;
             device.set(
                 key,
                 &format!(
@@ -171,8 +172,8 @@ impl Pair {
         Ok(Self { own, others })
     }
 
-    /// Measures the tunnel, then wireguard-go. `cpu` is the processor time of both ends for the same work, as a
-    /// part of wireguard-go's.
+    /// Measures the tunnel, then wireguard-go. `cpu` is the CPU time of both ends for the same
+    /// work, as a fraction of wireguard-go's.
     fn compare(
         &self,
         measure: impl Fn([&Namespace; 2], &str) -> anyhow::Result<f64>,
@@ -196,7 +197,7 @@ impl Pair {
     }
 }
 
-/// One end sends small UDP packets as fast as it can. Returns how many arrive in a second.
+/// One end sends small UDP packets as fast as it can. Returns how many arrive per second.
 fn flood([from, to]: [&Namespace; 2], address: &str, length: Duration) -> anyhow::Result<f64> {
     let server = to.inside(|| Ok(UdpSocket::bind((address, 0))?))?;
     server.set_read_timeout(Some(Duration::from_millis(300)))?;

@@ -1,4 +1,5 @@
-//! `userspace`: one TCP connection of a program that reaches another machine by the proxy of `cvland --userspace`.
+//! `userspace`: one TCP connection of a program that reaches another machine through the proxy of
+//! `cvland --userspace`.
 //!
 //! ```text
 //!  namespace a: cvlan-api, cvland --userspace ◄─ SOCKS5 ─ the program      namespace b: cvland, a server
@@ -16,10 +17,10 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
-/// Where `cvland --userspace` has its proxy.
+/// The address of the proxy of `cvland --userspace`.
 const PROXY: &str = "127.0.0.1:1080";
 
-/// What the program receives; `sends`: what it sends.
+/// The value is the program's receive throughput, and the key `sends` is its send throughput.
 pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
     let (folder, [a, b]) = (bench.folder()?, wired()?);
     let controller = a.inside(|| Controller::start(folder.path(), ADDRESSES[0]))?;
@@ -27,7 +28,7 @@ pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
     let program = Machine::start_with(bench, &a, &token, &["--userspace"])?;
     let _server = Machine::start(bench, &b, &token)?;
     let other =
-        program.until("it knows the other", |status| status.pointer("/peers/0/ipv4").is_some())?;
+        program.until("the peer in its network map", |status| status.pointer("/peers/0/ipv4").is_some())?;
     let to = other.pointer("/peers/0/ipv4").and_then(Value::as_str).context("no address")?;
     let to: Ipv4Addr = to.parse()?;
     on_one_thread(poll("a connection", START, async || {
@@ -55,7 +56,7 @@ fn connected(a: &Namespace, b: &Namespace, to: Ipv4Addr) -> anyhow::Result<(TcpS
     client.write_all(&[&[5, 1, 0, 1][..], &to.octets(), &port.to_be_bytes()].concat())?;
     let mut answer = [0; 10];
     client.read_exact(&mut answer)?;
-    ensure!(answer[1] == 0, "the proxy refused the connection: code {}", answer[1]);
+    ensure!(answer[1] == 0, "the proxy rejected the connection: code {}", answer[1]);
     let (server, _) = listener.accept()?;
     Ok((client, server))
 }

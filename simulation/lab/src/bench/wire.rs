@@ -1,6 +1,6 @@
-//! A connection to a server under load: HTTP/1.1 to our API, gRPC to etcd. The gRPC client is
-//! written by hand, because a complete one takes processor time from the server on the same
-//! machine, and makes it look slower than it is.
+//! The load generator's connections: HTTP/1.1 to the CVLAN API, and gRPC to etcd. The gRPC client
+//! is hand-written, because a complete one takes CPU time from the server on the same machine and
+//! makes it look slower.
 
 use crate::https::{self, connector, tls_open};
 use anyhow::{Context, bail, ensure};
@@ -11,24 +11,25 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The longest page of answers that is read.
+/// Size of the buffer for responses.
 const ANSWER_MAX: usize = 256 << 10;
 
 /// A server.
 pub(super) enum Target {
-    /// Ours: HTTP/1.1, a request after the other.
+    /// A controller: HTTP/1.1, one request at a time.
     Http1(https::Target),
     /// etcd: HTTP/2 with gRPC's messages (a prefix of five bytes).
     Grpc(SocketAddr, TlsConnector),
 }
 
 impl Target {
-    /// A controller whose certificate is of `ca`.
+    /// A controller whose certificate is issued by `ca`.
     pub(super) fn controller(port: u16, ca: &Path) -> anyhow::Result<Self> {
         Ok(Self::Http1(https::Target::new(loopback(port), ca)?))
     }
 
-    /// An etcd whose certificate is of `ca`; it asks for a certificate and its key (PEM files).
+    /// An etcd whose certificate is issued by `ca`. It requires a client certificate and key (PEM
+    /// files).
     pub(super) fn etcd(port: u16, ca: &Path, own: (&Path, &Path)) -> anyhow::Result<Self> {
         Ok(Self::Grpc(loopback(port), connector(ca, Some(own), b"h2")?))
     }
@@ -59,7 +60,7 @@ impl Target {
         })
     }
 
-    /// One request on a connection of its own: the answer's body.
+    /// Sends one request on a new connection, and returns the response body.
     pub(super) async fn once(
         &self,
         method: &str,
@@ -72,13 +73,13 @@ impl Target {
         wire.answered(&mut Vec::new()).await
     }
 
-    /// One GET of a controller on a connection of its own, whose answer may have any length.
+    /// Sends one GET to a controller on a new connection. The response may have any length.
     pub(super) async fn read_whole(
         &self,
         path: &str,
         headers: &[(&str, &str)],
     ) -> anyhow::Result<usize> {
-        let Self::Http1(target) = self else { bail!("only controllers are asked this way") };
+        let Self::Http1(target) = self else { bail!("only controllers support this request") };
         let lines: String =
             headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         target.connect().await?.read_whole(path, &lines).await
@@ -89,15 +90,14 @@ fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// A connection.
 pub(super) enum Wire {
     One(Http1),
     Two(Http2),
 }
 
 impl Wire {
-    /// Another request, which goes out with the next [`Wire::answered`]: its number on this
-    /// connection. HTTP/1.1 takes one at a time.
+    /// Queues a request for the next [`Wire::answered`], and returns its ID on this connection.
+    /// HTTP/1.1 allows one at a time.
     pub(super) fn ask(&mut self, body: &[u8]) -> u32 {
         match self {
             Self::One(wire) => {
@@ -108,8 +108,8 @@ impl Wire {
         }
     }
 
-    /// Sends what was asked and waits for at least one answer: the numbers of those that came, the
-    /// last one's body. Anything but success is an error.
+    /// Sends the queued requests and waits for at least one response. Adds the completed IDs to
+    /// `ids`, and returns the last body. Anything but success is an error.
     pub(super) async fn answered(&mut self, ids: &mut Vec<u32>) -> anyhow::Result<Vec<u8>> {
         match self {
             Self::One(wire) => wire.answered(ids).await,
@@ -118,7 +118,7 @@ impl Wire {
     }
 }
 
-/// Bytes on their way.
+/// A TLS stream with its read and write buffers.
 struct Io {
     stream: TlsStream<TcpStream>,
     out: Vec<u8>,
@@ -141,7 +141,7 @@ impl Io {
             .buffer
             .get_mut(self.have..)
             .filter(|b| !b.is_empty())
-            .context("the answer is too long")?;
+            .context("the response is too long")?;
         let n = self.stream.read(free).await?;
         ensure!(n > 0, "the connection was closed");
         self.have += n;
@@ -158,7 +158,7 @@ impl Io {
     }
 }
 
-/// Requests that differ in their bodies alone.
+/// Requests that differ only in their bodies.
 pub(super) struct Http1 {
     connection: https::Connection,
     method: String,
@@ -176,16 +176,16 @@ impl Http1 {
     }
 }
 
-/// HTTP/2 (RFC 9113) with gRPC's framing: many requests at once. Headers are put into the peer's
-/// table (RFC 7541) by the first request and named by their places after that.
+/// HTTP/2 (RFC 9113) with gRPC framing, for concurrent requests. The first request adds the headers
+/// to the peer's HPACK table (RFC 7541), and later ones refer to them by index.
 pub(super) struct Http2 {
     io: Io,
     /// The first request's header block, then the others'.
     blocks: [Vec<u8>; 2],
     next: u32,
-    /// Bytes that the other side takes on this connection.
+    /// The connection's flow control window.
     window: i64,
-    /// The received parts of each answer.
+    /// The received parts of each response.
     answers: std::collections::BTreeMap<u32, Vec<u8>>,
 }
 
@@ -200,14 +200,14 @@ const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 const FRAME_HEAD: usize = 9;
-/// Places of HPACK's static table; its dynamic one begins after them.
+/// Number of entries in HPACK's static table. The dynamic table starts after them.
 const STATIC: usize = 61;
 
 impl Http2 {
     fn new(mut io: Io, method: &str, path: &str, headers: &[(&str, &str)]) -> Self {
         io.out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-        // Answers are never held up by windows: a stream's (SETTINGS_INITIAL_WINDOW_SIZE) and the
-        // connection's.
+        // Maximize the stream window (SETTINGS_INITIAL_WINDOW_SIZE) and the connection window, so
+        // that flow control never delays responses.
         let [largest, more] = [0x7fff_ffff_u32, 0x7fff_ffff - 65_535].map(u32::to_be_bytes);
         frame(&mut io.out, SETTINGS, 0, 0, &[&[0, 4], &largest]);
         frame(&mut io.out, WINDOW_UPDATE, 0, 0, &[&more]);
@@ -258,12 +258,12 @@ impl Http2 {
                 if kind == DATA {
                     self.answers
                         .get_mut(&id)
-                        .context("data of no request")?
+                        .context("data for an unknown request")?
                         .extend_from_slice(&payload);
                 }
                 if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
-                    let answer = self.answers.remove(&id).context("the end of no request")?;
-                    // An error has no message: it is told in the trailers alone.
+                    let answer = self.answers.remove(&id).context("end of an unknown request")?;
+                    // An error has no message, and is reported only in the trailers.
                     last = Some(
                         answer
                             .get(5..)
@@ -279,7 +279,7 @@ impl Http2 {
         last.context("nothing")
     }
 
-    /// The next frame that has come whole, unless it was for the connection alone.
+    /// The next complete frame. Connection-level frames are handled here.
     fn frame(&mut self) -> anyhow::Result<Option<Frame>> {
         loop {
             let Some((head, rest)) = self.io.bytes().split_first_chunk::<FRAME_HEAD>() else {
@@ -297,10 +297,10 @@ impl Http2 {
                     let by: [u8; 4] = payload
                         .as_slice()
                         .try_into()
-                        .context("a window update of another length")?;
+                        .context("a window update of invalid length")?;
                     self.window += i64::from(u32::from_be_bytes(by));
                 }
-                RST_STREAM | GOAWAY => bail!("the server ended it: {payload:x?}"),
+                RST_STREAM | GOAWAY => bail!("the server closed the stream or the connection: {payload:x?}"),
                 DATA | HEADERS => return Ok(Some((kind, flags, id, payload))),
                 _ => {}
             }
@@ -319,7 +319,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, id: u32, parts: &[&[u8]]) {
     parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
-/// RFC 7541 §5.1: a number after a prefix of so many bits.
+/// Encodes an integer with a prefix of `bits` bits (RFC 7541 §5.1).
 fn integer(out: &mut Vec<u8>, pattern: u8, bits: u32, value: usize) {
     let most = (1usize << bits) - 1;
     if value < most {

@@ -1,5 +1,5 @@
-//! Durable writes: the rules on the log, a counter on the log, and bare group commits, each with
-//! the same callers and as many bytes.
+//! Benchmarks durable writes: the real state machine on the log, a counter on the log, and bare
+//! group commits. All use the same callers and payload size.
 
 use super::cluster::Cluster;
 use super::load::Took;
@@ -26,29 +26,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// Nodes in a command of a bulk caller.
+/// Number of nodes in a bulk command.
 const BULK: u64 = 64;
 
-/// Callers of bulks.
+/// Number of callers that send bulk commands.
 const BULK_CALLERS: usize = 64;
 
-/// Before a measurement begins.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// A disk that has finished no operation by then is not measured.
+/// A disk that completes no operation within this time is not measured.
 const SLOWEST: Duration = Duration::from_secs(30);
 
-/// How long a member may take to lead.
+/// Timeout for a member to become the leader.
 pub(super) const START: Duration = Duration::from_secs(10);
 
 /// A member on real files.
 pub(super) type Real<M> = Member<M, TokioRuntime>;
 
-/// Opens a member in `path`, without snapshots where `events` says so.
+/// Opens a member in `path`, without snapshots if `snapshots` is false.
 pub(super) async fn open<M: Machine>(path: &Path, snapshots: bool) -> anyhow::Result<Real<M>> {
     let end = Instant::now() + START;
     let disk = loop {
         match FileDisk::open(path) {
-            // The one that had it before ends its threads.
+            // The previous owner's threads are still exiting.
             Err(OpenError::Locked { .. }) if Instant::now() < end => {
                 tokio::time::sleep(Duration::from_millis(1)).await
             }
@@ -65,24 +64,25 @@ pub(super) async fn open<M: Machine>(path: &Path, snapshots: bool) -> anyhow::Re
 /// Nodes in a CVLAN of a fleet.
 const CVLAN_NODES: u64 = 200_000;
 
-/// One tenant with large CVLANs, filled one after the other, and what happens in them.
+/// One tenant with large CVLANs that are filled in turn. It generates the commands for the
+/// benchmarks.
 pub(super) struct Fleet {
     tenant: TenantId,
     cvlans: Vec<CvlanId>,
     next: AtomicU64,
-    /// Nodes to create; after that many they only move.
+    /// Number of nodes to create. After that, commands only change their endpoints.
     nodes: u64,
 }
 
 impl Fleet {
-    /// Makes tenant and CVLAN in an empty log.
+    /// Bootstraps an empty log, and creates the tenant and its CVLANs.
     pub(super) async fn found(member: &Real<Rules>) -> anyhow::Result<Arc<Self>> {
         let founded = member.bootstrap(Epoch(Rng(1).bytes()), Generator::new(1).bootstrap()).await;
         founded.map_err(|error| anyhow!("{error}"))?;
         Self::settle(member, u64::MAX).await
     }
 
-    /// Makes the tenant and its CVLANs.
+    /// Creates the tenant and its CVLANs.
     pub(super) async fn settle(member: &Real<Rules>, nodes: u64) -> anyhow::Result<Arc<Self>> {
         let mut rng = Rng(2);
         let nodes = nodes.min(TENANT_NODES_MAX as u64);
@@ -111,8 +111,8 @@ impl Fleet {
         Ok(Arc::new(Self { tenant, cvlans, next: AtomicU64::new(0), nodes }))
     }
 
-    /// Another node, or another address of one. Without a number, as the doors of the member that
-    /// leads give them: only what one member sends another has one.
+    /// Creates a node, or changes the endpoint of one. It has no deduplication number, like a
+    /// command from the leader's own listeners: only forwarded commands have one.
     pub(super) fn command(&self) -> CommandEnvelope {
         let number = self.next.fetch_add(1, Relaxed);
         let command = if number < self.nodes {
@@ -124,7 +124,7 @@ impl Fleet {
         meant(number, command)
     }
 
-    /// So many new nodes in one command.
+    /// Creates `nodes` nodes in one command.
     fn bulk(&self, nodes: u64) -> CommandEnvelope {
         let first = self.next.fetch_add(nodes, Relaxed);
         let devices = (first..first + nodes).map(|number| self.device(number)).collect();
@@ -133,7 +133,7 @@ impl Fleet {
 
     fn device(&self, number: u64) -> Device {
         let mut rng = Rng(number % self.nodes);
-        // Sorted by time, as a door makes them (UUIDv7): some thirty a millisecond.
+        // Time-ordered, as the API generates them (UUIDv7): about thirty per millisecond.
         let id =
             uuid::Builder::from_unix_timestamp_millis(number % self.nodes / 32, &random(&mut rng))
                 .into_uuid();
@@ -148,7 +148,8 @@ impl Fleet {
     }
 }
 
-/// Random bytes, eight at a time: what it takes to make a command is not to be measured.
+/// Random bytes, generated eight at a time so that building a command does not distort the
+/// measurement.
 fn random<const N: usize>(rng: &mut Rng) -> [u8; N] {
     let mut bytes = [0; N];
     for word in bytes.chunks_mut(8) {
@@ -165,8 +166,8 @@ fn meant(number: u64, command: NodeCommand) -> CommandEnvelope {
     }
 }
 
-/// Every caller does one operation after the other; counts those that end within the length, after
-/// a warm-up.
+/// Every caller runs operations back to back. After a warm-up, counts those that complete within
+/// `length`.
 async fn closed_loop<F, R>(callers: usize, length: Duration, operation: F) -> anyhow::Result<Took>
 where
     F: Fn() -> R + Send + Sync + 'static,
@@ -189,7 +190,8 @@ where
                     }
                     if counting.load(Relaxed) {
                         took_us.push(started.elapsed().as_micros() as u64);
-                        // Read first: a write would take the line from all other callers.
+                        // Read first: a write would invalidate the cache line for all other
+                        // callers.
                         if !counted.load(Relaxed) {
                             counted.store(true, Relaxed);
                         }
@@ -203,7 +205,7 @@ where
     let started = Instant::now();
     counting.store(true, Relaxed);
     tokio::time::sleep(length).await;
-    // A slow disk gets more time: a rate needs one operation at least.
+    // A slow disk gets more time: a rate needs at least one operation.
     while !counted.load(Relaxed) && started.elapsed() < SLOWEST {
         tokio::time::sleep(length).await;
     }
@@ -258,7 +260,7 @@ pub(super) fn bulk<const VOTERS: u64>(bench: &Bench) -> anyhow::Result<Sample> {
     })
 }
 
-/// [`BULK`] commands, all on their way at once.
+/// Writes [`BULK`] commands concurrently.
 pub(super) async fn lot(member: &Real<Rules>, fleet: &Fleet) -> anyhow::Result<()> {
     for result in join_all((0..BULK).map(|_| member.write(fleet.command()))).await {
         result.map_err(|error| anyhow!("{error}"))?;
@@ -266,11 +268,11 @@ pub(super) async fn lot(member: &Real<Rules>, fleet: &Fleet) -> anyhow::Result<(
     Ok(())
 }
 
-/// Bytes of the event that a [`Fleet::device`] makes, about (`bytes_per_event` of
-/// `disk_per_event`): the floors carry as many.
+/// Approximate size of the event for a [`Fleet::device`] (`bytes_per_event` of `disk_per_event`).
+/// The baselines write as many bytes.
 const EVENT_BYTES: usize = 288;
 
-/// Bytes of an event of the counter beside its note.
+/// Size of a counter event without its note.
 const COUNTER_BYTES: usize = 49;
 
 /// `floor_log`, `floor_log_m3`: a counter on the same log.
@@ -304,7 +306,7 @@ pub(super) fn floor_disk(bench: &Bench) -> anyhow::Result<Sample> {
             .write(true)
             .create_new(true)
             .open(folder.path().join("segment"))?;
-        // Before the clock runs: the log's segments are zeroed beforehand, too.
+        // Zero the file before timing starts, because the log's segments are preallocated too.
         file.write_all_at(&vec![0; SEGMENT], 0)?;
         file.sync_all()?;
         let (tx, rx) = mpsc::channel::<oneshot::Sender<()>>(4096);
@@ -329,7 +331,7 @@ pub(super) fn floor_disk(bench: &Bench) -> anyhow::Result<Sample> {
 /// Length of the file that the bare group commits go to.
 const SEGMENT: usize = 64 << 20;
 
-/// Writes the segment from the front again and again.
+/// Writes to the segment, and wraps around at its end.
 fn group_commits(file: &File, mut rx: mpsc::Receiver<oneshot::Sender<()>>) -> std::io::Result<()> {
     let (mut waiting, mut at) = (Vec::new(), 0);
     while rx.blocking_recv_many(&mut waiting, 4096) > 0 {

@@ -1,4 +1,4 @@
-//! The proof at the end, from the whole log on every member's disk.
+//! The final verification of a torture run, from the complete log on every member's disk.
 
 use super::load::{Outcome, Write};
 use crate::lock;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// By caller and its number: the events that say so.
+/// The sequence numbers of each write's events, keyed by caller and request number.
 pub type Found = HashMap<(u32, u32), Vec<u64>>;
 
 /// A member's log.
@@ -20,18 +20,17 @@ pub type Found = HashMap<(u32, u32), Vec<u64>>;
 pub struct Log {
     /// SHA-256 of every event, by seq - 1.
     pub leaves: Vec<[u8; 32]>,
-    /// Our writes.
+    /// The writes of this run.
     pub found: Found,
 }
 
-/// `tw12-34`, as [`super::load`] names its requests.
+/// Parses a request ID of [`super::load`], such as `tw12-34`.
 fn request(id: &str) -> Option<(u32, u32)> {
     let (caller, n) = id.strip_prefix("tw")?.split_once('-')?;
     Some((caller.parse().ok()?, n.parse().ok()?))
 }
 
-/// Reads a folder that no member has open; replays it as well, so that roots and digests are those
-/// that it says.
+/// Reads a data directory that no member has open, and replays it to verify its roots and digests.
 pub async fn read(data: &Path) -> anyhow::Result<(Log, VerifyReport)> {
     let log = Arc::new(Mutex::new(Log::default()));
     let (to, disk) = (log.clone(), LogStore::open(None, data)?);
@@ -45,30 +44,31 @@ pub async fn read(data: &Path) -> anyhow::Result<(Log, VerifyReport)> {
     let report = read_dir::<Rules, TokioRuntime>(disk, |_| {}, each)
         .await
         .with_context(|| data.display().to_string())?;
-    ensure!(report.from.0 == 1, "{}: history begins with event {}", data.display(), report.from);
+    ensure!(report.from.0 == 1, "{}: history starts at event {}", data.display(), report.from);
     let log = std::mem::take(&mut *lock(&log));
     Ok((log, report))
 }
 
-/// Two logs are one history: the same bytes as far as both go, and the same attested checkpoints.
+/// Checks that two logs have the same history: the same bytes in their common prefix, and the same
+/// attested checkpoints.
 pub fn same(a: (&str, &Log, &VerifyReport), b: (&str, &Log, &VerifyReport)) -> Vec<String> {
     let mut wrong = Vec::new();
     if a.2.epoch != b.2.epoch {
-        wrong.push(format!("{} is of epoch {}, {} of {}", a.0, a.2.epoch, b.0, b.2.epoch));
+        wrong.push(format!("{} has epoch {}, but {} has epoch {}", a.0, a.2.epoch, b.0, b.2.epoch));
     }
     if let Some(at) = a.1.leaves.iter().zip(&b.1.leaves).position(|(a, b)| a != b) {
-        wrong.push(format!("event {} of {} is another one than that of {}", at + 1, a.0, b.0));
+        wrong.push(format!("event {} differs between {} and {}", at + 1, a.0, b.0));
     }
     if let Some((a_at, b_at)) = a.2.checkpoints.iter().zip(&b.2.checkpoints).find(|(a, b)| a != b) {
         wrong.push(format!("{} attests {a_at:?}, {} attests {b_at:?}", a.0, b.0));
     }
     if a.1.leaves.len() == b.1.leaves.len() && (a.2.root, a.2.digest) != (b.2.root, b.2.digest) {
-        wrong.push(format!("{} and {} have the same events and another root or digest", a.0, b.0));
+        wrong.push(format!("{} and {} have the same events but a different root or digest", a.0, b.0));
     }
     wrong
 }
 
-/// Compares the answers that callers got with the log.
+/// Compares the responses that callers got with the log.
 pub fn proved(writes: &[Write], found: &Found) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut asked: HashMap<(u32, u32), &Write> = HashMap::with_capacity(writes.len());
@@ -86,7 +86,7 @@ pub fn proved(writes: &[Write], found: &Found) -> Vec<String> {
         }
     }
     wrong.extend(found.iter().filter(|(id, _)| !asked.contains_key(id)).map(|(id, seqs)| {
-        format!("nobody sent write {} of caller {}, which is in the log as {seqs:?}", id.1, id.0)
+        format!("write {} of caller {} was never sent, but is in the log as {seqs:?}", id.1, id.0)
     }));
     wrong.extend(in_order(&asked, found));
     wrong.extend(one_winner(writes, found));
@@ -116,7 +116,8 @@ fn in_order(asked: &HashMap<(u32, u32), &Write>, found: &Found) -> Option<String
     None
 }
 
-/// Only one rival gets a name, and a name is reported as taken only after a rival has asked for it.
+/// Only one of the competing writes gets a name, and a name is reported as taken only after the
+/// winner was sent.
 fn one_winner(writes: &[Write], found: &Found) -> Vec<String> {
     let mut winners: BTreeMap<u64, Vec<&Write>> = BTreeMap::new();
     for write in writes.iter().filter(|write| found.contains_key(&(write.caller, write.n))) {
@@ -126,12 +127,12 @@ fn one_winner(writes: &[Write], found: &Found) -> Vec<String> {
     }
     let many = winners.iter().filter(|(_, winners)| winners.len() > 1);
     let mut wrong: Vec<String> =
-        many.map(|(name, winners)| format!("rival-{name} has {winners:?}")).collect();
+        many.map(|(name, winners)| format!("rival-{name} has several winners: {winners:?}")).collect();
     for write in writes.iter().filter(|write| write.outcome == Outcome::Taken) {
         let winner =
             write.rival.and_then(|name| winners.get(&name)).and_then(|winners| winners.first());
         if winner.is_none_or(|winner| winner.sent_us >= write.done_us) {
-            wrong.push(format!("{write:?}: but nobody had it"));
+            wrong.push(format!("{write:?}: but no other write had taken the name"));
         }
     }
     wrong
@@ -160,7 +161,8 @@ mod tests {
         for (seqs, wrong) in [
             (&[(1, &[5][..]), (4, &[7])][..], 0),
             (&[(1, &[5][..]), (3, &[6]), (4, &[7])][..], 0),
-            // Lost, twice, at another place, refused and done, done twice, unknown to us.
+            // Lost, duplicated, at another position, rejected but applied, applied twice, and never
+            // sent.
             (&[(4, &[7][..])][..], 1),
             (&[(1, &[5, 6][..]), (4, &[7])][..], 1),
             (&[(1, &[6][..]), (4, &[7])][..], 1),
@@ -183,7 +185,7 @@ mod tests {
         assert_eq!(order(write(2, 11, 20, acked(2)), [1, 2]), 0);
         assert_eq!(order(write(2, 11, 20, acked(1)), [2, 1]), 1);
         assert_eq!(order(write(2, 11, 20, Outcome::Unknown), [2, 1]), 1);
-        // At the same time: either order.
+        // Concurrent writes may be in either order.
         assert_eq!(order(write(2, 9, 20, acked(1)), [2, 1]), 0);
     }
 

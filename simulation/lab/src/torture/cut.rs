@@ -1,18 +1,18 @@
-//! Power cuts: a process writes a log on a file system of its own; at a random moment of its work
-//! that one's disk is copied as it is, and the copy takes its place. Everything that was
-//! acknowledged before must be in it, byte for byte, in order; and from there the next process
-//! writes on, so that what was found after one cut must be there after the next.
+//! Power-loss test: a process writes a log on its own file system. At a random moment the disk
+//! image is copied, and the copy replaces it. Every acknowledged entry must be in the copy, byte
+//! for byte and in order. The next process continues from there, so entries found after one cut
+//! must also survive the next.
 //!
 //! ```text
 //!  a.img ─ loop ─► a/ (ext4): disk.img ─ loop ─► disk/ (ext4): log ◄─ writes ─ a process ─ says what is acknowledged ─► here
 //!                  │ frozen while it is copied: nothing more reaches disk.img, in the middle of whatever disk/ was writing
 //!  b.img ─ loop ─► b/ (ext4): disk.img ─ loop ─► disk/: opened (the journal is replayed), checked, written on, copied back to a/
 //! ```
-//! The freeze is below the file system that is looked at, which knows nothing of it: it syncs
-//! nothing for it. So the copy has what disk/ had sent to its disk, at one moment, also between two
-//! writes of one `fsync`; what was only in its page cache is gone. What it cannot show: a disk that
-//! forgets or reorders what was sent to it (a cache of its own, without a flush).
-//! sled is only tested with its synchronous mark (`chattr +S`).
+//! The freeze happens below the file system under test, which does not notice it and syncs nothing.
+//! The copy has exactly what disk/ had sent to its device at one moment, even between two writes of
+//! one `fsync`; its page cache is lost. This cannot simulate a disk that loses or reorders writes
+//! (a volatile cache without a flush). sled is only tested with the synchronous attribute
+//! (`chattr +S`).
 
 use super::net::run;
 use super::{SKIPPED, as_root};
@@ -31,68 +31,68 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Length of the disk, and of each of the two that it lies on; sparse.
+/// Size of the disk image, and of each of the two file systems that hold it. All are sparse.
 const DISK_BYTES: u64 = 320 << 20;
 const SIDE_BYTES: u64 = 512 << 20;
-/// A log is begun anew where its disk is fuller than this, percent.
+/// The log is started over if its disk is fuller than this percentage.
 const FULL_PERCENT: u64 = 40;
-/// A writer that has not opened its log by then does not.
+/// Timeout for a writer to open its log.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A cut comes so long after the writer is there: from … to, ms.
+/// Range of the delay between the writer's start and the cut, in ms.
 const WRITES_MS: (u64, u64) = (10, 250);
-/// Bytes of a batch, at most; at least 1.
+/// Maximum size of a batch. The minimum is 1 byte.
 const BATCH: usize = 64 << 10;
-/// Entries of a batch, at most.
+/// Maximum number of entries in a batch.
 const ENTRIES: u64 = 8;
-/// Batches on their way at once, at most.
+/// Maximum number of batches in flight.
 const FLIGHT: u64 = 4;
-/// Small: many of them come and go.
+/// Small, so that segments rotate often.
 const SEGMENT: u64 = 2 << 20;
 
-/// The arguments.
+/// Options of the power-loss test.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// Cuts of each store.
+    /// Number of power cuts per log store.
     #[arg(long, default_value_t = 100)]
     pub times: u64,
-    /// Chooses the moments.
+    /// Random seed for the timing of the cuts.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Only this store.
+    /// Test only this log store.
     #[arg(long, value_name = "wal|sled")]
     pub store: Option<LogStore>,
-    /// The log is never synced: cuts that lost something are counted, and it fails if none did.
+    /// Inject a bug that never syncs the log: the test fails unless a cut loses data.
     #[arg(long)]
     pub faults: bool,
-    /// Where the disks lie [default: the system's folder for temporary files]
+    /// Directory for the disk images [default: the system's temporary directory]
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Run in this folder.
+    /// Run in this directory.
     #[arg(long, hide = true)]
     pub inside: Option<PathBuf>,
 }
 
-/// The process that writes, for the one that cuts.
+/// The writer process that the power-loss test starts.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Writer {
     /// The log store.
     #[arg(long)]
     pub store: LogStore,
-    /// Its folder.
+    /// The data directory.
     #[arg(long)]
     pub data: PathBuf,
-    /// Chooses the batches.
+    /// Random seed for the batches.
     #[arg(long)]
     pub seed: u64,
-    /// The log is never synced.
+    /// Never sync the log.
     #[arg(long)]
     pub faults: bool,
-    /// Look, and write nothing.
+    /// Only verify the log, and write nothing.
     #[arg(long)]
     pub look: bool,
 }
 
-/// Cuts the power as often as the options say, in a mount namespace of its own.
+/// Runs the power-loss test in its own mount namespace.
 pub fn main(options: &Options) -> anyhow::Result<ExitCode> {
     match &options.inside {
         Some(work) => inside(options, work),
@@ -100,7 +100,8 @@ pub fn main(options: &Options) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs itself with mounts of its own: with its last process they are gone.
+/// Re-executes this program in a private mount namespace, whose mounts disappear with its last
+/// process.
 fn outside(options: &Options) -> anyhow::Result<ExitCode> {
     if let Some(skipped) = as_root("mounts file systems")? {
         return Ok(skipped);
@@ -118,7 +119,7 @@ fn outside(options: &Options) -> anyhow::Result<ExitCode> {
         .args(["--mount", "--propagation", "private"])
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1));
-    // A signal from the terminal is ours to hand on.
+    // This process forwards signals from the terminal.
     let mut child =
         command.arg("--inside").arg(work.path()).process_group(0).spawn().context("unshare")?;
     let pid = Pid::from_raw(i32::try_from(child.id())?).context("no pid")?;
@@ -157,7 +158,7 @@ fn inside(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
     let mut bed = match Bed::make(work) {
         Ok(bed) => bed,
         Err(error) => {
-            eprintln!("SKIPPED: no file system can be mounted from a file here: {error:#}");
+            eprintln!("SKIPPED: cannot mount a file system from a file: {error:#}");
             return Ok(ExitCode::from(SKIPPED));
         }
     };
@@ -185,10 +186,10 @@ fn inside(options: &Options, work: &Path) -> anyhow::Result<ExitCode> {
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// A disk that can be copied at one moment.
+/// A disk whose image can be copied atomically.
 struct Bed {
     work: PathBuf,
-    /// On which side it lies.
+    /// Which of the two file systems holds the image.
     side: usize,
 }
 
@@ -220,7 +221,7 @@ impl Bed {
         self.work.join("disk/data")
     }
 
-    /// An empty disk.
+    /// Creates an empty disk.
     fn fresh(&mut self) -> anyhow::Result<()> {
         let image = self.image(self.side);
         File::create(&image)?.set_len(DISK_BYTES)?;
@@ -240,7 +241,7 @@ impl Bed {
         Ok(disk.f_bavail * 100 < disk.f_blocks * (100 - FULL_PERCENT))
     }
 
-    /// Copies the disk to the other side, as it is at one moment.
+    /// Copies the disk image to the other file system, atomically.
     fn copy(&self) -> anyhow::Result<()> {
         let side = self.text(SIDES.get(self.side % 2).copied().unwrap_or_default());
         let _thawed = Frozen::new(side)?;
@@ -254,7 +255,7 @@ fn ext4(image: &str, more: &[&str]) -> anyhow::Result<()> {
     run("mkfs.ext4", &[&usual[..], more, &[image]].concat()).map(drop)
 }
 
-/// A file system to which nothing is written.
+/// A frozen file system. Dropping it thaws the file system.
 struct Frozen(String);
 
 impl Frozen {
@@ -275,12 +276,12 @@ impl Drop for Frozen {
 #[derive(Clone, Copy, Debug, Default)]
 struct Told {
     cuts: u64,
-    /// Cuts after which something was missing.
+    /// Cuts that lost acknowledged entries.
     lost: u64,
-    /// Acknowledged.
+    /// Acknowledged entries.
     entries: u64,
     bytes: u64,
-    /// Cuts after which more was there than was acknowledged.
+    /// Cuts after which unacknowledged entries had survived.
     more: u64,
 }
 
@@ -292,7 +293,7 @@ struct Cuts<'a> {
     told: Told,
 }
 
-/// The acknowledgements of a writer.
+/// The state that a writer has reported.
 #[derive(Clone, Debug, Default)]
 struct Said {
     opened: Option<u64>,
@@ -305,7 +306,7 @@ struct Said {
 impl Cuts<'_> {
     fn all(&mut self, bed: &mut Bed) -> anyhow::Result<Told> {
         let begun = Instant::now();
-        // How many entries must be there.
+        // The number of entries that must exist.
         let mut due = 0;
         bed.fresh()?;
         while self.told.cuts < self.options.times && !self.stop.load(SeqCst) {
@@ -328,8 +329,8 @@ impl Cuts<'_> {
         bed.umount()?;
         said?;
         eprintln!(
-            "{}: {} cuts in {:.1} s, {} entries ({:.1} MB) acknowledged, {} cuts lost something; after {} there was more than \
-             was acknowledged",
+            "{}: {} cuts in {:.1} s, {} entries ({:.1} MB) acknowledged, {} cuts lost data, {} \
+             cuts kept unacknowledged entries",
             self.store,
             self.told.cuts,
             begun.elapsed().as_secs_f64(),
@@ -341,8 +342,8 @@ impl Cuts<'_> {
         Ok(self.told)
     }
 
-    /// One process, up to the cut: how many entries must be there after it; `None` where the log is
-    /// to be begun anew.
+    /// Runs one writer up to the cut. Returns the number of entries that must survive; `None` if
+    /// the log must be started over.
     fn life(&mut self, bed: &Bed, due: u64) -> anyhow::Result<Option<u64>> {
         if bed.nearly_full()? {
             return Ok(None);
@@ -364,13 +365,13 @@ impl Cuts<'_> {
         bed.copy()?;
         self.told.cuts += 1;
         let now = writer.said();
-        ensure!(!now.ended, "the writer ended: {}", now.wrong.unwrap_or_default());
+        ensure!(!now.ended, "the writer exited: {}", now.wrong.unwrap_or_default());
         self.told.entries += said.acked.saturating_sub(opened);
         self.told.bytes += said.bytes;
         Ok(Some(said.acked.max(opened)))
     }
 
-    /// After the last cut.
+    /// Verifies the log after the last cut.
     fn look(&mut self, bed: &Bed, due: u64) -> anyhow::Result<()> {
         let mut writer = Process::start(self, bed, true)?;
         if let Err(error) = writer.opened(due) {
@@ -387,7 +388,7 @@ impl Cuts<'_> {
     }
 }
 
-/// A writer; dropped, it is killed.
+/// A writer process. Dropping it kills the process.
 struct Process {
     child: Child,
     said: Arc<(Mutex<Said>, Condvar)>,
@@ -426,8 +427,8 @@ impl Process {
         self.said.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until it has opened its log and looked at all of it; an error where there are fewer
-    /// than `due` entries.
+    /// Waits until the writer has opened and verified its log. Fails if it has fewer than
+    /// `expected` entries.
     fn opened(&mut self, due: u64) -> anyhow::Result<u64> {
         let said = self.said.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waits = |said: &mut Said| said.opened.is_none() && said.wrong.is_none() && !said.ended;
@@ -436,7 +437,7 @@ impl Process {
         match (&said.wrong, said.opened) {
             (Some(wrong), _) => Err(anyhow!("{wrong}")),
             (None, Some(opened)) if opened < due => {
-                bail!("{opened} entries of {due} that were acknowledged")
+                bail!("only {opened} of {due} acknowledged entries survived")
             }
             (None, Some(opened)) => Ok(opened),
             (None, None) => bail!("the writer did not open its log"),
@@ -486,7 +487,7 @@ fn written(writer: &Writer) -> anyhow::Result<()> {
     log.read(move |n, bytes| {
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.1.is_none() && (n != found.0 || bytes != entry(n)) {
-            found.1 = Some(format!("entry {n} where {} was due, or with other bytes", found.0));
+            found.1 = Some(format!("found entry {n} instead of entry {}, or its contents are wrong", found.0));
         }
         found.0 = n + 1;
     })?;
@@ -494,7 +495,7 @@ fn written(writer: &Writer) -> anyhow::Result<()> {
     if let Some(wrong) = wrong {
         bail!("{wrong}");
     }
-    ensure!(read == log.count(), "{read} entries can be read of {}", log.count());
+    ensure!(read == log.count(), "only {read} of {} entries can be read", log.count());
     say(&format!("opened {read}"))?;
     if writer.look {
         return Ok(());
@@ -531,7 +532,7 @@ fn say(line: &str) -> std::io::Result<()> {
     out.flush()
 }
 
-/// Entries from `from` on, together at most [`BATCH`] bytes, except that there is one.
+/// Entries from `from` on: at least one, and otherwise at most [`BATCH`] bytes in total.
 fn batch(rng: &mut Rng, from: u64) -> Vec<Bytes> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for n in from..from + 1 + rng.below(ENTRIES) {

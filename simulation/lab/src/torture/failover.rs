@@ -1,5 +1,5 @@
-//! How long writers through the other doors wait, when the leader is killed or stopped: fresh
-//! requests every few ms, on connections that are there already.
+//! Measures how long writes through the other members stall when the leader is killed or stopped.
+//! New requests are sent every few ms on established connections.
 
 use super::load::{Caller, Load, Outcome, Write};
 use super::net::MEMBERS;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// Connections to each of the other doors.
+/// Number of connections to each of the other members.
 const CONNECTIONS: usize = 24;
-/// A fresh request goes to each of them so often.
+/// Interval between new requests to each of them.
 const EVERY: Duration = Duration::from_millis(5);
 /// The tenant of these writes.
 pub const TENANT: &str = "failover";
 
-/// Writers through all doors but one, until they are asked for their pauses.
+/// Writes through all members but one, until it is stopped.
 pub struct Probe {
     seen: Arc<Mutex<Vec<Write>>>,
     stop: Arc<AtomicBool>,
@@ -25,7 +25,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Through all doors but that of `victim`.
+    /// Starts writing through all members except `victim`.
     pub async fn start(load: &Arc<Load>, victim: usize) -> Self {
         let probe = Self { seen: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
         let mut tasks = Vec::new();
@@ -43,7 +43,7 @@ impl Probe {
         Self { tasks, ..probe }
     }
 
-    /// Everything that was sent, once it has its answer.
+    /// Stops, waits for the outstanding responses, and returns all writes.
     pub async fn end(self) -> Vec<Write> {
         self.stop.store(true, SeqCst);
         for task in self.tasks {
@@ -55,7 +55,7 @@ impl Probe {
         seen
     }
 
-    /// Something sent at `since_us` or later is acknowledged.
+    /// Returns true if a write sent at or after `since_us` was acknowledged.
     pub fn acked_since(&self, since_us: u64) -> bool {
         lock(&self.seen).iter().any(|write| write.sent_us >= since_us && acked(write))
     }
@@ -91,7 +91,7 @@ async fn ask(
     }
 }
 
-/// The pauses of the writers through the other doors.
+/// The stall that writers through the other members observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     /// From the fault to the first acknowledged write that was sent after it, µs.
@@ -100,14 +100,14 @@ pub struct Seen {
     pub gap_us: u64,
     /// The slowest acknowledged write, µs.
     pub slowest_us: u64,
-    /// Writes that were on their way or sent after the fault, and not acknowledged.
+    /// Writes that were in flight at the fault or sent after it, and were not acknowledged.
     pub failed: usize,
-    /// Writes in all.
+    /// The total number of writes.
     pub writes: usize,
 }
 
-/// `writes` in the order of their ends; of a fault that began at `at_us` and had its whole effect
-/// by `since_us`.
+/// `writes` are ordered by completion time. The fault began at `at_us` and had taken full effect by
+/// `since_us`.
 pub fn seen(writes: &[Write], at_us: u64, since_us: u64) -> Seen {
     let after: Vec<&Write> = writes.iter().filter(|write| write.done_us >= at_us).collect();
     let acked: Vec<&&Write> = after.iter().filter(|write| acked(write)).collect();

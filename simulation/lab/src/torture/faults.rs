@@ -1,5 +1,5 @@
-//! The faults, one after another, each under the load of all writers: begin, hold, heal, and then
-//! writes must go through every door again.
+//! Injects faults one at a time under full write load. Each fault is started, held and healed,
+//! after which writes must succeed through every listener again.
 
 use super::failover::{Probe, Seen, seen};
 use super::load::Load;
@@ -13,28 +13,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// A fault is held so long: from … to, ms.
+/// Minimum and maximum duration of a fault, ms.
 const HOLD_MS: (u64, u64) = (1500, 4500);
-/// On a full disk the log has room to the end of its segment; it is waited so long until it says
-/// no.
+/// How long to wait for a full disk to reject writes. The log still has space until the end of its
+/// segment.
 const FULL: Duration = Duration::from_secs(15);
-/// After 5 s without a word from its disk a leader hands over.
+/// Duration of a disk stall. A leader hands over leadership after 5 s without a response from its
+/// disk.
 const STALL: Duration = Duration::from_secs(8);
-/// Nothing is wrong for so long before the next.
+/// Fault-free interval before the next fault.
 const CALM: Duration = Duration::from_millis(500);
-/// Fresh requests run so long before a leader is killed or stopped, and after.
+/// How long probe requests run before and after a leader is killed or stopped.
 const AROUND: Duration = Duration::from_millis(500);
 
 /// The member that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// The leader of that moment.
+    /// The current leader.
     Leader,
-    /// Another member.
     Follower,
 }
 
-/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// kill -9, then a restart.
@@ -45,27 +44,27 @@ pub enum Fault {
     Term(Who),
     /// SIGSTOP, then SIGCONT.
     Freeze(Who),
-    /// Cut off from the others.
+    /// Partitioned from the other members.
     Cut(Who, Way),
-    /// Leader and one follower do not reach each other; the third one reaches both.
+    /// The leader and one follower are partitioned from each other; the third member reaches both.
     CutPair(Way),
-    /// So many percent of all packets between members are lost.
+    /// This percentage of all packets between members is lost.
     Loss(u32),
-    /// All that members say to each other comes late.
+    /// All traffic between members is delayed.
     SlowAll,
-    /// Its messages arrive late, in one direction or both.
+    /// The member's traffic is delayed, in one direction or both.
     Slow(Who, Way),
-    /// No room on its disk.
+    /// The member's disk is full.
     Full(Who),
-    /// Its disk does not answer for a while.
+    /// The member's disk stops responding for a while.
     Stall(Who),
-    /// Its disk is lost: removed, and a new member in its place.
+    /// The member's disk is lost. The member is removed and replaced by a new one.
     Replace(Who),
-    /// Another member is asked to lead.
+    /// Leadership is transferred to another member.
     Transfer,
 }
 
-/// Each of them once.
+/// Every fault, once.
 const ALL: &[Fault] = &[
     Fault::Kill(Who::Leader),
     Fault::Kill(Who::Follower),
@@ -107,9 +106,9 @@ impl Who {
 impl Fault {
     fn text(self) -> String {
         let cut = |way| match way {
-            Way::Both => "cut off",
-            Way::Out => "not heard by the others",
-            Way::In => "deaf to the others",
+            Way::Both => "partitioned",
+            Way::Out => "partitioned (outbound only)",
+            Way::In => "partitioned (inbound only)",
         };
         match self {
             Self::Kill(who) => format!("kill -9 of {}", who.text()),
@@ -117,40 +116,38 @@ impl Fault {
             Self::Term(who) => format!("SIGTERM of {}", who.text()),
             Self::Freeze(who) => format!("SIGSTOP of {}", who.text()),
             Self::Cut(who, way) => format!("{} is {}", who.text(), cut(way)),
-            Self::CutPair(Way::Both) => "leader and a follower are cut from each other".to_owned(),
-            Self::CutPair(_) => "the leader is deaf to a follower".to_owned(),
+            Self::CutPair(Way::Both) => "partition between the leader and a follower".to_owned(),
+            Self::CutPair(_) => "the leader receives nothing from a follower".to_owned(),
             Self::Loss(percent) => format!("{percent} % of all packets are lost"),
-            Self::SlowAll => "all that members say comes late".to_owned(),
-            Self::Slow(who, Way::Both) => format!("{} says and hears all late", who.text()),
-            Self::Slow(who, Way::Out) => format!("what {} says comes late", who.text()),
-            Self::Slow(who, Way::In) => format!("{} hears all late", who.text()),
+            Self::SlowAll => "all traffic between members is delayed".to_owned(),
+            Self::Slow(who, Way::Both) => format!("traffic to and from {} is delayed", who.text()),
+            Self::Slow(who, Way::Out) => format!("traffic from {} is delayed", who.text()),
+            Self::Slow(who, Way::In) => format!("traffic to {} is delayed", who.text()),
             Self::Full(who) => format!("the disk of {} is full", who.text()),
             Self::Stall(who) => format!("the disk of {} stalls", who.text()),
             Self::Replace(who) => format!("the disk of {} is lost: removed, replaced", who.text()),
-            Self::Transfer => "another one is asked to lead".to_owned(),
+            Self::Transfer => "leadership is transferred".to_owned(),
         }
     }
 }
 
-/// A cluster under load, whose faults come one after the other.
+/// A cluster under load, with faults injected one at a time.
 pub struct Torture {
     net: Net,
-    /// The members.
     pub members: Members,
-    /// The writers.
     pub load: Arc<Load>,
     rng: Rng,
     begin: Instant,
     bag: Vec<Fault>,
-    /// Connections can be sent through the hub.
+    /// Connections can be redirected through the hub to delay them.
     slows: bool,
     /// The longest time without an acknowledged write.
     pub longest: Duration,
-    /// Faults so far.
+    /// Number of faults so far.
     pub faults: usize,
-    /// Every kill -9 of the leader.
+    /// The measurements of every kill -9 of the leader.
     pub kills: Vec<Seen>,
-    /// Every SIGTERM of the leader.
+    /// The measurements of every SIGTERM of the leader.
     pub terms: Vec<Seen>,
 }
 
@@ -159,7 +156,6 @@ fn ms(us: u64) -> u64 {
 }
 
 impl Torture {
-    /// Nothing is wrong yet.
     pub fn new(net: Net, members: Members, load: Arc<Load>, seed: u64) -> anyhow::Result<Self> {
         let slows = net.redirect(&[]);
         net.heal()?;
@@ -181,7 +177,8 @@ impl Torture {
         })
     }
 
-    /// The next fault: all of them, in an order of the seed, before any comes again.
+    /// Draws the next fault. All faults occur, in an order determined by the seed, before any
+    /// repeats.
     pub fn draw(&mut self) -> Fault {
         if self.bag.is_empty() {
             let (disks, slows) = (self.members.disks, self.slows);
@@ -196,7 +193,7 @@ impl Torture {
         self.bag.swap_remove(at)
     }
 
-    /// Carries out one fault and prints a line about it.
+    /// Injects one fault and prints a line about it.
     pub async fn play(&mut self, fault: Fault) -> anyhow::Result<()> {
         let before = self.load.acks();
         let at = self.begin.elapsed().as_secs_f64();
@@ -223,7 +220,7 @@ impl Torture {
         Ok(())
     }
 
-    /// Everybody is well, and every door takes writes.
+    /// Waits until all members are ready and every listener accepts writes.
     pub async fn calm(&mut self) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
             self.members.ready(at).await?;
@@ -237,7 +234,7 @@ impl Torture {
         sleep(Duration::from_millis(HOLD_MS.0 + self.rng.below(HOLD_MS.1 - HOLD_MS.0))).await;
     }
 
-    /// The leader and another member.
+    /// Returns the leader and a random follower.
     async fn two(&mut self) -> anyhow::Result<(usize, usize)> {
         let leader = self.members.leader(&self.load.doors).await?;
         let other = (leader + 1 + self.rng.below(MEMBERS as u64 - 1) as usize) % MEMBERS;
@@ -265,7 +262,7 @@ impl Torture {
         match fault {
             Fault::Kill(Who::Leader) => {
                 let seen = self.leader_killed(at).await?;
-                return Ok(format!("{name}, the next write after {} ms", ms(seen.next_us)));
+                return Ok(format!("{name}, next write after {} ms", ms(seen.next_us)));
             }
             Fault::Term(Who::Leader) => {
                 let seen = self.leader_stopped(at).await?;
@@ -329,21 +326,21 @@ impl Torture {
                 self.members.room(at)?;
                 return Ok(format!(
                     "{name}, its log {}",
-                    if felt { "takes nothing" } else { "has room still" }
+                    if felt { "rejects writes" } else { "still has space" }
                 ));
             }
             Fault::Stall(_) => {
                 self.members.stall(at, STALL).await?;
                 sleep(CALM).await;
                 let leads = self.members.leader(&self.load.doors).await?;
-                return Ok(format!("{name}, {} leads", self.members.name(leads)));
+                return Ok(format!("{name}, {} is the leader", self.members.name(leads)));
             }
             Fault::Replace(_) => {
                 let through = (at + 1) % MEMBERS;
                 self.members.wipe(&self.load.doors, at, through).await?;
                 self.members.join(&self.load.doors, at, through).await?;
                 self.members.three_vote(&self.load.doors).await?;
-                return Ok(format!("{name} by {}", self.members.name(at)));
+                return Ok(format!("{name} replaced by {}", self.members.name(at)));
             }
             Fault::Transfer => {
                 let to = (at + 1 + self.rng.below(MEMBERS as u64 - 1) as usize) % MEMBERS;
@@ -354,7 +351,8 @@ impl Torture {
         Ok(name)
     }
 
-    /// It is held twice as long: the members have to connect anew first, and again afterwards.
+    /// Delays traffic for twice the usual time, because the members must reconnect before and
+    /// after.
     async fn slow(&mut self, late: Late) -> anyhow::Result<String> {
         let slow = Slow::start(late, Rng(self.rng.next())).await?;
         self.net.redirect(slow.ways())?;
@@ -362,21 +360,21 @@ impl Torture {
         self.hold().await;
         let (connections, bytes) = slow.carried();
         if bytes == 0 {
-            bail!("nothing went the slow way, {connections} connections");
+            bail!("no traffic passed through the delaying relay ({connections} connections)");
         }
-        Ok(format!("{connections} connections, {} KB late", bytes / 1000))
+        Ok(format!("{connections} connections, {} KB delayed", bytes / 1000))
     }
 
     async fn stop(&mut self, at: usize) -> anyhow::Result<()> {
         self.members.terminate(at)?;
         let status = self.members.ended(at).await?;
         if !status.success() {
-            bail!("{} was stopped by SIGTERM and says {status}", self.members.name(at));
+            bail!("{} was stopped by SIGTERM and exited with {status}", self.members.name(at));
         }
         Ok(())
     }
 
-    /// kill -9 of the leader under fresh requests through the others; it is back afterwards.
+    /// Kills the leader with SIGKILL while probing through the others, then restarts it.
     pub async fn leader_killed(&mut self, at: usize) -> anyhow::Result<Seen> {
         let probe = Probe::start(&self.load, at).await;
         sleep(AROUND).await;
@@ -386,7 +384,7 @@ impl Torture {
         let end = Instant::now() + PATIENCE;
         while !probe.acked_since(since_us) {
             if Instant::now() > end {
-                bail!("no write is acknowledged in {PATIENCE:?}");
+                bail!("no write was acknowledged within {PATIENCE:?}");
             }
             sleep(Duration::from_millis(2)).await;
         }
@@ -397,7 +395,7 @@ impl Torture {
         Ok(seen)
     }
 
-    /// SIGTERM of the leader under fresh requests through the others; it is back afterwards.
+    /// Stops the leader with SIGTERM while probing through the others, then restarts it.
     pub async fn leader_stopped(&mut self, at: usize) -> anyhow::Result<Seen> {
         let probe = Probe::start(&self.load, at).await;
         sleep(AROUND).await;

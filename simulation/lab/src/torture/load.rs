@@ -1,4 +1,4 @@
-//! Writers and readers from the outside, through all doors, and the ledger of what they were told.
+//! External writers and readers that use all admin listeners, and the ledger of their results.
 //!
 //! ```text
 //!  writers, each a tenant and a door of its own ─┐                ┌─ acknowledged, with its seq
@@ -6,7 +6,7 @@
 //!  callers of a fail-over, fresh every few ms ───┘                └─ unknown
 //!  readers, one a door: what was acknowledged before they asked must be there
 //! ```
-//! A write is known in the log by its request id, `tw` + its caller + `-` + its number.
+//! A write is identified in the log by its request id: `tw` + caller + `-` + number.
 
 use super::net::{MEMBERS, Net};
 use crate::https::{Answer, Connection, Target};
@@ -22,22 +22,21 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// An answer is waited for so long; then the outcome is unknown.
+/// Response timeout, after which the outcome is unknown.
 const ANSWER: Duration = Duration::from_secs(10);
-/// A connection is waited for so long.
 const CONNECT: Duration = Duration::from_secs(3);
-/// Between two writes of one caller: from … to, ms.
+/// Minimum and maximum delay between two writes of one caller, ms.
 const PACE_MS: (u64, u64) = (4, 20);
-/// After a write that was not acknowledged.
+/// Delay after a write that was not acknowledged.
 const REST: Duration = Duration::from_millis(50);
-/// Sessions are renewed so often; an access token lives for 15 minutes.
+/// Session renewal interval. An access token is valid for 15 minutes.
 const RENEW: Duration = Duration::from_secs(300);
-/// Of a large node.
+/// Number of tags on a large node.
 const TAGS: usize = 32;
-/// The tenant in which names are fought for.
+/// The tenant in which callers compete for names.
 const SHARED: &str = "shared";
 
-/// The three REST doors and a session.
+/// The three admin listeners and a login session.
 pub struct Doors {
     targets: Vec<Target>,
     bearer: Mutex<String>,
@@ -45,7 +44,7 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// Logs in at the first.
+    /// Logs in through the first listener.
     pub async fn open(ca: &Path, password: &str) -> anyhow::Result<Self> {
         let targets = (0..MEMBERS)
             .map(|at| Target::new(Net::address(at, 8443), ca))
@@ -65,7 +64,7 @@ impl Doors {
         Ok(())
     }
 
-    /// A connection of its own for one request.
+    /// Sends one request on a new connection.
     pub async fn ask(
         &self,
         at: usize,
@@ -74,17 +73,17 @@ impl Doors {
         body: &str,
     ) -> anyhow::Result<Answer> {
         let (target, bearer) =
-            (self.targets.get(at).context("no such door")?, lock(&self.bearer).clone());
+            (self.targets.get(at).context("no such listener")?, lock(&self.bearer).clone());
         let path = format!("/api/v1{path}");
         let asked =
             async { target.connect().await?.ask(method, &path, &bearer, body.as_bytes()).await };
-        timeout(ANSWER, asked).await.context("no answer in time")?
+        timeout(ANSWER, asked).await.context("timed out waiting for a response")?
     }
 
-    /// The list of members as the leader sees it; an error without a leader.
+    /// Returns the member list as the leader sees it. Fails if there is no leader.
     pub async fn members(&self, at: usize) -> anyhow::Result<Value> {
         let asked = self.ask(at, "GET", "/cluster/members?consistency=linearizable", "");
-        let answer = timeout(CONNECT, asked).await.context("no answer in time")??;
+        let answer = timeout(CONNECT, asked).await.context("timed out waiting for a response")??;
         Ok(serde_json::from_slice(&answer.success()?)?)
     }
 
@@ -97,37 +96,36 @@ impl Doors {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.context("no door")?)
+        Err(last.context("no listener")?)
     }
 }
 
-/// The outcome that an answer reports.
+/// The outcome that a response reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done, as the event with this number. A member that has not applied it yet reports none.
+    /// Committed as the event with this sequence number. A member that has not applied it yet
+    /// reports none.
     Acked(Option<u64>),
-    /// Not done.
+    /// Not executed.
     Refused,
-    /// Not done: the name is taken.
+    /// Not executed, because the name is taken.
     Taken,
-    /// It may have been done.
+    /// It may have been executed.
     Unknown,
 }
 
-/// A write as its caller saw it; times in µs since the load began.
+/// A write as its caller saw it; times in µs since the load started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The caller.
     pub caller: u32,
-    /// The caller's own number.
+    /// The caller's own sequence number.
     pub n: u32,
-    /// The name that it was about, where others want it, too.
+    /// The contested name, if other callers compete for it.
     pub rival: Option<u64>,
     /// Before its first byte was sent.
     pub sent_us: u64,
-    /// After the answer was read, or given up.
+    /// After the response was read or timed out.
     pub done_us: u64,
-    /// Its outcome.
     pub outcome: Outcome,
 }
 
@@ -139,7 +137,7 @@ pub struct Caller {
     connection: Option<Connection>,
 }
 
-/// A request that writes.
+/// A write request.
 struct Command {
     method: &'static str,
     path: String,
@@ -147,27 +145,26 @@ struct Command {
     rival: Option<u64>,
 }
 
-/// The callers' writes and reads, and the answers to them.
+/// The callers' writes and reads, and their responses.
 pub struct Load {
-    /// The way in.
     pub doors: Arc<Doors>,
     begin: Instant,
     callers: AtomicU32,
     ledger: Mutex<Vec<Write>>,
     violations: Mutex<Vec<String>>,
-    /// The greatest number that was acknowledged.
+    /// The highest acknowledged sequence number.
     acked_seq: AtomicU64,
     acks: AtomicU64,
-    /// By door.
+    /// Acknowledgements per listener.
     acks_by: [AtomicU64; MEMBERS],
     last_us: AtomicU64,
     longest_us: AtomicU64,
-    /// Names of nodes that stay, with their tenants.
+    /// Tenants and names of nodes that are never deleted.
     stays: Mutex<Vec<(String, String)>>,
     rival: AtomicU64,
-    /// A bit for each door that said `disk_full`.
+    /// One bit per listener that returned `disk_full`.
     full: AtomicU32,
-    /// Linearizable reads that were answered.
+    /// Number of successful linearizable reads.
     pub reads: AtomicU64,
     stop: AtomicBool,
 }
@@ -176,8 +173,8 @@ fn name_of(caller: u32, n: u32) -> String {
     format!("n{caller}-{n}")
 }
 
-/// The body of a node; `large`: about 2 KiB more, so that the log comes to need room while the
-/// torture lasts.
+/// Returns the request body of a node. `large` adds about 2 KiB, so that the log needs new segments
+/// during the run.
 fn node(name: &str, caller: u32, n: u32, large: bool) -> String {
     let mut key = [0x5a; 32];
     let id = (u64::from(caller) << 32 | u64::from(n)).to_le_bytes();
@@ -189,7 +186,7 @@ fn node(name: &str, caller: u32, n: u32, large: bool) -> String {
 }
 
 impl Load {
-    /// A load without writers.
+    /// Creates a load without writers.
     pub fn new(doors: Doors) -> Arc<Self> {
         Arc::new(Self {
             doors: Arc::new(doors),
@@ -210,7 +207,7 @@ impl Load {
         })
     }
 
-    /// Makes a tenant with a CVLAN.
+    /// Creates a tenant with a CVLAN.
     pub async fn tenant(&self, name: &str) -> anyhow::Result<()> {
         self.doors
             .ask(0, "POST", "/tenants", &json!({"slug": name}).to_string())
@@ -221,7 +218,7 @@ impl Load {
         Ok(())
     }
 
-    /// Starts `writers` writers, and a rival and a reader for each door.
+    /// Starts `writers` writers, and a rival and a reader for each listener.
     pub async fn start(
         self: &Arc<Self>,
         writers: usize,
@@ -246,7 +243,7 @@ impl Load {
         Ok(tasks)
     }
 
-    /// No further write.
+    /// Stops issuing writes.
     pub fn stop(&self) {
         self.stop.store(true, SeqCst);
     }
@@ -255,7 +252,7 @@ impl Load {
         self.stop.load(SeqCst)
     }
 
-    /// µs since the load began.
+    /// Returns the µs since the load started.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.begin.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
@@ -265,7 +262,7 @@ impl Load {
         lock(&self.ledger).clone()
     }
 
-    /// Answers that break a promise.
+    /// Returns the responses that violated a guarantee.
     pub fn violations(&self) -> Vec<String> {
         lock(&self.violations).clone()
     }
@@ -280,23 +277,23 @@ impl Load {
         self.acks.load(SeqCst)
     }
 
-    /// Writes acknowledged through one door.
+    /// Returns the number of writes acknowledged through one listener.
     pub fn acks_by(&self, door: usize) -> u64 {
         self.acks_by.get(door).map_or(0, |acks| acks.load(SeqCst))
     }
 
-    /// A door has said `disk_full` since this was asked before.
+    /// Returns true if the listener returned `disk_full` since the previous call.
     pub fn full(&self, door: usize) -> bool {
         self.full.fetch_and(!(1 << door), SeqCst) & (1 << door) != 0
     }
 
-    /// A pause is measured from now on.
+    /// Restarts the measurement of write pauses.
     pub fn pause_begin(&self) {
         self.last_us.store(self.now_us(), SeqCst);
         self.longest_us.store(0, SeqCst);
     }
 
-    /// The longest time without an acknowledged write since then.
+    /// Returns the longest time without an acknowledged write since the measurement started.
     pub fn pause(&self) -> Duration {
         let open = self.now_us().saturating_sub(self.last_us.load(SeqCst));
         Duration::from_micros(self.longest_us.load(SeqCst).max(open))
@@ -313,12 +310,12 @@ impl Load {
         }
     }
 
-    /// A new caller at a door.
+    /// Creates a caller for a listener.
     pub fn caller(&self, door: usize) -> Caller {
         Caller { id: self.callers.fetch_add(1, SeqCst), n: 0, door, connection: None }
     }
 
-    /// Makes a connection where there is none; false where none can be made.
+    /// Connects if not connected. Returns false if the connection fails.
     pub async fn connected(&self, caller: &mut Caller) -> bool {
         if caller.connection.is_none()
             && let Some(target) = self.doors.targets.get(caller.door)
@@ -329,7 +326,7 @@ impl Load {
         caller.connection.is_some()
     }
 
-    /// A node in a tenant, that stays; its name is the caller's and its number.
+    /// Creates a node that is never deleted, named after the caller and its number.
     pub async fn create_to_stay(&self, caller: &mut Caller, tenant: &str, large: bool) -> Write {
         let write = self.create(caller, tenant, large).await;
         if let Outcome::Acked(_) = write.outcome {
@@ -338,7 +335,7 @@ impl Load {
         write
     }
 
-    /// A node in a tenant.
+    /// Creates a node in a tenant.
     async fn create(&self, caller: &mut Caller, tenant: &str, large: bool) -> Write {
         let (id, n) = (caller.id, caller.n + 1);
         let body = node(&name_of(id, n), id, n, large);
@@ -349,7 +346,7 @@ impl Load {
         .await
     }
 
-    /// Sends a write and notes its outcome. Without a connection nothing is sent.
+    /// Sends a write and records its outcome. Without a connection, nothing is sent.
     async fn write(&self, caller: &mut Caller, command: Command) -> Write {
         caller.n += 1;
         let sent_us = self.now_us();
@@ -395,11 +392,11 @@ impl Load {
                     .header("cvlan-checkpoint")
                     .and_then(|c| c.split_once('.')?.1.parse().ok());
                 if seq.is_none() {
-                    self.violated(format!("an acknowledgement names no event: {}", answer.head));
+                    self.violated(format!("an acknowledgement has no checkpoint: {}", answer.head));
                 }
                 Outcome::Acked(seq)
             }
-            // It is done, says this answer, but not seen here yet.
+            // The write is committed, but not yet visible on this member.
             (503, "view_behind") => Outcome::Acked(None),
             (503, "outcome_unknown" | "stopping") => Outcome::Unknown,
             (503, "disk_full") => {
@@ -411,7 +408,7 @@ impl Load {
                 "no_leader" | "busy" | "member_behind" | "member_removed" | "member_not_allowed",
             ) => Outcome::Refused,
             (409, _) if command.rival.is_some() => Outcome::Taken,
-            // A door whose member is behind knows neither the node nor the tenant yet.
+            // A lagging member does not know the node or the tenant yet.
             (404, _) => Outcome::Refused,
             (status, _) => {
                 self.violated(format!(
@@ -464,7 +461,7 @@ impl Load {
         }
     }
 
-    /// Readers look for the newest few.
+    /// Records a permanent node. Readers query only the newest few.
     fn stays(&self, tenant: &str, name: String) {
         let mut stays = lock(&self.stays);
         if stays.len() >= 64 {
@@ -473,7 +470,7 @@ impl Load {
         stays.push((tenant.to_owned(), name));
     }
 
-    /// Wants the same names as the other rivals.
+    /// Competes with the other rivals for the same names.
     async fn rival(self: Arc<Self>, door: usize, mut rng: Rng) {
         let mut caller = self.caller(door);
         while !self.stopped() {
@@ -494,7 +491,7 @@ impl Load {
         }
     }
 
-    /// Whatever was acknowledged before it asks must be in the answer.
+    /// Checks that each read reflects every write acknowledged before it was sent.
     async fn reader(self: Arc<Self>, door: usize, mut rng: Rng) {
         let mut connection: Option<Connection> = None;
         while !self.stopped() {
@@ -527,7 +524,9 @@ impl Load {
                 }
                 503 => sleep(REST).await,
                 status => self.violated(format!(
-                    "a linearizable read of {tenant}/{name} through door {}: {status}, has seen event {seen:?}, but event {at_least} was acknowledged before it asked",
+                    "a linearizable read of {tenant}/{name} through listener {} returned \
+                     {status} at event {seen:?}, but event {at_least} was acknowledged before \
+                     the request",
                     door + 1
                 )),
             }
@@ -544,15 +543,15 @@ impl Load {
         }
     }
 
-    /// Waits until a write went through every door since now.
+    /// Waits until new writes have succeeded through every listener.
     pub async fn progress(&self, limit: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + limit;
         for door in 0..MEMBERS {
-            // Writes that were on their way may count.
+            // Writes that were already in flight may be counted.
             let wanted = self.acks_by(door) + 5;
             while self.acks_by(door) < wanted {
                 if Instant::now() > end {
-                    bail!("no write is acknowledged through door {} in {limit:?}", door + 1);
+                    bail!("no write was acknowledged through listener {} within {limit:?}", door + 1);
                 }
                 sleep(Duration::from_millis(5)).await;
             }

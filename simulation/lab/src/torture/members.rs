@@ -1,4 +1,4 @@
-//! The three controllers as processes, and what an operator asks of them.
+//! The three controller processes, and the operator actions on them.
 
 use super::load::Doors;
 use super::net::{CLUSTER_PORT, MEMBERS, Net, run};
@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// A stop takes at most 10 s.
+/// Shutdown timeout. A stop takes at most 10 s.
 const STOP: Duration = Duration::from_secs(15);
-/// Bytes of a member's disk, where it has one of its own.
+/// Size of a member's dedicated disk, if it has one.
 const DISK_BYTES: u64 = 4 << 30;
 const METRICS_PORT: u16 = 9443;
 /// In the order of [`LISTEN_FLAGS`].
@@ -26,23 +26,23 @@ const PORTS: [u16; 4] = [8443, 8444, METRICS_PORT, CLUSTER_PORT];
 struct Slot {
     name: String,
     process: Option<Process>,
-    /// Its disk, or a folder in the place of one.
+    /// The mount point of its disk, or a plain directory.
     disk: PathBuf,
 }
 
-/// The controllers, each in a network namespace of its own.
+/// The controllers, each in its own network namespace.
 pub struct Members {
     net: Net,
     program: PathBuf,
     work: PathBuf,
     slots: Vec<Slot>,
-    /// Members that there ever were.
+    /// Number of members created so far.
     named: usize,
-    /// Each has a disk of its own, that can be full.
+    /// Each member has its own disk, which can be filled.
     pub disks: bool,
 }
 
-/// Name and role of each in a list of members.
+/// Returns the name and role of each member in a list.
 fn roles(list: &Value) -> impl Iterator<Item = (&str, &str)> {
     list.get("items").and_then(Value::as_array).into_iter().flatten().map(|member| {
         let text = |key: &str| member.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -51,7 +51,7 @@ fn roles(list: &Value) -> impl Iterator<Item = (&str, &str)> {
 }
 
 impl Members {
-    /// Makes the slots. With `disks`, each gets a file system of its own.
+    /// Creates the slots. With `disks`, each gets its own file system.
     pub fn new(net: Net, work: &Path, disks: bool) -> anyhow::Result<Self> {
         let program = program("cvlan-api")?;
         let mut members =
@@ -67,8 +67,8 @@ impl Members {
         Ok(members)
     }
 
-    /// In this process's own mount namespace (`ip netns exec` makes one): with its last process
-    /// they are gone.
+    /// Mounts the disks in this process's own mount namespace (created by `ip netns exec`), so they
+    /// disappear with its last process.
     fn disks_make(&mut self) -> anyhow::Result<()> {
         for (slot, n) in self.slots.iter().zip(1..) {
             let image = self.work.join(format!("m{n}.img"));
@@ -92,17 +92,15 @@ impl Members {
         self.slots.get_mut(at).context("no such member")
     }
 
-    /// Its name.
     pub fn name(&self, at: usize) -> &str {
         self.slots.get(at).map_or("", |slot| &slot.name)
     }
 
-    /// Its data folder.
     pub fn data(&self, at: usize) -> anyhow::Result<PathBuf> {
         Ok(self.slot(at)?.disk.join("data"))
     }
 
-    /// The first superadmin's, which the founder prints once it is ready.
+    /// Returns the first superadmin's password, which the founder prints once it is ready.
     async fn password(&self) -> anyhow::Result<String> {
         let look = async || {
             let text = fs::read_to_string(self.work.join("m1.out")).map_err(|e| e.to_string())?;
@@ -112,7 +110,7 @@ impl Members {
         poll("the founder prints a password", PATIENCE, look).await
     }
 
-    /// Starts the process of a place; its folder says who it is, or a token.
+    /// Starts the process of a slot. Its identity comes from its data directory or a join token.
     pub fn start(&mut self, at: usize, token: Option<&str>) -> anyhow::Result<()> {
         let said = |what: &str| {
             File::options()
@@ -136,56 +134,56 @@ impl Members {
     }
 
     fn signal(&self, at: usize, signal: Signal) -> anyhow::Result<()> {
-        self.slot(at)?.process.as_ref().context("it does not run")?.signal(signal)
+        self.slot(at)?.process.as_ref().context("the member is not running")?.signal(signal)
     }
 
-    /// kill -9; it is gone afterwards.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self, at: usize) -> anyhow::Result<()> {
-        drop(self.slot_mut(at)?.process.take().context("it does not run")?);
+        drop(self.slot_mut(at)?.process.take().context("the member is not running")?);
         Ok(())
     }
 
-    /// SIGSTOP.
+    /// Sends SIGSTOP.
     pub fn freeze(&mut self, at: usize) -> anyhow::Result<()> {
         self.signal(at, Signal::STOP)
     }
 
-    /// Goes on after [`Members::freeze`].
+    /// Resumes the process after [`Members::freeze`].
     pub fn thaw(&mut self, at: usize) -> anyhow::Result<()> {
         self.signal(at, Signal::CONT)
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM.
     pub fn terminate(&mut self, at: usize) -> anyhow::Result<()> {
         self.signal(at, Signal::TERM)
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub async fn ended(&mut self, at: usize) -> anyhow::Result<ExitStatus> {
         let slot = self.slot_mut(at)?;
-        let status = slot.process.as_mut().context("it does not run")?.ended(STOP).await;
+        let status = slot.process.as_mut().context("the member is not running")?.ended(STOP).await;
         slot.process = None;
         status.with_context(|| slot.name.clone())
     }
 
-    /// An error if a process has ended by itself.
+    /// Fails if a process has exited unexpectedly.
     pub fn alive(&mut self) -> anyhow::Result<()> {
         for slot in &mut self.slots {
             if let Some(child) = &mut slot.process
                 && let Some(status) = child.0.try_wait()?
             {
                 slot.process = None;
-                bail!("{} ended by itself: {status}", slot.name);
+                bail!("{} exited unexpectedly: {status}", slot.name);
             }
         }
         Ok(())
     }
 
-    /// Waits until /readyz says that it is.
+    /// Waits until /readyz reports that the member is ready.
     pub async fn ready(&mut self, at: usize) -> anyhow::Result<()> {
         let look = async || {
             let asked = timeout(Duration::from_secs(5), readyz(at)).await;
-            let text = asked.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
+            let text = asked.map_err(|_| "no response")?.map_err(|error| error.to_string())?;
             let is_ready = text.starts_with("HTTP/1.0 200") || text.starts_with("HTTP/1.1 200");
             if is_ready { Ok(()) } else { Err(text.lines().last().unwrap_or_default().to_owned()) }
         };
@@ -194,7 +192,7 @@ impl Members {
         ready
     }
 
-    /// Founds a cluster of three voters, and logs in as its superadmin.
+    /// Bootstraps a cluster of three voters, and logs in as its superadmin.
     pub async fn found(&mut self) -> anyhow::Result<Doors> {
         self.start(0, None)?;
         self.slot_mut(0)?.name = "founder".to_owned();
@@ -208,7 +206,7 @@ impl Members {
         Ok(doors)
     }
 
-    /// A new member in an empty place, admitted through member `through`.
+    /// Starts a new member in an empty slot, admitted through member `through`.
     pub async fn join(&mut self, doors: &Doors, at: usize, through: usize) -> anyhow::Result<()> {
         self.named += 1;
         let name = format!("m{}", self.named);
@@ -221,7 +219,7 @@ impl Members {
         self.ready(at).await
     }
 
-    /// The disk of a place, wiped; the member that was there, removed through another one.
+    /// Wipes a slot's disk and removes its member through another member.
     pub async fn wipe(&mut self, doors: &Doors, at: usize, through: usize) -> anyhow::Result<()> {
         self.kill(at)?;
         fs::remove_dir_all(self.data(at)?)?;
@@ -230,7 +228,7 @@ impl Members {
         Ok(())
     }
 
-    /// Repeats a request until it succeeds. A 404 to a repeated DELETE means that the first one
+    /// Retries a request until it succeeds. A 404 to a repeated DELETE means that the first one
     /// succeeded.
     async fn insist(
         &self,
@@ -245,13 +243,13 @@ impl Members {
             Ok(answer) => answer.success().map_err(|error| error.to_string()),
             Err(error) => Err(format!("{error:#}")),
         };
-        poll(&format!("{method} {path} is done"), PATIENCE, look).await
+        poll(&format!("{method} {path} succeeds"), PATIENCE, look).await
     }
 
-    /// The slot of the leader, as the leader itself reports it.
+    /// Returns the slot of the leader, as the leader itself reports it.
     pub async fn leader(&self, doors: &Doors) -> anyhow::Result<usize> {
         let look = async || {
-            let mut said = "no member runs".to_owned();
+            let mut said = "no member is running".to_owned();
             for (at, _) in self.slots.iter().enumerate().filter(|(_, slot)| slot.process.is_some())
             {
                 match doors.members(at).await {
@@ -269,16 +267,16 @@ impl Members {
             }
             Err(said)
         };
-        poll("a member leads", PATIENCE, look).await
+        poll("a leader is elected", PATIENCE, look).await
     }
 
-    /// Hands over to a member.
+    /// Transfers leadership to a member.
     pub async fn transfer(&self, doors: &Doors, to: usize) -> anyhow::Result<()> {
         let body = json!({"to": self.name(to)}).to_string();
         self.insist(doors, to, "POST", "/cluster/transfer-leader", &body).await.map(drop)
     }
 
-    /// Waits until all three vote, and every member says so.
+    /// Waits until every member reports three voters.
     pub async fn three_vote(&mut self, doors: &Doors) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
             let look = async || {
@@ -288,14 +286,14 @@ impl Members {
                 let leads = roles(&list).any(|(_, role)| role == "leader");
                 if votes == MEMBERS && leads { Ok(()) } else { Err(list.to_string()) }
             };
-            let vote = poll(&format!("three vote, says {}", self.name(at)), PATIENCE, look).await;
+            let vote = poll(&format!("{} reports three voters", self.name(at)), PATIENCE, look).await;
             self.alive()?;
             vote?;
         }
         Ok(())
     }
 
-    /// Leaves no room on its disk.
+    /// Fills the member's disk.
     pub fn fill(&self, at: usize) -> anyhow::Result<()> {
         let disk = &self.slot(at)?.disk;
         let filler = File::create(disk.join("filler"))?;
@@ -310,7 +308,7 @@ impl Members {
         Ok(())
     }
 
-    /// Freezes its disk for a while. A shell of its own ends the freeze, even if this program is
+    /// Freezes the member's disk for a while. A separate shell thaws it, even if this program is
     /// killed.
     pub async fn stall(&self, at: usize, time: Duration) -> anyhow::Result<()> {
         const STALL: &str =
@@ -319,12 +317,12 @@ impl Members {
         let mut shell = tokio::process::Command::new("sh");
         shell.arg("-c").arg(STALL).arg(disk).arg(time.as_secs().to_string()).stdin(Stdio::null());
         if !shell.status().await?.success() {
-            bail!("the disk could not be stalled");
+            bail!("failed to stall the disk");
         }
         Ok(())
     }
 
-    /// Makes room again.
+    /// Frees the space used by `fill`.
     pub fn room(&self, at: usize) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.slot(at)?.disk.join("filler"))?)
     }

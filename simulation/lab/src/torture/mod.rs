@@ -1,14 +1,13 @@
-//! Torture: three real controllers, each in a network namespace of its own; writers through all
-//! their doors; faults, one after another; and at the end a proof from every member's whole log
-//! that what was acknowledged is there, once, in an order that agrees with the clock, and what was
-//! refused is not.
+//! The torture test runs three real controllers in separate network namespaces, writes through all
+//! their listeners and injects faults one at a time. Finally it checks every member's log: each
+//! acknowledged write appears once, in real-time order, and no rejected write appears.
 //!
 //! ```text
 //!  main, in the machine's own namespace: makes the network, removes it whatever happens
 //!    └─ itself again, in the hub's namespace: members (processes) · load · faults ─► check
 //! ```
-//! Where to start reading: [`faults`] (what goes wrong, with [`slow`]), [`load`] (what is asked),
-//! [`check`] (what is proven); [`cut`] cuts the power of the log alone.
+//! Start reading at [`faults`] (the injected faults, with [`slow`]), [`load`] (the workload) and
+//! [`check`] (the verification). [`cut`] simulates power loss for the log alone.
 
 pub mod check;
 pub mod cut;
@@ -32,37 +31,37 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A right or a tool that this machine does not give.
+/// Exit code if this host lacks a required privilege or tool.
 const SKIPPED: u8 = 77;
-/// A run that was interrupted has so long to end.
+/// Grace period for an interrupted run to exit.
 const END: Duration = Duration::from_secs(10);
 
-/// The arguments.
+/// Options of the torture test.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// Faults begin for so long; the one that runs then is the last.
+    /// Seconds during which new faults start; the fault in progress then runs to completion.
     #[arg(long, default_value_t = 1200)]
     pub seconds: u64,
-    /// Chooses the order of the faults, whom they hit, and how long they last.
+    /// Seed for the order, targets and durations of the faults.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Writers, each in a tenant of its own.
+    /// Number of writers, each in its own tenant.
     #[arg(long, default_value_t = 9)]
     pub writers: usize,
-    /// No other fault than so many kill -9 of the leader and so many SIGTERMs, without other
-    /// writers.
+    /// Only measure failover: N times kill -9 and N times SIGTERM of the leader, without other
+    /// faults or writers.
     #[arg(long, value_name = "N")]
     pub failover: Option<usize>,
-    /// Where the members' folders lie; on a disk, not in memory [default: the system's folder for
-    /// temporary files]
+    /// Parent of the members' data directories; must be on a disk, not in memory [default: the
+    /// system's temporary directory]
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Run in the hub of this network, in this folder.
+    /// Run in the hub namespace of this network, with this working directory.
     #[arg(long, hide = true, num_args = 2)]
     pub inside: Option<Vec<String>>,
 }
 
-/// Makes the network and runs the torture in it.
+/// Creates the network and runs the torture test in it.
 pub fn main(options: &Options) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match options.inside.as_deref() {
@@ -71,13 +70,14 @@ pub fn main(options: &Options) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs this program again as root. Returns its exit code, or an error where that is not allowed.
+/// Re-executes this program as root. Returns an exit code if that is not permitted, or `None` if
+/// already root.
 fn as_root(why: &str) -> anyhow::Result<Option<ExitCode>> {
     if rustix::process::getuid().is_root() {
         return Ok(None);
     }
     if run("sudo", &["-n", "true"]).is_err() {
-        eprintln!("SKIPPED: the torture {why}, which takes root: sudo -v && make torture");
+        eprintln!("SKIPPED: the torture test {why}, which requires root: sudo -v && make torture");
         return Ok(Some(ExitCode::from(SKIPPED)));
     }
     let program = std::env::current_exe()?;
@@ -86,15 +86,15 @@ fn as_root(why: &str) -> anyhow::Result<Option<ExitCode>> {
     Err(error).context("sudo")
 }
 
-/// Makes the network, runs itself in it, removes it.
+/// Creates the network, runs this program inside it, and removes it.
 async fn outside(options: &Options) -> anyhow::Result<ExitCode> {
     let program = std::env::current_exe()?;
-    if let Some(skipped) = as_root("makes network namespaces")? {
+    if let Some(skipped) = as_root("creates network namespaces")? {
         return Ok(skipped);
     }
     for tool in ["ip", "nft", "mkfs.ext4", "mount"] {
         if Command::new(tool).arg("-V").output().is_err() {
-            eprintln!("SKIPPED: {tool} is missing");
+            eprintln!("SKIPPED: {tool} not found");
             return Ok(ExitCode::from(SKIPPED));
         }
     }
@@ -102,7 +102,8 @@ async fn outside(options: &Options) -> anyhow::Result<ExitCode> {
     let net = Net::named(&id);
     if let Err(error) = net.allowed() {
         eprintln!(
-            "SKIPPED: the torture makes network namespaces, which is not allowed here: {error:#}"
+            "SKIPPED: the torture test creates network namespaces, which is not permitted on \
+             this host: {error:#}"
         );
         return Ok(ExitCode::from(SKIPPED));
     }
@@ -122,7 +123,7 @@ async fn in_hub(
 ) -> anyhow::Result<ExitCode> {
     let dir = options.dir.clone().unwrap_or_else(std::env::temp_dir);
     let work = tempfile::Builder::new().prefix("cvlan-torture-").tempdir_in(dir)?;
-    // Both are caught from here on: the network is removed in any case.
+    // Catch both signals from here on, so that the network is always removed.
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut command = Command::new("ip");
@@ -154,7 +155,8 @@ async fn in_hub(
     }
     let kept = work.keep();
     eprintln!(
-        "kept: {} (mN.log is what member N says; mN.img its disk: mount -o loop,ro mN.img FOLDER; or mN, its folder)",
+        "kept: {} (mN.log is member N's output; mN.img is its disk, see mount -o loop,ro mN.img \
+         DIR; without disks, mN is its directory)",
         kept.display()
     );
     Ok(ExitCode::FAILURE)
@@ -179,7 +181,7 @@ async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()>
     let load = Load::new(members.found().await?);
     load.tenant(TENANT).await?;
     eprintln!(
-        "three controllers vote after {:.1} s; seed {}",
+        "three controllers are voters after {:.1} s; seed {}",
         begin.elapsed().as_secs_f64(),
         options.seed
     );
@@ -206,13 +208,13 @@ async fn torture(options: &Options, net: Net, work: &Path) -> anyhow::Result<()>
     Ok(())
 }
 
-/// kill -9 and SIGTERM of the leader by turns.
+/// Alternates kill -9 and SIGTERM of the leader.
 async fn failovers(torture: &mut Torture, times: usize) -> anyhow::Result<()> {
     for n in 1..=times {
         torture.calm().await?;
         let at = torture.members.leader(&torture.load.doors).await?;
         let seen = torture.leader_killed(at).await?;
-        eprintln!("{n:>3} kill -9  the next write after {:>4} ms", seen.next_us / 1000);
+        eprintln!("{n:>3} kill -9  next write after {:>4} ms", seen.next_us / 1000);
         torture.calm().await?;
         let at = torture.members.leader(&torture.load.doors).await?;
         let seen = torture.leader_stopped(at).await?;
@@ -227,12 +229,12 @@ async fn failovers(torture: &mut Torture, times: usize) -> anyhow::Result<()> {
     torture.calm().await
 }
 
-/// Stops all members and reads their logs.
+/// Stops all members and verifies their logs.
 async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
     let Torture { members, load, .. } = torture;
     for at in 0..MEMBERS {
         members.ready(at).await?;
-        // It has everything by then.
+        // After a linearizable read the member has applied everything.
         load.doors.ask(at, "GET", "/cluster?consistency=linearizable", "").await?.success()?;
     }
     load.doors.ask(0, "POST", "/log/checkpoint", "").await?.success()?;
@@ -258,7 +260,7 @@ async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
         );
         if (log.leaves.len() as u64) < last.unwrap_or(0) {
             wrong.push(format!(
-                "{name} has {} events of {last:?} that were acknowledged",
+                "{name} has {} events, but {last:?} were acknowledged",
                 log.leaves.len()
             ));
         }
@@ -275,8 +277,9 @@ async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
     if wrong.is_empty() {
         let count = |of: &dyn Fn(Outcome) -> bool| writes.iter().filter(|w| of(w.outcome)).count();
         eprintln!(
-            "proven: {} writes acknowledged, each in all three logs once and in order; {} refused or taken, none there; {} \
-             unknown, none there twice; {} linearizable reads, each with what was acknowledged before it",
+            "verified: {} writes acknowledged, each in all three logs once and in order; {} \
+             rejected or conflicting, none in the logs; {} with unknown outcome, none \
+             duplicated; {} linearizable reads, each reflecting all writes acknowledged before it",
             count(&|outcome| matches!(outcome, Outcome::Acked(_))),
             count(&|outcome| matches!(outcome, Outcome::Refused | Outcome::Taken)),
             count(&|outcome| outcome == Outcome::Unknown),
@@ -288,7 +291,7 @@ async fn proof(torture: &mut Torture) -> anyhow::Result<()> {
     bail!("{} violations", wrong.len())
 }
 
-/// Median and greatest, ms; `None` of nothing.
+/// Returns the median and maximum in ms, or `None` if empty.
 fn spread(seen: &[Seen], of: fn(&Seen) -> u64) -> Option<(f64, f64)> {
     let mut values: Vec<u64> = seen.iter().map(of).collect();
     values.sort_unstable();

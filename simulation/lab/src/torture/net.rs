@@ -1,13 +1,13 @@
-//! A network of its own: a namespace for each member, cables to a bridge in another one, where the
-//! driver is.
+//! An isolated network: one namespace per member, connected by veth pairs to a bridge in the
+//! driver's namespace.
 //!
 //! ```text
 //!  cvtPID-m1 ─┐
 //!  cvtPID-m2 ─┼─ bridge in cvtPID-hub: 198.18.0.254, the driver        members: 198.18.0.1 … 3
 //!  cvtPID-m3 ─┘
 //! ```
-//! 198.18.0.0/15 is set aside for such tests (RFC 2544). Nothing of it is seen from the machine's
-//! own namespace; what is removed at the end is removed by the names that were made.
+//! 198.18.0.0/15 is reserved for benchmarks (RFC 2544). None of this is visible from the host's
+//! namespace, and cleanup removes only the names that were created.
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,16 +16,16 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 
-/// The members' door to each other.
+/// The port of the peer listener.
 pub const CLUSTER_PORT: u16 = 8445;
 
-/// The driver.
+/// The driver's address.
 pub const HUB: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
 
-/// Members.
+/// Number of members.
 pub const MEMBERS: usize = 3;
 
-/// Runs a program. Its error output becomes the error.
+/// Runs a program. On failure, its stderr becomes the error.
 pub fn run(program: &str, args: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program)
         .args(args)
@@ -46,15 +46,14 @@ fn nft(namespace: &str, rules: &str) -> anyhow::Result<()> {
     stdin.write_all(rules.as_bytes())?;
     drop(stdin);
     if !nft.wait()?.success() {
-        bail!("nft refuses: {rules}");
+        bail!("nft rejected: {rules}");
     }
     Ok(())
 }
 
-/// Which way a cut holds, as the member sees it.
+/// The direction of a partition, as seen from the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Both.
     Both,
     /// Packets from the member are lost.
     Out,
@@ -62,14 +61,14 @@ pub enum Way {
     In,
 }
 
-/// The names.
+/// The namespace names of one network.
 #[derive(Clone, Debug)]
 pub struct Net {
     id: String,
 }
 
 impl Net {
-    /// Names that begin with `id`; nothing is made yet.
+    /// Derives the names from `id`, without creating anything.
     pub fn named(id: &str) -> Self {
         Self { id: id.to_owned() }
     }
@@ -79,12 +78,12 @@ impl Net {
         format!("{}-hub", self.id)
     }
 
-    /// The namespace of member `at`, from 0.
+    /// Returns the namespace of member `at` (zero-based).
     pub fn of(&self, at: usize) -> String {
         format!("{}-m{}", self.id, at + 1)
     }
 
-    /// Where member `at` listens.
+    /// Returns the address at which member `at` listens.
     pub fn address(at: usize, port: u16) -> SocketAddr {
         SocketAddr::from(([198, 18, 0, at as u8 + 1], port))
     }
@@ -93,13 +92,13 @@ impl Net {
         (0..MEMBERS).map(|at| self.of(at)).chain([self.hub()]).collect()
     }
 
-    /// An error where it is not allowed to make a namespace.
+    /// Fails if creating a namespace is not permitted.
     pub fn allowed(&self) -> anyhow::Result<()> {
         run("ip", &["netns", "add", &self.hub()])?;
         run("ip", &["netns", "delete", &self.hub()]).map(drop)
     }
 
-    /// Makes it all.
+    /// Creates the namespaces, the bridge and the links.
     pub fn make(&self) -> anyhow::Result<()> {
         for ns in self.all() {
             run("ip", &["netns", "add", &ns])?;
@@ -126,12 +125,12 @@ impl Net {
         Ok(())
     }
 
-    /// Ends what still runs in it, and removes it.
+    /// Kills the remaining processes in the namespaces, and removes the namespaces.
     pub fn remove(&self) {
         for ns in self.all() {
             let pids = run("ip", &["netns", "pids", &ns]).unwrap_or_default();
             for pid in pids.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-                // It may have ended by itself.
+                // The process may already have exited.
                 let _ = kill_process(pid, Signal::KILL);
             }
             if let Err(error) = run("ip", &["netns", "delete", &ns]) {
@@ -140,8 +139,8 @@ impl Net {
         }
     }
 
-    /// Cuts a member's cluster traffic: all of it or that with one other, in one `way` or both,
-    /// `percent` of the packets.
+    /// Drops `percent` of a member's cluster packets, with all members or with one other, in one
+    /// direction or both.
     pub fn cut(
         &self,
         at: usize,
@@ -171,8 +170,8 @@ impl Net {
         nft(&self.of(at), &rules)
     }
 
-    /// Sends the members' connections to each other through the hub: from whom, to whom, to which
-    /// port. What goes directly is refused, so that connections that are open break.
+    /// Redirects connections between members through the hub. Each route is source member,
+    /// destination member and hub port. Direct traffic is reset, which breaks open connections.
     pub fn redirect(&self, ways: &[(usize, usize, u16)]) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
             let (mut send, mut refuse) = (String::new(), String::new());
@@ -195,7 +194,7 @@ impl Net {
         Ok(())
     }
 
-    /// Undoes every cut, and every way through the hub.
+    /// Removes all partitions and redirects.
     pub fn heal(&self) -> anyhow::Result<()> {
         for at in 0..MEMBERS {
             run("ip", &["netns", "exec", &self.of(at), "nft", "flush", "ruleset"])?;

@@ -1,12 +1,11 @@
-//! A slow way between members: while it is there, what they say to each other goes through the
-//! driver, which lets it wait.
+//! Adds latency between members by relaying their connections through the driver.
 //!
 //! ```text
 //!  member ─ dials 198.18.0.B:8445 ─► redirected to the hub (net.rs) ─► relay of this pair ─► member B
 //!                                       each way: pieces in order, each 20 to 200 ms later, or at once
 //! ```
-//! TCP keeps the order within a connection; between connections, of which each pair has one each
-//! way, messages overtake one another.
+//! TCP preserves order within a connection. Each pair has one connection in each direction, and
+//! messages on different connections may be reordered.
 
 use super::net::{CLUSTER_PORT, HUB, MEMBERS, Net, Way};
 use cvlan_core::generator::Rng;
@@ -21,23 +20,23 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// A piece takes so long: from … to, ms.
+/// Minimum and maximum delay of a chunk, ms.
 const TAKES_MS: (u64, u64) = (20, 200);
-/// Bytes of a piece, at most.
+/// Maximum size of a chunk in bytes.
 const PIECE: usize = 16 << 10;
-/// Pieces on their way in one direction, at most.
+/// Maximum number of chunks in flight per direction.
 const PIECES: usize = 256;
-/// A connection to the member behind is waited for so long.
+/// Timeout for connecting to the destination member.
 const CONNECT: Duration = Duration::from_secs(3);
-/// After a connection that could not be accepted.
+/// Delay after a failed accept.
 const REST: Duration = Duration::from_millis(50);
 
-/// A slow connection between members.
+/// Which traffic is delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Late {
-    /// Everything that members say to each other.
+    /// All traffic between members.
     All,
-    /// The direction, as this member sees it.
+    /// One member's traffic, in the direction as seen from that member.
     Of(usize, Way),
 }
 
@@ -50,14 +49,14 @@ impl Late {
     }
 }
 
-/// Counts of the relays.
+/// Counters of the relays.
 #[derive(Debug, Default)]
 struct Carried {
     connections: AtomicU64,
     late: AtomicU64,
 }
 
-/// A relay for each ordered pair of members; dropped, it closes all connections.
+/// A relay for each ordered pair of members. Dropping it closes all connections.
 pub struct Slow {
     ways: Vec<(usize, usize, u16)>,
     carried: Arc<Carried>,
@@ -83,22 +82,22 @@ impl Slow {
         Ok(Self { ways, carried, _relays: relays })
     }
 
-    /// From whom, to whom, and the relay's port in the hub.
+    /// Returns each route's source member, destination member and relay port in the hub.
     pub fn ways(&self) -> &[(usize, usize, u16)] {
         &self.ways
     }
 
-    /// Connections so far, and bytes that came late.
+    /// Returns the number of connections and of delayed bytes so far.
     pub fn carried(&self) -> (u64, u64) {
         (self.carried.connections.load(Relaxed), self.carried.late.load(Relaxed))
     }
 }
 
-/// From one member to another.
+/// A relay from one member to another.
 #[derive(Clone)]
 struct Relay {
     to: SocketAddr,
-    /// Both directions of a connection.
+    /// Whether each direction of a connection is delayed.
     late: [bool; 2],
     carried: Arc<Carried>,
 }
@@ -118,7 +117,7 @@ impl Relay {
     }
 
     async fn connection(self, near: TcpStream, [there, back]: [Rng; 2]) {
-        // No member listens: the end of the connection tells the caller.
+        // No member is listening. Closing the connection signals that to the caller.
         let Ok(Ok(far)) = timeout(CONNECT, TcpStream::connect(self.to)).await else { return };
         if near.set_nodelay(true).and(far.set_nodelay(true)).is_err() {
             return;
@@ -133,7 +132,8 @@ impl Relay {
     }
 }
 
-/// One way, until it ends: each piece after what `late` draws, in order.
+/// Forwards one direction until it closes, in order, optionally delaying each chunk by a random
+/// time.
 async fn carry(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -163,10 +163,10 @@ async fn carry(
                 bytes.fetch_add(piece.len() as u64, Relaxed);
             }
         }
-        // A closed end needs no notice.
+        // An already closed end needs no shutdown.
         let _ = to.shutdown().await;
     };
-    // Writing ends after reading has, or where it cannot go on.
+    // Writing finishes after reading has, or on a write error.
     tokio::select! {
         () = write => {}
         () = async { read.await; std::future::pending().await } => {}

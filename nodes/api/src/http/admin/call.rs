@@ -1,4 +1,4 @@
-//! One request, checked as its route wants it.
+//! The context of one admin API request, validated as its route requires.
 
 use crate::base::problem::Problem;
 use crate::base::rate_limits::Limit;
@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What stands in the path for its placeholders.
+/// The values of the path's placeholders.
 #[derive(Clone, Debug, Default)]
 pub struct PathParams(Arc<[(String, String)]>);
 
@@ -33,37 +33,36 @@ impl From<&RawPathParams> for PathParams {
 }
 
 impl PathParams {
-    /// A placeholder's value; empty where the path has no such one.
+    /// Returns a placeholder's value; empty if the path has no such placeholder.
     pub fn get(&self, name: &str) -> &str {
         self.0.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str()).unwrap_or_default()
     }
 }
 
-/// What a route's handler gets.
+/// The input of a route's handler.
 #[derive(Clone)]
 pub struct Call {
     /// The controller.
     pub app: Arc<App>,
-    /// The state that the door's checks were made against.
+    /// The state against which the listener checked the request.
     pub head: Arc<Head<State>>,
     pub(super) caller: Option<Caller>,
     pub(super) home: Option<Arc<TenantState>>,
     pub(super) params: PathParams,
-    /// Query parameters, known ones only.
+    /// Query parameters; only those that the route declares.
     pub query: Params,
     pub(super) body: Bytes,
-    /// Where from.
+    /// The client's address.
     pub source: IpAddr,
-    /// The request's name.
     pub request_id: String,
-    /// Why, in the caller's words.
+    /// The reason for the change, as given by the caller.
     pub reason: String,
-    /// The rest of the request's head.
+    /// The request headers.
     pub headers: HeaderMap,
 }
 
 impl Call {
-    /// The same caller, asking for the thing itself.
+    /// Builds a plain read of the same resource by the same caller.
     pub(super) fn again(&self) -> Self {
         Self {
             app: self.app.clone(),
@@ -80,12 +79,12 @@ impl Call {
         }
     }
 
-    /// Who asks.
+    /// Returns the authenticated caller.
     pub fn caller(&self) -> Result<&Caller, Problem> {
-        self.caller.as_ref().ok_or_else(|| Problem::internal("a public route asked who calls"))
+        self.caller.as_ref().ok_or_else(|| Problem::internal("a public route has no caller"))
     }
 
-    /// Who proved in the body who asks, on a public route.
+    /// Builds the caller on a public route, from credentials in the body.
     pub fn caller_of(&self, session: Session) -> Caller {
         let (request_id, reason) = (self.request_id.clone(), self.reason.clone());
         Caller {
@@ -103,24 +102,24 @@ impl Call {
         Ok(self.home.as_deref().ok_or_else(tenant_unknown)?)
     }
 
-    /// A placeholder of the path.
+    /// Returns the value of a path placeholder.
     pub fn param(&self, name: &str) -> &str {
         self.params.get(name)
     }
 
-    /// The body.
+    /// Parses the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         json_read(&self.body)
     }
 
-    /// What a list is asked for.
+    /// Returns the parameters of a list request.
     pub fn wanted(&self) -> Wanted {
         let home = self.caller.as_ref().map_or(TenantId::default(), |caller| caller.session.home());
         Wanted { params: self.query.clone(), home }
     }
 
-    /// What each other voter that answers says to a GET below [`BASE`], for the same caller. A voter that
-    /// is asked in this way asks no others.
+    /// Sends a GET below [`BASE`] to all other voters as the same caller, and returns their
+    /// responses. A forwarded request is not fanned out again.
     pub async fn ask_others(&self, path: &str) -> Result<Vec<VoterAnswer>, Problem> {
         if self.headers.contains_key(FORWARDED) {
             return Ok(Vec::new());
@@ -138,7 +137,7 @@ impl Call {
         Ok(self.app.peers.voters.ask_each(question.question()).await)
     }
 
-    /// 429 where this address asks too often.
+    /// Returns 429 if this address exceeds the rate limit.
     pub fn limited(&self, limit: &Limit) -> Result<(), Problem> {
         limit.check(self.source, &self.app.metrics)
     }

@@ -1,5 +1,5 @@
-//! The whole list of nodes. It is made and compressed beside the threads that serve requests, one list at a time, so that
-//! writes do not wait for it. Its beginning is sent while the rest is made.
+//! Streams the full node list. It is built and compressed on a blocking thread, one list at a time,
+//! so that it does not delay writes. Sending starts before the list is complete.
 
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
@@ -24,7 +24,8 @@ pub async fn answer(c: &Call) -> Result<Response, Problem> {
     let line = app.quotas.node_columns.turn(c.caller()?.session.home()).await;
     let turn = app.quotas.node_columns_made.clone().acquire_owned().await;
     let (head, is_packed) = (c.head.clone(), takes_gzip(&c.headers));
-    // The queue holds one list at most. A slow reader does not keep other lists from being made.
+    // The queue holds at most one list, so a slow reader does not block other lists from being
+    // built.
     let (queue, mut made) = unbounded_channel();
     let writing = tokio::task::spawn_blocking(move || {
         let _turns = (line, turn);
@@ -35,7 +36,7 @@ pub async fn answer(c: &Call) -> Result<Response, Problem> {
         while let Some(piece) = made.recv().await {
             pieces.send(piece).await?;
         }
-        // Without this end the reader notices that the list is not whole.
+        // Without the end marker, the reader detects that the list is truncated.
         match writing.await {
             Ok(Ok(())) => pieces.end().await,
             Ok(Err(_)) | Err(_) => Ok(()),
@@ -52,9 +53,9 @@ pub async fn answer(c: &Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-/// The lowest level that counts how often each character comes: ids then take half as much.
+/// The lowest level that uses dynamic Huffman codes, which halves the size of ids.
 const LEVEL: Compression = Compression::new(2);
-/// Bytes of JSON that are compressed or sent at a time.
+/// Bytes of JSON compressed or sent at a time.
 const PIECE: usize = 64 << 10;
 
 fn write(list: &NodeColumns, queue: Queue, is_packed: bool) -> io::Result<()> {
@@ -70,7 +71,7 @@ fn write(list: &NodeColumns, queue: Queue, is_packed: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes what is made of a list. It refuses more once the reader has gone.
+/// Collects the output of a list. Writes fail once the reader has disconnected.
 struct Queue(UnboundedSender<Bytes>);
 
 impl Write for Queue {

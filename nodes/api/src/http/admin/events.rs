@@ -1,5 +1,5 @@
-//! Events: a page as NDJSON (or one JSON document), or live as server-sent events (WHATWG HTML
-//! §9.2).
+//! Serves events, either as a page of NDJSON (or one JSON document) or live as server-sent events
+//! (WHATWG HTML §9.2).
 //!
 //! ```text
 //!  id: SEQ
@@ -9,12 +9,12 @@
 //!  id: SEQ             up to where the reader has seen everything, where the last event was not for it
 //!  :                   every 15 s, so that silence means a dead connection
 //! ```
-//! A reader that comes back names the last id in `Last-Event-ID`, as browsers do by themselves, and
-//! misses nothing. A stream ends with its access token or API key; the next one goes on where it
-//! ended.
+//! A reconnecting reader sends its last id in `Last-Event-ID`, as browsers do automatically, and
+//! misses nothing. A stream ends when its access token or API key expires, and the next one resumes
+//! from there.
 //!
-//! A follower has no queue of its own in the log: it is woken by the last applied number and reads
-//! on from where it is.
+//! A follower has no queue in the log. It is woken by the last applied sequence number, and reads
+//! on from its own position.
 
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
@@ -45,15 +45,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pages that are read at once for one home.
+/// Maximum number of concurrent page reads per tenant.
 pub const AUDITS_SHARE: usize = 4;
-/// Followers at once.
+/// Maximum number of concurrent followers.
 pub const FOLLOWERS_MAX: usize = 512;
-/// Of them, those of one home.
+/// Maximum number of concurrent followers per tenant.
 pub const FOLLOWERS_SHARE: usize = 64;
-/// A comment is sent after so much silence.
+/// Idle time after which a keepalive comment is sent.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Events in one write.
+/// Maximum number of events per write.
 const BATCH: usize = 256;
 
 const STREAM: &str = "text/event-stream";
@@ -100,12 +100,12 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     if follow {
         let last = last_event_id(&c)?;
         if let Some(last) = last {
-            // Where history begins later, the reader goes on with what there is.
+            // If the history starts later, resume at its start.
             query.from = Seq((last.0 + 1).max(c.app.log.status().history_from));
         }
         return live(&c, query, named || since.is_some() || last.is_some(), describer);
     }
-    // Whoever asks for no event by its number gets what there is.
+    // Without an explicit `from`, start at the oldest retained event.
     let begins = if named { 1 } else { c.app.log.status().history_from };
     query.from = query.from.max(Seq(begins));
     let mut found = page(&c.app, c.caller()?, &query).await?;
@@ -136,8 +136,8 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-/// The last event that a reader has seen, which comes back to its stream. After a restore the log may
-/// be shorter: such a reader begins with what happens from now on.
+/// Returns the last event that a reconnecting reader has seen. After a restore the log may be
+/// shorter; such a reader gets only new events.
 fn last_event_id(c: &Call) -> Result<Option<Seq>, Problem> {
     let Some(given) = c.headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let text = given.to_str().unwrap_or_default().trim();
@@ -145,26 +145,27 @@ fn last_event_id(c: &Call) -> Result<Option<Seq>, Problem> {
         return Ok(None);
     }
     let invalid = |_| {
-        let detail = format!("Last-Event-ID = {text:?} is no id of an event, as in 1234");
+        let detail = format!("Last-Event-ID = {text:?} is not a valid event id, such as 1234");
         Problem::invalid("query_invalid", detail)
     };
     let last = Seq(text.parse().map_err(invalid)?);
     Ok(Some(last).filter(|last| *last <= c.app.log.head().seq))
 }
 
-/// Milliseconds since 1970, up to the one before this time: events of that very time are after it.
+/// Parses a time into Unix milliseconds, minus one so that events at exactly that time are
+/// included.
 fn time_read(text: &str) -> Result<u64, Problem> {
     let time: Result<Timestamp, _> = serde_json::from_value(text.into());
     let wrong = |_| {
         Problem::invalid(
             "query_invalid",
-            format!("since = {text:?} is no time like 2026-12-20T10:00:00Z"),
+            format!("since = {text:?} is not a valid time, such as 2026-12-20T10:00:00Z"),
         )
     };
     Ok(timestamp_ms(&time.map_err(wrong)?).saturating_sub(1))
 }
 
-/// `begun`: from where on is said; else from now on.
+/// Starts a live stream at the query's start if the caller gave one, or else at the next event.
 fn live(
     c: &Call,
     query: EventQuery,
@@ -176,12 +177,13 @@ fn live(
     if query.id.is_some() || !query.noun.is_empty() {
         return Err(Problem::invalid(
             "query_invalid",
-            "noun and id filter pages; follow without them",
+            "noun and id cannot be combined with follow",
         ));
     }
     let turn = c.app.quotas.followers.take(caller.session.home()).ok_or_else(|| {
         let detail =
-            format!("a tenant has {FOLLOWERS_SHARE} followers of events here, all together {FOLLOWERS_MAX}; try again");
+            format!("too many event followers on this controller (at most {FOLLOWERS_SHARE} per \
+                 tenant and {FOLLOWERS_MAX} in total); try again");
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
     })?;
     let (pieces, body) = streamed::stream(turn);
@@ -195,14 +197,14 @@ fn live(
         describer,
     };
     tokio::spawn(async move {
-        // A reader that did not take the last events asks for them again.
+        // A reader that misses the last events requests them again.
         let _ = follower.run().await.end().await;
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&c.head, ()), body)?;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(STREAM));
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
-    // nginx would gather events before it passes them on.
+    // Otherwise nginx would buffer the events.
     headers.insert(UNBUFFERED, HeaderValue::from_static("no"));
     Ok(response)
 }
@@ -211,7 +213,7 @@ struct Follower {
     app: Arc<App>,
     session: Session,
     next: Seq,
-    /// The last number that the reader was given.
+    /// The last id sent to the reader.
     told: Seq,
     to: Seq,
     pieces: Pieces,
@@ -225,17 +227,17 @@ impl Follower {
         self.pieces
     }
 
-    /// Until the reader goes, its session ends, the last wanted event was sent, or the controller
-    /// stops.
+    /// Runs until the reader disconnects, its session expires, the last requested event is sent, or
+    /// the controller stops.
     async fn follow(&mut self) {
         let mut applied = self.app.applied.subscribe();
         let mut draining = self.app.lifecycle.draining.subscribe();
         let left = self.session.expires_s.saturating_sub(crate::base::clock::now_ms() / 1000);
         let end = Instant::now() + Duration::from_secs(left);
-        // At once, so that whoever reads knows that it is connected.
+        // Sent immediately, so that the reader knows it is connected.
         let mut piece = String::from(":\n\n");
         loop {
-            // One who does not read would hold its turn when its session is long over.
+            // A stalled reader must not hold its permit long after its session has expired.
             if !piece.is_empty() {
                 let sent = self.pieces.send(Bytes::from(std::mem::take(&mut piece))).await;
                 if sent.is_err() {
@@ -253,7 +255,7 @@ impl Follower {
                     Err(problem) => {
                         return tracing::warn!(
                             code = problem.code,
-                            "a follower of events was ended"
+                            "closed an event stream after an error"
                         );
                     }
                 }
@@ -269,7 +271,7 @@ impl Follower {
         }
     }
 
-    /// The next events that the caller may see, as one piece; empty where it may see none of them.
+    /// Returns the next events visible to the caller as one chunk; empty if none is visible.
     async fn events(&mut self) -> Result<String, Problem> {
         let (from, to) = (self.next, self.to);
         let query = EventQuery { from, to, limit: BATCH, noun: ALL.to_owned(), id: None };
@@ -301,8 +303,8 @@ impl Follower {
         if let Some(describer) = &mut self.describer {
             describer.next_page((self.next > head).then_some(state));
         }
-        // Without data it is no event to the reader, which keeps the number all the same: it need not
-        // see again what it has seen, nor have long stretches searched again that are not for it.
+        // An id without data is not an event, but the reader still records it. After a reconnect,
+        // it then skips the events that it has seen or may not see.
         let seen = self.next.0.saturating_sub(1);
         let unsaid = seen.saturating_sub(self.told.0);
         if unsaid > 0 && (!piece.is_empty() || unsaid >= BATCH as u64) {
@@ -313,7 +315,8 @@ impl Follower {
     }
 }
 
-/// Presence goes out by node; false where the event is of something else. `state` is at least as new.
+/// Writes presence events, one per node. Returns false if the event is of another kind. `state` is
+/// at least as new as the event.
 fn presence(state: &State, event: &Event, piece: &mut String) -> Result<bool, Problem> {
     let Some(transitions) = transitions(event) else { return Ok(false) };
     for v1::PresenceTransition { node_id, online, .. } in transitions {
@@ -328,7 +331,7 @@ fn presence(state: &State, event: &Event, piece: &mut String) -> Result<bool, Pr
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":{online}}}\n\n"
         );
     }
-    // The page reads the devices behind them again.
+    // This makes the web UI reload the devices behind these gateways.
     for node_id in state.gateways_reporting(event) {
         let _ = write!(
             piece,
@@ -339,7 +342,7 @@ fn presence(state: &State, event: &Event, piece: &mut String) -> Result<bool, Pr
     for v1::NodeFaults { node_id, .. } in faulty(event) {
         let faults = home.map(|home| home.faults_shown(NodeId::of(node_id))).unwrap_or_default();
         let faults = serde_json::to_string(&faults).map_err(Problem::internal)?;
-        // Only of connected nodes the log has other faults.
+        // The log records fault changes only for connected nodes.
         let _ = write!(
             piece,
             "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":true,\"faults\":{faults}}}\n\n"

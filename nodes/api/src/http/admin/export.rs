@@ -1,11 +1,12 @@
-//! The record as a stream that proves itself (`cvlan_core::log::export`): as NDJSON, or compact.
+//! Streams the log as a self-verifying export (`cvlan_core::log::export`), in NDJSON or binary
+//! form.
 //!
 //! ```text
 //!  signed tree head at `to` ─► header ─► roots that stand for what lies before `from` ─► page by page: events that the
 //!  caller may audit, without secrets; hashes for the others ─► end, where the root is the one that was signed
 //! ```
-//! Where something goes wrong on the way, the body is broken and has no end, which whoever takes it
-//! notices.
+//! If an error occurs midway, the body is aborted without its end record, which the recipient
+//! detects.
 
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
@@ -39,17 +40,18 @@ use http::{HeaderValue, StatusCode, header};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Exports at once.
+/// Maximum number of concurrent exports.
 pub const EXPORTS_MAX: usize = 8;
-/// Of them, those of one home.
+/// Maximum number of concurrent exports per tenant.
 pub const EXPORTS_SHARE: usize = 2;
-/// Backups at once, beside the exports: there is room for one whoever exports.
+/// Maximum number of concurrent backups. This is separate from exports, so that they can never
+/// block a backup.
 pub const BACKUPS_MAX: usize = 4;
-/// Events read at once.
+/// Events per read.
 const PAGE: usize = 1024;
-/// Of them, those that are written before the reader is waited for.
+/// Records buffered before they are sent to the reader.
 const RECORDS: usize = 64;
-/// Older sizes that the tree can be shown at.
+/// Maximum number of earlier tree sizes in `since`.
 const SINCE_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -64,7 +66,7 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     let form = match c.query.get("form") {
         None | Some("ndjson") => Form::Ndjson,
         Some("binary") => Form::Binary,
-        Some(_) => return Err(Problem::invalid("query_invalid", "form is ndjson or binary")),
+        Some(_) => return Err(Problem::invalid("query_invalid", "form must be ndjson or binary")),
     };
     let from = c.query.number("from", 1)?;
     let to = c.query.number("to", head.seq.0)?;
@@ -86,11 +88,12 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
         return Err(tenant_unknown().into());
     }
     let turn = app.quotas.exports.take(home).ok_or_else(|| {
-        busy(format!("a tenant has {EXPORTS_SHARE} exports at once here, all together {EXPORTS_MAX}; try again"))
+        busy(format!("too many concurrent exports on this controller (at most {EXPORTS_SHARE} per tenant \
+             and {EXPORTS_MAX} in total); try again"))
     })?;
-    // Nobody of one tenant holds what is everybody's.
+    // A tenant's caller must not pin the shared history.
     let reading = home.is_nil().then(|| app.log.history_reading(Seq(from)));
-    // Before the first byte, so that what is not here any more is an answer of its own.
+    // Check before the first byte, so that compacted history yields a proper error response.
     app.log.history(Seq(from), 1).await?;
     let signed = app.peers.tree_head_signer.collect(&app.peers.voters, Seq(to)).await?;
     let root = TreeHead::parse(signed.note.text()).map_err(Problem::internal)?.root;
@@ -116,7 +119,7 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     };
     tokio::spawn(async move {
         if let Err(why) = writer.run(header, hidden).await {
-            tracing::warn!(why, "an export was ended");
+            tracing::warn!(why, "aborted an export");
         }
     });
     let mut response = reply::bare(StatusCode::OK, &Output::read(&head, ()), body)?;
@@ -128,8 +131,7 @@ pub async fn answer(c: Call) -> Result<Response, Problem> {
     Ok(if signed.valid { response } else { unsigned(response) })
 }
 
-/// GET /cluster/backup: the log as far back as it is here, with the hashes that are in it; no
-/// secret in the clear.
+/// GET /cluster/backup: all retained history, including its hashes but no plaintext secrets.
 pub async fn backup(c: Call) -> Result<Response, Problem> {
     let (app, head) = (c.app.clone(), c.head.clone());
     let from = c.query.number("from", 1)?;
@@ -137,38 +139,39 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
     let (session, draining) = (c.caller()?.session.clone(), app.lifecycle.draining.subscribe());
     let turn = app.quotas.backups.take(session.home());
     let turn = turn.ok_or_else(|| {
-        busy(format!("{BACKUPS_MAX} backups are being fetched here already; try again"))
+        busy(format!("{BACKUPS_MAX} backups are already being downloaded from this controller; try again"))
     })?;
     let mut backup = Backup::begin(app.clone(), from, to).await?;
     let signed = backup.signed;
     let (pieces, body) = streamed::whole(Some(turn));
     tokio::spawn(async move {
         loop {
-            // It has everything of everybody: whoever may not have it any more gets nothing more of
-            // it.
+            // A backup contains all tenants' data, so stop as soon as the caller loses the
+            // permission.
             if let Some(why) = over(&app, &session, &draining, Permission::ClusterWrite) {
-                break tracing::warn!(why, "a backup was ended");
+                break tracing::warn!(why, "aborted a backup");
             }
             match backup.piece().await {
                 Ok(Some(piece)) => {
                     if let Err(why) = pieces.send(piece).await {
-                        break tracing::warn!(%why, "a backup was ended");
+                        break tracing::warn!(%why, "aborted a backup");
                     }
                 }
                 Ok(None) => {
                     let to = backup.to();
-                    // History need not stay for what is in the answer's queue.
+                    // Release the history; the data in the response queue does not need it.
                     drop(backup);
                     if let Err(why) = pieces.taken().await {
-                        break tracing::warn!(%why, "a backup was ended");
+                        break tracing::warn!(%why, "aborted a backup");
                     }
-                    // Before the reader sees its end: who asks then is told of it.
+                    // Record it before the reader sees the end, so that a subsequent query reports
+                    // this backup.
                     app.copies.backups.sent(to);
                     let _ = pieces.end().await;
                     break;
                 }
                 Err(problem) => {
-                    break tracing::warn!(detail = %problem.detail, "a backup was ended");
+                    break tracing::warn!(detail = %problem.detail, "aborted a backup");
                 }
             }
         }
@@ -180,7 +183,7 @@ pub async fn backup(c: Call) -> Result<Response, Problem> {
     Ok(if signed { response } else { unsigned(response) })
 }
 
-/// Says that less than a majority of the voters has signed it.
+/// Marks the response as signed by less than a majority of the voters.
 pub fn unsigned(mut response: Response) -> Response {
     response.headers_mut().insert(UNSIGNED, HeaderValue::from_static("true"));
     response
@@ -190,7 +193,7 @@ fn busy(detail: String) -> Problem {
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
 }
 
-/// Why whoever has begun is to get no more.
+/// Returns the reason to abort a running download, if there is one.
 fn over(
     app: &App,
     session: &Session,
@@ -198,16 +201,16 @@ fn over(
     permission: Permission,
 ) -> Option<&'static str> {
     if *draining.borrow() {
-        return Some("the controller ends");
+        return Some("the controller is shutting down");
     }
-    (!may(app, session, permission)).then_some("its caller may not have it any more")
+    (!may(app, session, permission)).then_some("the caller no longer has permission")
 }
 
 fn since(text: &str) -> Result<Vec<u64>, Problem> {
     let wrong = || {
         Problem::invalid(
             "query_invalid",
-            format!("since is up to {SINCE_MAX} numbers of events, as in 100,2000"),
+            format!("since must be a list of up to {SINCE_MAX} event numbers, such as 100,2000"),
         )
     };
     let sizes: Result<Vec<u64>, _> =
@@ -220,7 +223,7 @@ struct Writer {
     session: Session,
     tenant: TenantId,
     form: Form,
-    /// Events of a higher feature level are only there as bytes.
+    /// Events of a higher feature level are included only as bytes.
     level_max: u32,
     since: Vec<u64>,
     next: u64,
@@ -260,7 +263,7 @@ impl Writer {
                 .await;
             let page = page.map_err(|e| e.to_string())?;
             if page.is_empty() {
-                return Err(format!("event {} is not here", self.next));
+                return Err(format!("event {} is not available on this controller", self.next));
             }
             for (seq, bytes) in page {
                 self.event(&mut exporter, seq, bytes, &mut records)?;
@@ -270,12 +273,12 @@ impl Writer {
             }
         }
         if self.tree.root() != self.root {
-            return Err("the events do not come to the root that was signed".to_owned());
+            return Err("the events do not hash to the signed root".to_owned());
         }
         exporter.end(&mut records);
         self.send(Vec::new(), &mut records).await?;
         let Self { reading, pieces, .. } = self;
-        // History need not stay for what is in the answer's queue.
+        // Release the history; the data in the response queue does not need it.
         drop(reading);
         pieces.end().await.map_err(|why| why.to_string())
     }

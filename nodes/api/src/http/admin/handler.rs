@@ -1,4 +1,4 @@
-//! The steps of one request, in their order: [`Asked::handle`].
+//! The stages of handling a request, in order; see [`Asked::handle`].
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -36,10 +36,10 @@ use http::{StatusCode, header};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The log rises to a new level of features within this time.
+/// Timeout for raising the log's feature level.
 const LEVEL_TIME: Duration = Duration::from_secs(5);
 
-/// A request that a route takes.
+/// A request that has matched a route.
 pub(super) struct Asked<'a> {
     pub app: &'a Arc<App>,
     pub route: &'static Route,
@@ -51,20 +51,20 @@ pub(super) struct Asked<'a> {
 
 type Proven = Result<Proof, Problem>;
 
-/// Where a request is carried out.
+/// Where a request is executed.
 enum Routed {
-    /// By this member.
+    /// On this controller.
     Here(Body),
-    /// By another member, which has answered.
+    /// On another cluster member, which has responded.
     Elsewhere(Response),
 }
 
-/// A caller, what it may do, and the state that says so.
+/// An authorised caller, and the state that the decision is based on.
 struct Granted {
     head: Arc<Head<State>>,
     session: Option<Session>,
-    /// The tenant in the path. A refusal waits for the `Idempotency-Key`: what it was used for may
-    /// be gone since, the tenant too.
+    /// The tenant in the path. An error is deferred until the `Idempotency-Key` has been checked,
+    /// because the original request's resource or tenant may have been deleted since.
     home: Result<Option<Arc<TenantState>>, Problem>,
     idempotency_key: Option<String>,
 }
@@ -77,7 +77,7 @@ fn session_missing() -> Problem {
 }
 
 impl Asked<'_> {
-    /// From the request to its answer.
+    /// Handles the request.
     pub async fn handle(self, body: Body) -> Result<Response, Problem> {
         let proven = self.authenticate().await;
         let body = match self.route_or_forward(body, &proven).await? {
@@ -92,15 +92,15 @@ impl Asked<'_> {
         self.head.uri.query().unwrap_or_default()
     }
 
-    /// True where it changes something in the log, for everybody.
+    /// Returns true if the request writes to the replicated log.
     fn writes(&self) -> bool {
         !self.route.reads() && !self.route.here()
     }
 
-    /// What the caller's token says, or which API key it shows, if this cluster has made it.
+    /// Verifies the caller's access token or API key.
     async fn authenticate(&self) -> Proven {
         if self.route.access == Access::Public {
-            // A token that is shown there proves nothing.
+            // Credentials are ignored on public routes.
             return Err(session_missing());
         }
         let (app, headers) = (self.app, &self.head.headers);
@@ -115,8 +115,8 @@ impl Asked<'_> {
         Ok(Proof::Token(claims))
     }
 
-    /// The key with this text. It may be so new that this member does not know it yet: then the
-    /// leader is asked how far the log is, at the rate of callers who have proven nothing.
+    /// Looks up an API key. If it is unknown, it may be newer than this member's state, so catch up
+    /// with the leader, subject to the unauthenticated rate limit.
     async fn api_key(&self, text: &str) -> Result<ApiKeyId, Problem> {
         let (app, secret_hash) = (self.app, api_key_parse(text)?);
         let known = || app.log.head().machine.api_keys.by_secret(&secret_hash).map(|key| key.id);
@@ -130,7 +130,7 @@ impl Asked<'_> {
         Ok(known().ok_or_else(api_key_gone)?)
     }
 
-    /// A member that does not vote hands every write to one that does.
+    /// A cluster member that is not a voter forwards every write to a voter.
     async fn route_or_forward(&self, body: Body, proven: &Proven) -> Result<Routed, Problem> {
         let leaves = self.route.removes_member() && self.is_own_removal();
         let passed_on = self.head.headers.contains_key(FORWARDED);
@@ -143,7 +143,7 @@ impl Asked<'_> {
         }
         let (auth, headers) = (&self.app.security.auth, &self.head.headers);
         let body = self.body(body).await?.to_vec();
-        // A voter of an earlier version would close the connection, and leave the outcome unknown.
+        // An older voter would close the connection, leaving the outcome unknown.
         if body.len() > BODY_MAX && self.app.log.head().feature_level < LEVEL_8 {
             let detail = format!(
                 "this controller is not a voter, and forwards at most {} KiB below feature level {LEVEL_8}; send the request to a voter",
@@ -151,7 +151,8 @@ impl Asked<'_> {
             );
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", detail));
         }
-        // What was ended through this member is over here, whichever voter is asked.
+        // A session logged out through this member stays invalid here, whichever voter handles the
+        // request.
         let token =
             || json_read::<v1::RefreshRequest>(&body).map(|r| r.refresh_token).unwrap_or_default();
         if self.route.path == REFRESH && auth.is_logged_out(&token(), now_ms()) {
@@ -169,7 +170,7 @@ impl Asked<'_> {
             request_id: self.request_id,
             again: !changes || ends.is_some() || headers.contains_key(IDEMPOTENCY_KEY),
         };
-        // A member that leaves applies nothing more.
+        // A member that is being removed applies no further entries.
         let response = forward.send(self.app, changes && !leaves).await?;
         if let Some(token) = ends.filter(|_| response.status().is_success()) {
             auth.logged_out(&token, now_ms());
@@ -177,8 +178,8 @@ impl Asked<'_> {
         Ok(Routed::Elsewhere(response))
     }
 
-    /// A member does not carry out its own removal, unless no other one votes: Raft would not know it
-    /// any more, and so take no command from it, before the log knows.
+    /// A member must not execute its own removal, unless it is the only voter. Raft would drop it,
+    /// and reject its commands, before the log recorded the removal.
     fn is_own_removal(&self) -> bool {
         let (app, head) = (self.app, self.app.log.head());
         let found = head.machine.member_find(self.params.get("member"));
@@ -186,14 +187,14 @@ impl Asked<'_> {
             && head.members.voters.iter().flatten().any(|id| *id != app.member.0)
     }
 
-    /// Looks up who asks, for what, and whether that is allowed.
+    /// Resolves the caller and the target, and checks the permission.
     async fn authorise(&self, proven: Proven) -> Result<Granted, Problem> {
         let (app, headers) = (self.app, &self.head.headers);
         let head = match proven.is_ok() {
-            // A request without a token of ours makes no member wait.
+            // An unauthenticated request must not make a cluster member wait.
             false => app.log.head(),
-            // Names and rights are looked up here, before the log decides: a member that was deposed
-            // must not take an old name for the thing that bears it now.
+            // Names and permissions are resolved here, before the log decides. A deposed leader
+            // must not resolve a name against stale state.
             true if self.writes() => app.newest_head().await?,
             true if self.route.reads() && asks_fresh(headers, self.query()) => {
                 app.head_at_least(freshness_read(headers, self.query())?).await?
@@ -240,12 +241,13 @@ impl Asked<'_> {
         if allowed(principal.role(), principal.home(), permission, tenant) {
             return Ok(home);
         }
-        // The rule's own words; another tenant's thing is not found.
+        // Use the core rule's own error, so that another tenant's resource is reported as not
+        // found.
         permit(state, &principal.actor(), permission, tenant)?;
         Ok(home)
     }
 
-    /// Reads the rest of the request, and has the service carry it out.
+    /// Reads the rest of the request, and calls the service.
     async fn execute(mut self, granted: Granted, body: Body) -> Result<Response, Problem> {
         let (app, route) = (self.app, self.route);
         let Granted { head, session, home, idempotency_key } = granted;
@@ -284,7 +286,8 @@ impl Asked<'_> {
                     let if_revision = conditions.revision(&call, route).await?;
                     call.caller.iter_mut().for_each(|caller| caller.if_revision = if_revision);
                 }
-                // After an upgrade the log keeps its format until something needs the new one.
+                // After an upgrade, the log keeps its feature level until a request needs the new
+                // one.
                 let spare = app.log.level_is_held().then(|| call.clone());
                 match ((route.run)(call).await, spare) {
                     (Err(problem), Some(call))
@@ -302,7 +305,8 @@ impl Asked<'_> {
             (Err(refused), Some((actor, given))) => {
                 replay::or_known(app, route, &actor, &given, refused).await
             }
-            // A write's answer is sent whatever else waits: what is done is not to be tried again.
+            // The response to a write is never limited, because a completed write must not be
+            // retried.
             (Ok(response), _) if route.reads() => {
                 limited(app, reader, conditions.answer(response)?).await
             }
@@ -310,8 +314,8 @@ impl Asked<'_> {
         }
     }
 
-    /// The body, where the route takes one. A request that need not prove anything has a rate limit
-    /// before its body is kept, and a short one.
+    /// Reads the body if the route accepts one. Unauthenticated requests are rate limited first,
+    /// and have a smaller size limit.
     async fn body(&self, body: Body) -> Result<Bytes, Problem> {
         let most = match self.route.access {
             Access::Public => {
@@ -354,7 +358,7 @@ impl Conditions {
         let if_none_match = Condition::read(headers, header::IF_NONE_MATCH);
         Ok(Self {
             if_match: Condition::read(headers, header::IF_MATCH)?,
-            // A reader whose condition cannot be read gets the whole answer.
+            // A read with a malformed condition gets the full response.
             if_none_match: if asked.route.reads() {
                 if_none_match.ok().flatten()
             } else {
@@ -363,14 +367,14 @@ impl Conditions {
         })
     }
 
-    /// The revision that a write is for: the log compares it when it decides.
+    /// Returns the revision that a write is conditional on. The log compares it when deciding.
     async fn revision(&self, call: &Call, route: &Route) -> Result<Option<u64>, Problem> {
         let single = self.if_match.as_ref().and_then(Condition::single);
         let any = self.if_match.as_ref().is_none_or(Condition::is_any);
         if self.if_none_match.is_none() && (single.is_some() || any) {
             return Ok(single);
         }
-        // Several tags, or one that no revision has: what is there now?
+        // With several tags, or one that is not a revision, compare against the current ETag.
         let Some(current) = current_etag(call, route).await? else { return Ok(single) };
         let differs = self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(&current));
         if differs || self.if_none_match.as_ref().is_some_and(|tags| tags.matches_weakly(&current))
@@ -380,7 +384,8 @@ impl Conditions {
         Ok(current.parse().ok().filter(|_| !any))
     }
 
-    /// A read's answer: 412 where the thing is another one, 304 where the reader has it.
+    /// Applies the conditions to a read: 412 if the resource has changed, 304 if the reader's copy
+    /// is current.
     fn answer(&self, response: Response) -> Result<Response, Problem> {
         let Some(etag) = etag_of(response.headers()) else { return Ok(response) };
         if self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(etag)) {
@@ -396,24 +401,24 @@ impl Conditions {
     }
 }
 
-/// The ETag of the thing that a write is about; `None` where it makes a new one.
+/// Returns the ETag of a write's target, or `None` if the write creates it.
 async fn current_etag(call: &Call, route: &Route) -> Result<Option<String>, Problem> {
     if route.audit.ends_with(".created") {
         return Ok(None);
     }
     let read_at = |path: &str| ROUTES.iter().find(|r| r.path == path && r.reads());
-    // `…/nodes/{node}/tags` is a part of `…/nodes/{node}`, where it cannot be read by itself.
+    // `…/nodes/{node}/tags` cannot be read itself, so use its parent `…/nodes/{node}`.
     let whole = || read_at(route.path.rsplit_once('/')?.0);
     let Some(read) = read_at(route.path).or_else(whole) else { return Ok(None) };
     match (read.run)(call.again()).await {
         Ok(response) => Ok(etag_of(response.headers()).map(str::to_owned)),
-        // The write says so itself.
+        // The write reports that itself.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),
         Err(problem) => Err(problem),
     }
 }
 
-/// A long answer is in memory until it is read: those of one home have their share of it.
+/// Limits the memory held by large responses until they are read. Each tenant has its share.
 async fn limited(
     app: &App,
     reader: Option<TenantId>,
@@ -423,7 +428,7 @@ async fn limited(
     let Some(home) = reader.filter(|_| length > PIECE as u64) else { return Ok(response) };
     let places = usize::try_from(length.div_ceil(ANSWER_BYTES)).unwrap_or(usize::MAX);
     let turn = app.quotas.answers.take_many(home, places).ok_or_else(|| {
-        let detail = "too many long answers wait for their readers here; try again";
+        let detail = "too many large responses are waiting to be read on this controller; try again";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     })?;
     let (mut parts, body) = response.into_parts();

@@ -1,13 +1,12 @@
-//! The API for people and scripts: one straight line from a request to its answer, the same for every
-//! route.
+//! The admin API, for users and scripts. Every route shares one pipeline from request to response.
 //!
 //! ```text
 //!  path ─► ROUTES (404, 405) ─► authenticate (401) ─► route or forward ─► authorise (404, 403) ─► execute (412, 413, 415, 400)
 //!       ─► service ─► answer with ETag, Cvlan-Checkpoint, Cvlan-Time, X-Request-Id        any error: problem+json
 //! ```
-//! A write with an `Idempotency-Key` that was carried out before gets its answer again ([`replay`]).
-//! What a route needs is in its line of [`routes::ROUTES`], nowhere else. Everything outside /api/v1
-//! is the web page. Methods and headers are those of RFC 9110, errors those of RFC 9457.
+//! A write whose `Idempotency-Key` has been executed before gets the original response
+//! ([`replay`]). Each route's requirements are declared only in [`routes::ROUTES`]. Everything
+//! outside /api/v1 is the web UI. Methods and headers follow RFC 9110, and errors follow RFC 9457.
 
 pub mod call;
 mod columns;
@@ -44,17 +43,17 @@ use routes::{ROUTES, Route};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Long answers that wait for their readers, in units of [`ANSWER_BYTES`].
+/// Memory budget for large responses that wait for their readers, in units of [`ANSWER_BYTES`].
 pub const ANSWERS_MAX: usize = 1024;
-/// Of them, those of one home.
+/// Each tenant's share of that budget.
 pub const ANSWERS_SHARE: usize = 128;
-/// A longer answer takes several places.
+/// Size of one unit. A larger response takes several.
 const ANSWER_BYTES: u64 = 512 << 10;
-/// Longest request id that is taken over.
+/// Maximum length of a request id accepted from the client.
 const REQUEST_ID_MAX: usize = 64;
 
-/// The router of [`ROUTES`]; an error names a method that axum does not know. `hsts`: for how long
-/// the web page tells browsers to use HTTPS alone.
+/// Builds the router for [`ROUTES`]. Fails on a method that axum does not support. `hsts` is the
+/// web UI's HSTS max-age.
 pub fn router(
     app: Arc<App>,
     hsts: Option<Duration>,
@@ -68,7 +67,7 @@ pub fn router(
             filter = filter.or(MethodFilter::HEAD);
         }
         let mut methods = on(filter, line);
-        // The first line of a path answers the methods that none of them has.
+        // The first route of a path also handles the methods that none of its routes supports.
         if ROUTES.iter().position(|r| r.path == route.path) == Some(at) {
             methods = methods.fallback(move |app, request| other_method(route.path, app, request));
         }
@@ -78,7 +77,7 @@ pub fn router(
     Ok(router.fallback(no_route).with_state(app))
 }
 
-/// A request that a line of ROUTES takes.
+/// Handles a request that matches an entry of ROUTES.
 async fn answer(
     at: usize,
     route: &'static Route,
@@ -107,7 +106,7 @@ async fn answer(
     response
 }
 
-/// The answer to HEAD: what GET would say, without its body.
+/// Builds the response to HEAD: that of GET, without the body.
 fn without_body(mut response: Response) -> Response {
     if let Some(length) = response.body().size_hint().exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
@@ -115,7 +114,7 @@ fn without_body(mut response: Response) -> Response {
     response.map(|_| Body::empty())
 }
 
-/// The methods of a path, as `Allow` names them.
+/// Lists the methods of a path for the `Allow` header.
 fn allowed_methods(path: &str) -> String {
     let lines = ROUTES.iter().filter(|r| r.path == path);
     let mut methods: Vec<_> = lines.map(|r| r.method.as_str()).collect();
@@ -126,7 +125,7 @@ fn allowed_methods(path: &str) -> String {
     methods.join(", ")
 }
 
-/// 204: what can be asked there.
+/// Builds the 204 response to OPTIONS.
 fn options(allow: &str) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     if let Ok(allow) = HeaderValue::try_from(allow) {
@@ -135,7 +134,7 @@ fn options(allow: &str) -> Response {
     response
 }
 
-/// A path of ROUTES, asked with a method that none of its lines has.
+/// Handles a path of ROUTES with a method that none of its entries supports.
 async fn other_method(
     path: &'static str,
     State(app): State<Arc<App>>,
@@ -151,7 +150,7 @@ async fn other_method(
     counted(&app, Other::None, started, response)
 }
 
-/// No path of ROUTES: nothing, or the web page.
+/// Handles a path outside ROUTES: 404, or the web UI.
 async fn no_route(
     hsts: Option<Duration>,
     State(app): State<Arc<App>>,
@@ -160,7 +159,7 @@ async fn no_route(
 ) -> Response {
     let started = Instant::now();
     let path = request.uri().path();
-    // A proxy may send what comes to port 80 here.
+    // A reverse proxy may forward requests for port 80 here.
     if path.starts_with(challenge::PATH) {
         let (head, _) = request.into_parts();
         let response = challenge::answer(&app, &client, &head.method, &head.uri).await;
@@ -186,7 +185,7 @@ fn counted(app: &App, other: Other, started: Instant, response: Response) -> Res
     response
 }
 
-/// What every answer of the API has.
+/// Adds the headers that every API response has.
 fn with_common_headers(answer: Result<Response, Problem>, request_id: String) -> Response {
     let mut response = answer.into_response();
     let headers = response.headers_mut();

@@ -1,17 +1,18 @@
-//! Machines that were refused by any controller: each one remembers its own, so the others are asked.
+//! Lists the machines whose enrolment was rejected by any controller. Each controller keeps only
+//! its own rejections, so the others are queried.
 //!
 //! ```text
 //!  GET …/refusals ─► own list ─► the same request to every other voter ─► one list, newest first
 //! ```
-//! A machine that comes to a member without keys is refused by a voter. A voter that does not answer
-//! is left out.
+//! A machine that contacts a cluster member without keys is rejected by a voter. Voters that do not
+//! respond are skipped.
 
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
 use crate::service::{Output, refusals};
 use cvlan_proto::v1::{RefusalList, VoterAnswer};
 
-/// The newest refusals of a tenant's machines.
+/// Lists the newest rejections of a tenant's machines.
 pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
     let (home, limit) = (call.home()?, call.query.limit()?);
     let mut output = refusals::list(&call.app, &call.head, home, limit);
@@ -26,7 +27,7 @@ pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
     Ok(output)
 }
 
-/// An older member does not know the route.
+/// Older cluster members do not have this route.
 fn read(answer: &VoterAnswer) -> Option<RefusalList> {
     serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)
 }

@@ -1,12 +1,12 @@
-//! `Idempotency-Key` at the door: the same request again gets the answer that it got.
+//! `Idempotency-Key` handling in the listener: a repeated request gets its original response.
 //!
 //! ```text
 //!  key known here? ─► its answer again          no ─► app ─► done
 //!                                                      └─► refused ─► known now, or at the leader? ─► its answer again
 //! ```
-//! The rule itself is core's: `decide` refuses what was carried out. A door only finds the answer;
-//! one that is behind the first answer may refuse for another reason, so a refusal is the last word
-//! only against the newest state.
+//! The rule itself is in core, where `decide` rejects a request that was already executed. The
+//! listener only reconstructs the response. A lagging controller may reject the request for another
+//! reason, so a rejection is final only against the latest state.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -25,12 +25,12 @@ use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use serde::Serialize;
 
-/// The answer that is about many things, each as it was made.
+/// The response that lists many resources, each as it was created.
 const BULK: &str = "NodeBulkResponse";
 /// The response that comes from a later command than the request's own.
 const CHECKPOINT: &str = "CheckpointRecord";
 
-/// The key that came along, if one did.
+/// Reads the idempotency key, if the request has one.
 pub fn key_read(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(key) = given.next() else { return Ok(None) };
@@ -39,7 +39,7 @@ pub fn key_read(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(Some(key.to_owned()))
 }
 
-/// The key and what makes it this request: method, path, query, body.
+/// Combines the key with a hash of the request's method, path, query and body.
 pub fn idempotency(
     app: &App,
     key: String,
@@ -53,8 +53,8 @@ pub fn idempotency(
     Ok(Idempotency { key, body_hash })
 }
 
-/// The answer of the first time, if this member knows of one; 422 where the key was for another
-/// request.
+/// Returns the original response if this controller knows of one, or 422 if the key was used for a
+/// different request.
 pub async fn known(
     app: &App,
     route: &Route,
@@ -62,14 +62,14 @@ pub async fn known(
     given: &Idempotency,
 ) -> Result<Option<Response>, Problem> {
     let head = app.log.head();
-    // A key that has ended is the leader's to judge.
+    // The leader decides about an expired key.
     match find(&head, actor, given, head.time_ms.max(now_ms()))? {
         Some(first) => again(app, route, actor, first).await.map(Some),
         None => Ok(None),
     }
 }
 
-/// A refusal, or the answer of the first time where it turns out that there was one.
+/// Returns the rejection, or the original response if the request turns out to be a repeat.
 pub async fn or_known(
     app: &App,
     route: &Route,
@@ -79,7 +79,7 @@ pub async fn or_known(
 ) -> Result<Response, Problem> {
     let seen = || {
         let head = app.log.head();
-        // A refusal of the key itself is in `refused`.
+        // An error about the key itself is already in the rejection.
         find(&head, actor, given, head.time_ms).ok().flatten()
     };
     let mut first = seen();
@@ -125,7 +125,7 @@ async fn tested_policy(actor: &Actor, past: &Past) -> Result<Option<v1::Policy>,
     shown.await.map_err(Problem::internal)
 }
 
-/// As the route answered; `None` where the thing cannot be told any more.
+/// Reconstructs the route's response. Returns `None` if the resource can no longer be rendered.
 fn answer(
     app: &App,
     route: &Route,
@@ -156,7 +156,7 @@ fn answer(
         Key::Token(t, id) => {
             let token = home(t)?.tokens.get(id)?;
             let revision = token.revision.0;
-            // A key belongs to the person who has made the thing with it.
+            // An idempotency key belongs to the actor who created the resource with it.
             let token = v1::Token { created_by: maker::by(actor), ..token.to_proto(past.time_ms) };
             let body = v1::TokenCreateResponse {
                 token: Some(token),
@@ -194,13 +194,13 @@ fn answer(
             sent(route, past, format!("/tenants/{t}/groups/{id}"), body.revision, body)
         }
         Key::Gateway(t, id) => {
-            // The names in it are those of now.
+            // The names in it are the current ones.
             let gateway = home(t)?.gateways.get(id)?;
             let (revision, body) = (gateway.revision.0, gateway.to_proto(now));
             sent(route, past, format!("/tenants/{t}/cvlans/{id}/gateway"), revision, body)
         }
         Key::Route(t, id) => {
-            // So are those in a route, and its state.
+            // So are a route's names and state.
             let known = home(t)?.routes.get(id)?;
             let (revision, body) = (known.revision.0, known.to_proto(now.tenants.get(t)?));
             sent(route, past, format!("/tenants/{t}/routes/{id}"), revision, body)

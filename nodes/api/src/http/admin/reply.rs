@@ -1,4 +1,4 @@
-//! Answers of the REST door.
+//! Builds the responses of the admin API.
 
 use crate::base::clock::rfc3339;
 use crate::base::problem::Problem;
@@ -10,7 +10,7 @@ use cvlan_core::version;
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
-/// JSON with the answer's freshness and the thing's ETag.
+/// A JSON response with the checkpoint headers and the resource's ETag.
 pub fn json<T: Serialize>(status: StatusCode, output: Output<T>) -> Result<Response, Problem> {
     let body = serde_json::to_vec(&output.body).map_err(Problem::internal)?;
     let mut response = bare(status, &output, Body::from(body))?;
@@ -20,7 +20,7 @@ pub fn json<T: Serialize>(status: StatusCode, output: Output<T>) -> Result<Respo
     Ok(response)
 }
 
-/// 200, with a body that is no JSON.
+/// 200, with a body that is not JSON.
 pub fn bytes(kind: &'static str, output: Output<Vec<u8>>) -> Result<Response, Problem> {
     let mut response = bare(StatusCode::OK, &output, Body::empty())?;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -33,7 +33,7 @@ pub fn ok<T: Serialize>(output: Output<T>) -> Result<Response, Problem> {
     json(StatusCode::OK, output)
 }
 
-/// 201, with the new thing's path.
+/// 201, with the new resource's path.
 pub fn created<T: Serialize>(path: String, output: Output<T>) -> Result<Response, Problem> {
     let mut response = json(StatusCode::CREATED, output)?;
     response.headers_mut().insert(header::LOCATION, value(path)?);
@@ -45,7 +45,7 @@ pub fn none(output: Output<()>) -> Result<Response, Problem> {
     bare(StatusCode::NO_CONTENT, &output, Body::empty())
 }
 
-/// Any body with the answer's freshness.
+/// A response with any body and the checkpoint headers.
 pub fn bare<T>(status: StatusCode, output: &Output<T>, body: Body) -> Result<Response, Problem> {
     let mut response = Response::new(body);
     *response.status_mut() = status;

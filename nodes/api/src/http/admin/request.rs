@@ -1,4 +1,4 @@
-//! What the API reads from a request's head.
+//! Parses the headers and the query of admin API requests.
 
 use crate::base::problem::Problem;
 use crate::http::headers::{API_KEY, CHECKPOINT, REASON};
@@ -11,11 +11,11 @@ use cvlan_core::released_text::UNKNOWN_PARAMETER;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
 
-/// The query parameter of every GET: `local` (what this member has) or `linearizable` (what the
-/// leader has).
+/// Query parameter of every GET: `local` (this controller's state) or `linearizable` (the leader's
+/// state).
 const CONSISTENCY: &str = "consistency";
 
-/// What a caller shows, unchecked.
+/// A credential presented by a caller, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Credential<'h> {
     /// An access token.
@@ -24,8 +24,8 @@ pub(super) enum Credential<'h> {
     ApiKey(&'h str),
 }
 
-/// `X-API-Key`, or else `Authorization: Bearer`, which may have a key, too. A proxy may need
-/// `Authorization` for itself, so the first one counts.
+/// Reads `X-API-Key`, or else `Authorization: Bearer`, which may also carry an API key. `X-API-Key`
+/// takes precedence, because a proxy may use `Authorization` itself.
 pub(super) fn credential(headers: &HeaderMap) -> Option<Credential<'_>> {
     let key = headers.get(API_KEY).map(|key| key.to_str().unwrap_or("?").trim());
     if let Some(key) = key.filter(|key| !key.is_empty()) {
@@ -48,7 +48,7 @@ pub(super) fn reason_read(headers: &HeaderMap) -> Result<String, Problem> {
     let invalid = || {
         Problem::invalid(
             "reason_invalid",
-            "Cvlan-Reason is UTF-8 text, percent-encoded where it is not ASCII",
+            "Cvlan-Reason must be UTF-8 text, with non-ASCII characters percent-encoded",
         )
     };
     let text = value.to_str().map_err(|_| invalid())?;
@@ -59,14 +59,15 @@ pub(super) fn asks_fresh(headers: &HeaderMap, query: &str) -> bool {
     headers.contains_key(CHECKPOINT) || query.contains(CONSISTENCY)
 }
 
-/// How fresh a read must be: `Cvlan-Checkpoint`, `?consistency=linearizable`.
+/// Reads the consistency that a read requires, from `Cvlan-Checkpoint` and
+/// `?consistency=linearizable`.
 pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshness, Problem> {
     let mut wanted = Freshness::default();
     if let Some(value) = headers.get(CHECKPOINT) {
         let invalid = || {
             Problem::invalid(
                 "checkpoint_invalid",
-                "Cvlan-Checkpoint is 32 hex digits, a dot and a number",
+                "Cvlan-Checkpoint must be 32 hex digits, a dot and a number",
             )
         };
         let at_least: Checkpoint =
@@ -82,7 +83,7 @@ pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshne
             _ => {
                 return Err(Problem::invalid(
                     "query_invalid",
-                    "consistency is local or linearizable",
+                    "consistency must be local or linearizable",
                 ));
             }
         };
@@ -90,7 +91,7 @@ pub(super) fn freshness_read(headers: &HeaderMap, query: &str) -> Result<Freshne
     Ok(wanted)
 }
 
-/// The query's parameters; one that the route does not have is refused, not ignored.
+/// Parses the query parameters. A parameter that the route does not declare is rejected.
 pub(super) fn query_read(
     query: &str,
     reads: bool,

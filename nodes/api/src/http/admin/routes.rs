@@ -1,4 +1,4 @@
-//! ROUTES: every route of the API, one line each. Router, metrics and the tests of access come from
+//! The table of all admin API routes. The router, the metrics and the access tests are derived from
 //! it.
 
 use crate::base::clock::now_ms;
@@ -17,69 +17,67 @@ use cvlan_proto::v1;
 use http::{Method, StatusCode};
 use std::pin::Pin;
 
-/// Who may come in.
+/// Who may call a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Anyone, rate-limited.
     Public,
     /// Anyone with a session.
     Session,
-    /// A session whose user has this permission there.
+    /// A session whose user has this permission in this scope.
     May(Permission, Whose),
 }
 
-/// Where a permission is asked for.
+/// The scope in which a permission is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
-    /// In the tenant `{t}` of the path.
+    /// The tenant `{t}` in the path.
     Tenant,
-    /// In the cluster.
+    /// The cluster.
     Cluster,
-    /// In the caller's own home: the answer is what that shows.
+    /// The caller's own tenant; the response is limited to what it may see.
     Own,
 }
 
-/// The answer of a handler.
+/// The future that a handler returns.
 pub type Answered = Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send>>;
 
-/// One route.
 pub struct Route {
     /// GET, POST, PATCH, PUT, DELETE.
     pub method: Method,
-    /// Below [`BASE`].
+    /// Relative to [`BASE`].
     pub path: &'static str,
-    /// Who may.
     pub access: Access,
-    /// Query parameters it knows.
+    /// The query parameters that it accepts.
     pub query: &'static [&'static str],
-    /// Message of the body in proto/; empty = none.
+    /// Protobuf message of the request body; empty if there is none.
     pub request: &'static str,
-    /// Message of the answer in proto/; empty = none.
+    /// Protobuf message of the response; empty if there is none.
     pub answer: &'static str,
-    /// The event it leaves in the log; empty = none.
+    /// The event that it writes to the log; empty if there is none.
     pub audit: &'static str,
-    /// What it does.
+    /// The handler.
     pub run: fn(Call) -> Answered,
 }
 
 impl Route {
-    /// With [`BASE`].
+    /// Returns the path including [`BASE`].
     pub fn full_path(&self) -> String {
         format!("{BASE}{}", self.path)
     }
 
-    /// True where it changes nothing.
+    /// Returns true if the route is read-only.
     pub fn reads(&self) -> bool {
         self.method == GET
     }
 
-    /// True where it is about the very member that is asked, and takes no keys: it is not
-    /// forwarded.
+    /// Returns true if the route concerns only the receiving controller and needs no keys, so it is
+    /// never forwarded.
     pub fn here(&self) -> bool {
         self.path == VERIFY
     }
 
-    /// True where only the leader can write down who asked: it is passed on to it.
+    /// Returns true if only the leader can record the caller, so the request is forwarded to it.
     pub fn needs_leader(&self) -> bool {
         self.method == POST && self.path == CHECKPOINT
     }
@@ -89,7 +87,7 @@ impl Route {
         matches!(self.request, "PolicySetRequest" | "NodeBulkRequest")
     }
 
-    /// True where it removes a member.
+    /// Returns true if the route removes a cluster member.
     pub fn removes_member(&self) -> bool {
         self.method == DELETE && self.path == MEMBER
     }
@@ -101,13 +99,13 @@ use Whose::{Cluster, Own, Tenant};
 
 /// Ends a session.
 pub const LOGOUT: &str = "/auth/logout";
-/// Prolongs one.
+/// Extends a session.
 pub const REFRESH: &str = "/auth/refresh";
-/// One member.
+/// A single cluster member.
 const MEMBER: &str = "/cluster/members/{member}";
-/// Opens a checkpoint of the log, or reads the newest.
+/// Opens a checkpoint of the log, or reads the latest.
 const CHECKPOINT: &str = "/log/checkpoint";
-/// Replays the log of the member that is asked.
+/// Replays the log of the receiving controller.
 const VERIFY: &str = "/log/verify";
 
 const GET: Method = Method::GET;
@@ -117,7 +115,7 @@ const PUT: Method = Method::PUT;
 const DELETE: Method = Method::DELETE;
 
 const LIST: &[&str] = &["limit", "cursor", "q", "sort"];
-/// Lists that have one page.
+/// Parameters of lists without pagination.
 const FEW: &[&str] = &["limit", "q"];
 const LIST_CVLAN: &[&str] = &["limit", "cursor", "q", "sort", "cvlan"];
 const LIST_STATUS: &[&str] = &["limit", "cursor", "q", "sort", "cvlan", "status"];
@@ -125,7 +123,7 @@ const LIST_EXPIRING: &[&str] = &["limit", "cursor", "q", "sort", "status"];
 const EXPORT: &[&str] = &["tenant", "from", "to", "since", "form"];
 const EVENTS: &[&str] = &["from", "since", "to", "limit", "noun", "id", "follow", "display"];
 
-/// `METHOD path access (query) request -> answer, audit; |call| what it does`
+/// `METHOD path access (query) request -> response, audit; |call| handler`
 macro_rules! routes {
     ($($method:ident $path:literal $access:expr, $query:expr, $request:literal => $answer:literal $audit:literal $c:ident $run:expr;)*) => {
         &[$(Route {
@@ -356,8 +354,8 @@ fn below(c: &Call, noun: &str, id: &str) -> String {
     format!("{BASE}/tenants/{tenant}/{noun}/{id}")
 }
 
-/// The tree of the log is lost, and has to be read anew, where what reads it is dropped: it goes on
-/// though its caller has gone.
+/// Runs the work to completion even if the caller disconnects. Dropping a reader of the log's tree
+/// would lose the tree, which would then have to be reloaded.
 async fn whole(
     work: impl Future<Output = Result<Response, Problem>> + Send + 'static,
 ) -> Result<Response, Problem> {
@@ -371,7 +369,7 @@ async fn tile(c: Call) -> Result<Response, Problem> {
     reply::bytes("application/octet-stream", tile)
 }
 
-/// The newest tree head, as the voters sign it.
+/// Returns the latest tree head, signed by the voters.
 async fn checkpoint(c: Call) -> Result<Response, Problem> {
     let _turn = c.app.peers.tree_head_signer.turn(c.caller()?.session.home())?;
     let signed = c.app.peers.tree_head_signer.collect(&c.app.peers.voters, c.head.seq).await?;
@@ -411,7 +409,7 @@ mod tests {
     use crate::http::admin::routes::*;
     use cvlan_core::access::{Role, allowed};
 
-    /// Roles, as a tenant's user or a global one.
+    /// Lists the roles with access, as tenant users or global ones.
     fn who(access: Access) -> String {
         let May(permission, whose) = access else {
             return if access == Public { "anyone" } else { "anyone with a session" }.to_owned();
@@ -437,7 +435,7 @@ mod tests {
         let told: Vec<_> = Role::ALL.into_iter().filter_map(told).collect();
         match told.split_first() {
             Some(_) if told == Role::ALL.map(Role::as_str) => "all roles".to_owned(),
-            // A superadmin may do everything, as the text above the table says.
+            // A superadmin may do everything, as stated above the table.
             Some((first, others)) if first == "superadmin" && !others.is_empty() => {
                 others.join(", ")
             }

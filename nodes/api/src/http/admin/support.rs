@@ -1,5 +1,5 @@
-//! What controllers know of themselves, for a support bundle: files with names and addresses, and
-//! without secrets.
+//! Collects each controller's diagnostics for a support bundle. The files contain names and
+//! addresses, but no secrets.
 
 use crate::base::problem::Problem;
 use crate::base::recent_log::RecentLog;
@@ -10,19 +10,19 @@ use crate::service::{App, Output, warnings};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Refusals of machines that are shown.
+/// Maximum number of rejected machines included.
 const REFUSALS_MAX: usize = 200;
 
-/// Texts by the name of their file.
+/// File contents by file name.
 type Files = BTreeMap<String, String>;
 
-/// The files of this controller and of each other voter that answers, by controller.
+/// Returns the files of this controller and of every other voter that responds, by controller.
 pub async fn files(call: &Call) -> Result<Output<BTreeMap<String, Files>>, Problem> {
     let members = &call.head.machine.members;
     let own = members.get(&call.app.member).map(|member| member.name.to_string());
     let mut all = BTreeMap::from([(own.unwrap_or_default(), own_files(&call.app)?)]);
     for answer in call.ask_others("/cluster/support").await? {
-        // An older member does not know the route.
+        // Older cluster members do not have this route.
         if answer.status == 200 {
             all.extend(
                 serde_json::from_slice::<BTreeMap<String, Files>>(&answer.body).unwrap_or_default(),

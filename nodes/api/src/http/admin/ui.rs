@@ -1,5 +1,5 @@
-//! The web page: files that `make ui` builds, embedded. Nothing is loaded from elsewhere: it works
-//! air-gapped.
+//! Serves the web UI from embedded files built by `make ui`. It loads nothing from other origins,
+//! so it works air-gapped.
 
 use crate::http::negotiation::{Condition, etag_of};
 use axum::body::Body;
@@ -13,22 +13,21 @@ use std::time::Duration;
 #[folder = "../../ui/dist"]
 struct Files;
 
-/// What the page may do: run and load what comes from here, talk to here, nothing else.
+/// The Content-Security-Policy: the web UI may load from and connect to its own origin only.
 pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
      connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 const NOT_BUILT: &str =
-    "The web page is not built into this binary: `make ui` builds it. The API is at /api/v1.\n";
+    "The web UI is not built into this binary; build it with `make ui`. The API is at /api/v1.\n";
 const ALLOW: &str = "GET, HEAD, OPTIONS";
 
-/// A file of the page, or the page. `hsts`: browsers are told to use HTTPS alone for this host name,
-/// on every port, for so long. They are not told unless it was asked for: other services of that
-/// host may have no TLS.
+/// Serves a file of the web UI, or its index. `hsts` is the HSTS max-age. It is off unless
+/// configured, because it covers every port of the host, and other services there may lack TLS.
 pub fn serve(method: &Method, asked: &HeaderMap, path: &str, hsts: Option<Duration>) -> Response {
     let mut response = match *method {
         Method::GET | Method::HEAD => unless_known(asked, file(path.trim_start_matches('/'))),
         Method::OPTIONS => text(StatusCode::NO_CONTENT, ""),
-        _ => text(StatusCode::METHOD_NOT_ALLOWED, "The page takes GET; the API is at /api/v1.\n"),
+        _ => text(StatusCode::METHOD_NOT_ALLOWED, "The web UI accepts only GET; the API is at /api/v1.\n"),
     };
     let allows = !matches!(*method, Method::GET | Method::HEAD);
     let headers = response.headers_mut();
@@ -49,7 +48,7 @@ pub fn serve(method: &Method, asked: &HeaderMap, path: &str, hsts: Option<Durati
     response
 }
 
-/// 304 where the browser has the file.
+/// Returns 304 if the browser's cached copy is current.
 fn unless_known(asked: &HeaderMap, response: Response) -> Response {
     let known = Condition::read(asked, header::IF_NONE_MATCH).ok().flatten();
     let etag = etag_of(response.headers());
@@ -66,11 +65,11 @@ fn file(path: &str) -> Response {
     let path = if path.is_empty() { "index.html" } else { path };
     let (path, found) = match Files::get(path) {
         Some(found) => (path, found),
-        // Names with a dot are files; any other path is a place in the page.
+        // Names with a dot are files. Any other path is a client-side route.
         None if path.rsplit('/').next().is_some_and(|name| name.contains('.'))
             && path != "index.html" =>
         {
-            return text(StatusCode::NOT_FOUND, "There is no such file.\n");
+            return text(StatusCode::NOT_FOUND, "File not found.\n");
         }
         None => match Files::get("index.html") {
             Some(page) => ("index.html", page),
@@ -86,7 +85,7 @@ fn file(path: &str) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind(path)));
-    // Files below assets/ have their content's hash in their name.
+    // Files under assets/ have a content hash in their name.
     let cache = if path.starts_with("assets/") {
         "public, max-age=31536000, immutable"
     } else {
@@ -151,7 +150,7 @@ mod tests {
         assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     }
 
-    /// Two clones of one commit have to give the same program.
+    /// Two clones of one commit must produce the same binary.
     #[test]
     fn the_times_of_the_files_are_not_built_in() {
         let page = Files::get("index.html").unwrap().metadata;

@@ -1,5 +1,5 @@
-//! What a machine says of itself on its stream, beside the sync: its name and system, which become an
-//! event where they have changed, and how it reaches its peers, of which the log gets the faults.
+//! Handles what a machine reports about itself on its sync stream. Changes to its host name and
+//! system become events, and the faults in its health report go to the log.
 
 use crate::base::clock::now_ms;
 use crate::cluster::agent_streams::Stream;
@@ -20,17 +20,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names, sentences, and characters in each of them, that a machine may say of its paths.
+/// Limits of a health report: unreachable peers, warnings, and characters in each.
 const UNREACHED_MAX: usize = 16;
 const WARNINGS_MAX: usize = 8;
 const TEXT_MAX: usize = 512;
 
-/// Takes it out of a frame.
+/// Extracts the machine's details and health from a frame.
 pub fn take(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) {
     match &frame.frame {
         Some(Frame::Hello(hello)) => {
             app.streams.features_set(stream, &hello.features);
-            // An agent of before has no host name there.
+            // Older agents send no host name here.
             if !hello.hostname.is_empty() {
                 let (hostname, os) = (hello.hostname.clone(), hello.os.clone());
                 let agent_version = hello.agent_version.clone();
@@ -45,13 +45,13 @@ pub fn take(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) 
     }
 }
 
-/// What an agent that polls reports in a header. Without one it has nothing to report.
+/// Reads the health that a polling agent reports in a header. No header means nothing to report.
 pub fn health_of(headers: &HeaderMap) -> v1::Health {
     let said = headers.get(HEALTH_HEADER).and_then(|said| BASE64.decode(said).ok());
     said.and_then(|said| v1::Health::decode(said.as_slice()).ok()).map(shown).unwrap_or_default()
 }
 
-/// Within its limits, whatever the machine sent. The log has limits of its own for faults.
+/// Sanitises and truncates a report. The log applies its own limits to faults.
 fn shown(health: v1::Health) -> v1::Health {
     let texts = |all: &[String], most: usize| {
         let shown = all.iter().take(most).map(|text| errno_strip(&text_shown(text)));
@@ -65,8 +65,7 @@ fn shown(health: v1::Health) -> v1::Health {
     }
 }
 
-/// Makes an event where it is something new. A machine that says something else again and again makes
-/// one in [`ENDPOINTS_MS`].
+/// Writes an event if the details have changed, at most once per [`ENDPOINTS_MS`] for each machine.
 async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout) {
     loop {
         let head = app.log.head();
@@ -76,7 +75,8 @@ async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout)
         }
         if head.feature_level < DETAILS_LEVEL {
             drop(head);
-            // The level may rise while the machine stays connected, and then it says nothing again.
+            // The feature level may rise while the machine stays connected, and it does not report
+            // again.
             let session = || app.streams.session(node).map(|open| open.session);
             let now = session();
             tokio::time::sleep(Duration::from_millis(ENDPOINTS_MS)).await;
@@ -90,7 +90,7 @@ async fn told(app: Arc<App>, node: NodeId, source: IpAddr, about: v1::NodeAbout)
         drop(head);
         if wait_ms > 0 {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-            // By then the machine may have said something else, on another stream.
+            // The machine may have reported newer details on another stream in the meantime.
             if app.streams.session(node).is_none() {
                 return;
             }

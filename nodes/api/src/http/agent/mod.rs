@@ -1,6 +1,6 @@
-//! The machines' port: discover, register, renew, sync. TLS with the CA's own chain; a client
-//! certificate is asked for, proven where it is sent, and needed for sync and poll alone. `vrouter.rs`
-//! has the paths for vrouters.
+//! The agent listener: discovery, enrolment, renewal and sync. TLS uses the CA's own chain. A
+//! client certificate is requested and verified if sent, but required only for sync and poll.
+//! `vrouter.rs` has the vrouter routes.
 //!
 //! ```text
 //!  GET  /install/NAME                 anyone, 100/s an address: programs for a new machine
@@ -13,7 +13,7 @@
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
 //!  GET  /client/relay                  anyone, 50/s an address, Upgrade: cvlan-relay/1 ─► 101 ─► proves a node's WireGuard key
 //! ```
-//! A certificate of another CA, or an expired one, ends in a TLS alert, before any request.
+//! An expired certificate, or one from another CA, causes a TLS alert before any request.
 
 mod about;
 pub mod poll;
@@ -51,17 +51,18 @@ use serde::Serialize;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Why a stream or a poll ends for a newer one of its node. A daemon that is told so runs still: it
-/// was not its own.
-const SUPERSEDED: &str = "another daemon syncs as this node; if it is on another machine, that has a copy of this one's state: there, remove \
-                          the state folders of cvlan-ctrl and cvland, and enrol it anew";
+/// Why a stream or poll is closed in favour of a newer one for the same node. A daemon that
+/// receives this is still running, so the newer one is not its own.
+const SUPERSEDED: &str = "another daemon is syncing as this node; if it runs on another machine, that machine has a \
+     copy of this one's state: remove the state directories of cvlan-ctrl and cvland there, and \
+     enrol it again";
 
-/// A node that came a moment ago need not have met its peers yet.
+/// A node that connected less than this long ago may not have reached its peers yet.
 const ARRIVED_MS: u64 = 10_000;
 
-/// An agent has seen more than this member shows. It may be behind; where the leader has no more
-/// either, the log was put back to an older copy, and machines miss whatever is written anew up to
-/// where they were. Or the agent makes it up: so it is said, and no more.
+/// Handles an agent whose checkpoint is ahead of this controller. If the leader is also behind it,
+/// the log was reverted to an older copy, and machines will miss the rewritten events. The agent
+/// may be lying, so this is only logged.
 fn older_suspected(app: &Arc<App>, node: NodeId, have: Checkpoint) {
     let app = app.clone();
     tokio::spawn(async move {
@@ -70,15 +71,16 @@ fn older_suspected(app: &Arc<App>, node: NodeId, have: Checkpoint) {
             let head = app.log.head().seq;
             tracing::error!(
                 %node,
-                "this machine has seen event {}, and the log ends at {head}: was it put back to an older copy? Machines miss what is \
-                 written anew until then; a backup that is restored tells them all (docs/backup.md)",
+                "this machine has seen event {}, but the log ends at {head}; was the log \
+                 reverted to an older copy? Machines will miss new events up to that number. \
+                 Restoring a backup resyncs all of them (docs/backup.md)",
                 have.seq
             );
         }
     });
 }
 
-/// Its router; without `relay` there is none at this port.
+/// Builds the agent listener's router. Without `relay`, this port serves no relay.
 pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
     let relaying = relay.map_or_else(Router::new, |relay| {
         let upgrade = only("GET, HEAD, OPTIONS").get(relay::upgrade).layer(Extension(relay));
@@ -99,7 +101,7 @@ pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
         .with_state(app)
 }
 
-/// A path that refuses every method but these.
+/// Starts a route that rejects all methods except those in `allow`.
 fn only(allow: &'static str) -> MethodRouter<Arc<App>> {
     let other = move |method: Method, uri: Uri| async move {
         match method {
@@ -155,7 +157,7 @@ async fn discover(
     app.quotas.rate.discover.check(client.address, &app.metrics)?;
     let query = uri.query().unwrap_or_default();
     if !form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "tenant") {
-        return Err(Problem::invalid("query_invalid", "name the tenant: ?tenant=SLUG"));
+        return Err(Problem::invalid("query_invalid", "specify the tenant: ?tenant=SLUG"));
     }
     json(&register::discover(&app))
 }
@@ -173,7 +175,7 @@ async fn register(
     let body: v1::RegisterRequest = json_read(&body)?;
     let registered = register::register(&app, body, client.address, request_id, gateways).await?;
     let mut response = json(&registered)?;
-    // A member that passes it on waits until it knows the node itself.
+    // A forwarding cluster member waits for this checkpoint, so that it knows the node too.
     let at = HeaderValue::try_from(app.log.head().checkpoint().to_string())
         .map_err(Problem::internal)?;
     response.headers_mut().insert(CHECKPOINT, at);
@@ -191,7 +193,8 @@ async fn renew(
     }
 }
 
-/// Which peers of a node are connected to a controller: those that it should reach.
+/// Returns which of a node's peers are connected to a controller, and should therefore be
+/// reachable.
 async fn online(
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
@@ -220,7 +223,8 @@ async fn online(
     })
 }
 
-/// The networks that a machine offers. Only an administrator makes routes of them.
+/// Records the subnets that a machine advertises. They become routes only when an administrator
+/// approves them.
 async fn offers(
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
@@ -233,15 +237,15 @@ async fn offers(
     json(&route::offer(&app, &machine, client.address, offers).await?)
 }
 
-/// A request that takes the cluster's keys.
+/// A request that requires the cluster's keys.
 enum Asked {
-    /// They are here: its body, and its id.
+    /// This controller has the keys; holds the body and the request id.
     Here(Bytes, String),
-    /// A voter has answered.
+    /// The request was forwarded, and a voter has responded.
     Answered(Response),
 }
 
-/// Reads a request for a certificate; where this member has no keys, one that votes answers it.
+/// Reads a certificate request, forwarding it to a voter if this controller has no keys.
 async fn with_keys(app: &App, client: &Client, request: Request) -> Result<Asked, Problem> {
     app.quotas.rate.register.check(client.address, &app.metrics)?;
     json_expected(request.headers())?;
@@ -252,7 +256,7 @@ async fn with_keys(app: &App, client: &Client, request: Request) -> Result<Asked
     }
     let (method, uri, headers) = (&parts.method, &parts.uri, &parts.headers);
     let (request_id, body) = (request_id.as_str(), body.to_vec());
-    // The same machine again is the same node.
+    // Safe to retry, because the same machine always gets the same node.
     let forward =
         Forward { machines: true, method, uri, headers, body, client, request_id, again: true };
     forward.send(app, true).await.map(Asked::Answered)

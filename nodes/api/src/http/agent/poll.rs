@@ -1,14 +1,14 @@
-//! The sync without an upgrade, for agents behind something that takes the upgrade away: one
-//! request, one JSON answer.
+//! Long-polling sync, for agents behind a proxy that strips the HTTP upgrade: one request, one JSON
+//! response.
 //!
 //! ```text
 //!  {checkpoint, endpoints, wait} ─► sync::Session, as the stream has it ─► its parts put together: map │ delta
 //!                                        ▲ wake, deadline                └► nothing until `wait` is over: keepalive
 //! ```
-//! Between two polls a node counts as connected for [`LINGER`]. How many wait at once, and how many
-//! whole maps or deltas are made at once, is bounded by [`crate::base::quota::Polls`]. Of each node one
-//! long answer is kept until it is read: the next poll breaks off the one before. A poll has no
-//! acknowledgement, so the controller does not know when a polling machine runs a change.
+//! Between polls, a node counts as connected for [`LINGER`]. [`crate::base::quota::Polls`] bounds
+//! the waiting polls and the responses being built. At most one large response per node is held
+//! until it is read; the next poll aborts it. Polls are not acknowledged, so the controller does
+//! not know when a polling machine has applied a change.
 
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
@@ -38,11 +38,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The longest that a poll waits, seconds.
+/// Maximum wait of a poll, in seconds.
 pub const WAIT_MAX_S: u32 = 55;
-/// Features that are read of an agent.
+/// Maximum number of features read from an agent.
 const FEATURES_MAX: usize = 64;
-/// A node that polled counts as connected for so long after the answer.
+/// A node counts as connected for this long after a poll's response.
 pub const LINGER: Duration = Duration::from_secs(15);
 /// The proxy of a polling agent may deliver a request this late.
 const PROXY_DELAY: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ fn invalid(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem::invalid("poll_invalid", detail)
 }
 
-/// One poll of a node, by its certificate.
+/// Handles a poll from a node, authenticated by its certificate.
 pub async fn poll(
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
@@ -63,10 +63,10 @@ pub async fn poll(
     let (features, health) = (features(request.headers()), about::health_of(request.headers()));
     let asked: PollRequest = json_read(&body_read(request.into_body(), BODY_MAX).await?)?;
     if asked.wait > WAIT_MAX_S {
-        return Err(invalid(format!("wait is at most {WAIT_MAX_S} seconds")));
+        return Err(invalid(format!("wait must be at most {WAIT_MAX_S} seconds")));
     }
     let busy = |_| {
-        let detail = "too many machines poll here; try again, or another controller";
+        let detail = "too many machines are polling this controller; try again, or use another controller";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     };
     let _turn = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
@@ -78,7 +78,7 @@ pub async fn poll(
         admit(&app, &Newcomer { node, vrouter, source, age: PROXY_DELAY, has_map }).await?;
     }
     let open = app.streams.open_as((here.node.tenant, here.cvlan.record.id), node, speaks);
-    // The copy of the state was for the checks; the session reads the newest.
+    // That snapshot was only for the checks; the session reads the latest state.
     drop(here);
     let mut poll = Poll {
         session: Session::new(node, 0),
@@ -88,7 +88,7 @@ pub async fn poll(
         answer: None,
         relays: None,
     };
-    // What is not taken yet comes again with the next poll.
+    // Endpoints that are not accepted now are sent again with the next poll.
     let turn = speaks && app.streams.endpoints_wait_ms(node, now_ms()) == 0;
     let endpoints = if turn { asked.endpoints } else { Vec::new() };
     app.streams.features_set(&open, &features);
@@ -113,7 +113,7 @@ pub async fn poll(
     Ok(json_body(send(open, answer.into(), app.lifecycle.draining.subscribe())))
 }
 
-/// Refuses the poll of a clone whose original has a stream.
+/// Rejects the poll of a clone whose original has a stream.
 async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
     match Box::pin(duplicate_identity::decide(app, newcomer)).await {
         Admission::Admit => Ok(()),
@@ -129,7 +129,8 @@ async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
     }
 }
 
-/// What the agent knows beyond the first version. It refuses fields that it does not know.
+/// Returns the features that the agent supports beyond the first version. Agents reject unknown
+/// fields.
 pub(super) fn features(headers: &HeaderMap) -> Vec<String> {
     let named = headers.get(FEATURES).and_then(|v| v.to_str().ok()).unwrap_or_default();
     named.split(',').take(FEATURES_MAX).map(|feature| feature.trim().to_owned()).collect()
@@ -139,9 +140,9 @@ struct Poll {
     session: Session,
     started: Instant,
     wait: Duration,
-    /// What the agent has.
+    /// The agent's checkpoint.
     checkpoint: String,
-    /// Parts so far.
+    /// The response assembled so far.
     answer: Option<PollResponse>,
     relays: Option<v1::Relays>,
 }
@@ -201,7 +202,7 @@ impl Poll {
         PollResponse { checkpoint, redirect, ..PollResponse::default() }
     }
 
-    /// Puts a frame to the others; the answer once it is whole.
+    /// Adds a frame to the response. Returns the response once it is complete.
     fn gather(&mut self, app: &App, frame: SyncFrame, over: bool) -> Option<PollResponse> {
         match frame.frame? {
             Frame::Map(part) => {
@@ -238,7 +239,7 @@ impl Poll {
                 if more { None } else { self.answer.take() }
             }
             Frame::Heartbeat(beat) => {
-                // The stream's own, while there is time to wait.
+                // Absorb the session's heartbeat while there is still time to wait.
                 self.checkpoint.clone_from(&beat.checkpoint);
                 if !over {
                     return None;
@@ -261,16 +262,16 @@ impl Poll {
     }
 }
 
-/// The words that a stream would end with, as the door says them where it refuses a stream.
+/// Converts a stream's closing frame to the error with which the listener would reject a stream.
 fn refused(frame: SyncFrame) -> Problem {
     let Some(Frame::Bye(bye)) = frame.frame else {
-        return Problem::internal("a stream was closed without a word");
+        return Problem::internal("a stream was closed without a reason");
     };
     let known = [Refusal::Deleted, Refusal::Disabled].into_iter().find(|r| r.code() == bye.code);
     known.map_or_else(|| Problem::internal(format!("{}: {}", bye.code, bye.detail)), Problem::from)
 }
 
-/// The body of an answer. Presence outlives it, until the next poll takes its place.
+/// Builds the response body. The node's presence outlives it, until the next poll supersedes it.
 fn send(open: Open, answer: Bytes, mut draining: watch::Receiver<bool>) -> Body {
     let (rest, body) = if answer.len() > PIECE {
         let (pieces, body) = whole(None);
@@ -283,7 +284,7 @@ fn send(open: Open, answer: Bytes, mut draining: watch::Receiver<bool>) -> Body 
             if let Some((pieces, answer)) = rest
                 && pieces.send(answer).await.is_ok()
             {
-                // A machine that reads no further polls again.
+                // A machine that stops reading will poll again.
                 let _ = pieces.end().await;
             }
             tokio::select! {

@@ -1,21 +1,21 @@
-//! The relay: carries WireGuard packets between machines of one CVLAN that have no direct way to
-//! each other. It cannot read them.
+//! The relay: forwards WireGuard packets between machines of a CVLAN that have no direct path. It
+//! cannot decrypt them.
 //!
 //! ```text
 //!  101 ─► Challenge, Proof against the log ─► Welcome ─► Send ─► mailbox of the receiver ─► its writer
 //!                                                   ├─► the relay of the controller that has the receiver
 //!                                                   └─► no such client anywhere: Gone
 //! ```
-//! Once the absent client comes, the sender gets an empty packet of it. `relay_links.rs` connects the
-//! relays of a cluster.
+//! When an absent client connects, those who sent to it get an empty packet from it.
+//! `relay_links.rs` connects the relays of a cluster.
 //!
-//! A router that was restarted has forgotten the connections through it: packets for an idle client then go
-//! nowhere, and the client does not notice. So a client that does not acknowledge them is told by its sync
-//! stream to connect anew.
+//! A restarted NAT router loses its connection state, so packets to an idle client are lost without
+//! the client noticing. A client that does not acknowledge them is therefore told to reconnect,
+//! over its sync stream.
 //!
-//! A connection has a reader and a writer, and a mailbox of at most [`QUEUE_MAX`] bytes between it
-//! and the others: a client that reads slowly loses its own packets and holds up nobody. Each change
-//! of the log is compared with who is here, so that a deleted or disabled node is out at once.
+//! Each connection has a reader, a writer and a mailbox of at most [`QUEUE_MAX`] bytes. A slow
+//! client loses its own packets and blocks no other. Connected clients are rechecked on every log
+//! change, so a deleted or disabled node is disconnected immediately.
 
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
@@ -47,48 +47,49 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// Bytes that wait for one client; packets beyond them are dropped.
+/// Maximum bytes queued for one client; further packets are dropped.
 const QUEUE_MAX: usize = 64 << 10;
-/// A client that takes nothing for so long is gone.
+/// A client whose write blocks for this long is disconnected.
 const WRITE_TIME: Duration = Duration::from_secs(2);
-/// The same for one whose machine does not acknowledge what was sent to it (`TCP_USER_TIMEOUT`).
+/// Timeout for a client's machine to acknowledge sent data (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
-/// What one client may send: 100 Mbit/s.
+/// Rate limit per client: 100 Mbit/s.
 const BYTES_PER_SECOND: f64 = 12_500_000.0;
-/// A client that was quiet may be ahead of that by so much.
+/// Burst allowance for a client that has been idle.
 const BURST: Duration = Duration::from_millis(100);
-/// Clients that prove themselves at once.
+/// Maximum number of clients authenticating concurrently.
 const PROVING_MAX: usize = 256;
-/// How long a client may take for it.
+/// Timeout for authentication.
 const PROOF_TIME: Duration = Duration::from_secs(5);
-/// Changes of the log are gathered for so long before they are compared with who is here.
+/// Log changes are batched for this long before the connected clients are rechecked.
 const COMPARE: Duration = Duration::from_millis(100);
-/// Absent receivers of one client that it is told of when they come.
+/// Maximum number of absent receivers whose arrival one client is notified of.
 const MISSED_MAX: usize = 256;
-/// Read buffer of a quiet client, and of one that sends much.
+/// Read buffer sizes for an idle client and a busy one.
 const READ_QUIET: usize = 512;
 const READ_BUSY: usize = 16 << 10;
-/// A client comes back after so much, and up to that much again, once this member has stopped.
+/// When this controller stops, clients reconnect after this delay plus up to the same again as
+/// jitter.
 const BACK_AFTER_MS: u32 = 500;
 
-/// A machine, as its packets name it.
+/// A machine's address in the relay: its CVLAN and WireGuard key.
 pub(super) type Place = (CvlanId, Key);
 type Missed = HashMap<Place, Vec<Key>>;
 
-/// Who is here.
+/// The relay and its connected clients.
 pub struct Relay {
     clients: RwLock<HashMap<Place, Arc<Mailbox>>>,
-    /// The relays of the other members.
+    /// Links to the relays of the other cluster members.
     pub(super) links: Links,
-    /// Who has sent packets to a client that is not here. Each client is in at most [`MISSED_MAX`] of
-    /// these lists.
+    /// The senders of packets to each absent client. A client is in at most [`MISSED_MAX`] of these
+    /// lists.
     missed: Mutex<Missed>,
     proving: Semaphore,
     metrics: Arc<Metrics>,
     pub(super) streams: Arc<Streams>,
 }
 
-/// Bytes that wait to be written.
+/// Bytes waiting to be written.
 #[derive(Default)]
 pub(super) struct Queue {
     bytes: Mutex<BytesMut>,
@@ -96,7 +97,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Adds a frame. False where there are more than `most` bytes already.
+    /// Appends a frame. Returns false if more than `most` bytes are already queued.
     pub fn put(&self, most: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
         let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
         if bytes.len() > most {
@@ -113,33 +114,33 @@ impl Queue {
     }
 }
 
-/// What waits for one client.
+/// The outgoing queue of one client.
 pub(super) struct Mailbox {
     node: NodeId,
     pub queue: Queue,
-    /// The client has to go, whatever waits for it.
+    /// Notified to disconnect the client, discarding its queue.
     pub out: Notify,
 }
 
 impl Mailbox {
-    /// False where it is full.
+    /// Returns false if the mailbox is full.
     fn put(&self, frame: &Frame) -> bool {
         self.queue.put(QUEUE_MAX - BODY_MAX, |out| frame.encode(out))
     }
 }
 
-/// A client while it is here.
+/// Registers a client while it is connected.
 pub(super) struct Seat {
     relay: Arc<Relay>,
     cvlan: CvlanId,
     key: Key,
     pub mailbox: Arc<Mailbox>,
-    /// Whom it has missed, the last ones last.
+    /// The absent receivers that it has sent to, oldest first.
     missed: Mutex<Vec<Key>>,
 }
 
 impl Seat {
-    /// It is not to be told any more when `to` comes.
+    /// Cancels this client's notification about the arrival of `to`.
     fn forget(&self, missed: &mut Missed, to: Key) {
         if let Some(senders) = missed.get_mut(&(self.cvlan, to)) {
             senders.retain(|sender| *sender != self.key);
@@ -159,28 +160,27 @@ impl Drop for Seat {
         drop(missed);
         let mut clients = self.relay.clients.write().unwrap_or_else(PoisonError::into_inner);
         let place = (self.cvlan, self.key);
-        // A newer connection of the same machine may have taken it.
+        // A newer connection of the same machine may have replaced this one.
         if clients.get(&place).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
             clients.remove(&place);
-            // Under the lock: the other members hear of arrivals and departures in the order in which they happened.
+            // Under the lock, so that the other members receive arrivals and departures in order.
             self.relay.links.tell(&Between::Left { cvlan: self.cvlan, key: self.key });
         }
     }
 }
 
 impl Relay {
-    /// A relay without clients.
     pub fn new(metrics: Arc<Metrics>, streams: Arc<Streams>) -> Arc<Self> {
         let (clients, links, missed) = Default::default();
         let proving = Semaphore::new(PROVING_MAX);
         Arc::new(Self { clients, links, missed, proving, metrics, streams })
     }
 
-    /// Lets a client in; an older connection of the same machine ends.
+    /// Registers a client, disconnecting any older connection of the same machine.
     pub(super) fn enter(self: &Arc<Self>, node: NodeId, cvlan: CvlanId, key: Key) -> Seat {
         let (queue, out) = Default::default();
         let mailbox = Arc::new(Mailbox { node, queue, out });
-        // Before others find the client: it expects this first.
+        // Queue this before others can find the client, because it must be the first frame.
         mailbox.put(&Frame::Welcome);
         let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
         let before = clients.insert((cvlan, key), mailbox.clone());
@@ -195,13 +195,13 @@ impl Relay {
         Seat { relay: self.clone(), cvlan, key, mailbox, missed: Mutex::default() }
     }
 
-    /// All clients.
+    /// Returns the addresses of all clients.
     pub(super) fn places(&self) -> Vec<Place> {
         let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
         clients.keys().copied().collect()
     }
 
-    /// Whom clients had packets for that is not here.
+    /// Returns the absent receivers that clients have sent packets to.
     pub(super) fn places_missed(&self) -> Vec<Place> {
         self.missed().keys().copied().collect()
     }
@@ -210,7 +210,7 @@ impl Relay {
         self.missed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells those who had packets for this client that it is here.
+    /// Notifies the clients that sent packets to this one that it has connected.
     pub(super) fn announce(&self, cvlan: CvlanId, key: Key) {
         let senders = self.missed().remove(&(cvlan, key)).unwrap_or_default();
         for mailbox in senders.into_iter().filter_map(|sender| self.find(cvlan, sender)) {
@@ -218,7 +218,7 @@ impl Relay {
         }
     }
 
-    /// Remembers that a client had a packet for a machine that is absent.
+    /// Records that a client sent a packet to an absent machine.
     fn miss(&self, seat: &Seat, to: Key) {
         let mut own = seat.missed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut missed = self.missed();
@@ -239,13 +239,14 @@ impl Relay {
         clients.get(&(cvlan, key)).cloned()
     }
 
-    /// Gives a packet to its receiver, if that is a client of this relay. Returns whether there was room.
+    /// Queues a packet for a client of this relay. Returns whether it fitted, or `None` if the
+    /// receiver is not connected here.
     pub(super) fn deliver(&self, (cvlan, to): Place, from: Key, packet: &Bytes) -> Option<bool> {
         let mailbox = self.find(cvlan, to)?;
         Some(mailbox.put(&Frame::Got { from, packet: packet.clone() }))
     }
 
-    /// Counts a packet.
+    /// Updates the metrics for a relayed or dropped packet.
     pub(super) fn carried(&self, taken: bool, packet: &Bytes) {
         let Metrics { relay_bytes, relay_dropped, .. } = &*self.metrics;
         let (counter, count) =
@@ -253,7 +254,7 @@ impl Relay {
         counter.fetch_add(count, Relaxed);
     }
 
-    /// Sends away whom the log no longer lets in.
+    /// Disconnects the clients that the log no longer authorises.
     fn compare(&self, app: &App) {
         let head = app.log.head();
         let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
@@ -261,15 +262,15 @@ impl Relay {
             let stays = node_view(&head.machine, mailbox.node)
                 .is_ok_and(|here| here.cvlan.record.id == *cvlan && here.node.wg_key == *key);
             if !stays {
-                tracing::info!(node = %mailbox.node, "the node may not use the relay any more");
+                tracing::info!(node = %mailbox.node, "the node is no longer allowed to use the relay");
                 mailbox.out.notify_one();
             }
         }
     }
 }
 
-/// Compares who is here with each change of the log, and is connected to the relays of the members in
-/// it, until this member stops.
+/// Rechecks the clients on every log change, and maintains links to the other members' relays,
+/// until this controller stops.
 pub async fn follow(app: Arc<App>, relay: Arc<Relay>) {
     let (mut applied, mut draining) = (app.applied.subscribe(), app.lifecycle.draining.subscribe());
     let mut links = LinksKept::default();
@@ -285,7 +286,7 @@ pub async fn follow(app: Arc<App>, relay: Arc<Relay>) {
     }
 }
 
-/// Answers 101; the client then proves itself in a task of its own.
+/// Responds with 101. The client then authenticates in a separate task.
 pub async fn upgrade(
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
@@ -334,7 +335,7 @@ async fn serve(
     };
     if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
         let node = seat.mailbox.node;
-        // It is not here any more when it comes back.
+        // Unregister it first, so that it is absent when it reconnects.
         drop(seat);
         relay.streams.relay_lost(node);
         relay.links.tell(&Between::Lost(node));
@@ -342,7 +343,8 @@ async fn serve(
     ended
 }
 
-/// Who the client is: the node that it names, if it holds that node's WireGuard key.
+/// Authenticates the client by a proof that it holds the WireGuard key of the node that it claims
+/// to be.
 async fn prove(
     app: &App,
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -371,18 +373,18 @@ async fn prove(
         node_view(&head.machine, node).map_err(|refusal| io::Error::other(refusal.detail()))?;
     let shared = secret.diffie_hellman(&PublicKey::from(here.node.wg_key));
     if !shared.was_contributory() || !proof_check(&mac, shared.as_bytes(), node, &challenge) {
-        return Err(io::Error::other(format!("the proof is not of node {node}")));
+        return Err(io::Error::other(format!("invalid proof for node {node}")));
     }
     Ok((node, here.cvlan.record.id, here.node.wg_key))
 }
 
-/// Takes the client's packets to where they go.
+/// Reads the client's packets and forwards them.
 async fn read(
     seat: &Seat,
     mut reader: impl AsyncRead + Unpin,
     mut buffer: BytesMut,
 ) -> io::Result<()> {
-    // Until when what it has sent would have taken at the rate that it may have.
+    // The time at which the bytes sent so far would have finished at the allowed rate.
     let mut paid = Instant::now();
     let mut room = READ_QUIET;
     loop {
@@ -390,11 +392,11 @@ async fn read(
             match frame {
                 Frame::Send { to, packet } => forward(seat, to, &packet),
                 Frame::Alive => {}
-                _ => return Err(io::Error::other("a frame that a client does not send")),
+                _ => return Err(io::Error::other("unexpected frame from a client")),
             }
         }
         if buffer.is_empty() && room == READ_QUIET {
-            // A large buffer is not kept for a client that has become quiet.
+            // Release the large buffer of a client that has become idle.
             buffer = BytesMut::new();
         }
         buffer.reserve(room);
@@ -420,7 +422,7 @@ pub(super) fn forward(seat: &Seat, to: Key, packet: &Bytes) {
     };
     let taken = carry().or_else(|| {
         relay.miss(seat, to);
-        // It may have come before it was missed.
+        // The receiver may have connected before the miss was recorded.
         carry()
     });
     match taken {
@@ -431,7 +433,7 @@ pub(super) fn forward(seat: &Seat, to: Key, packet: &Bytes) {
     }
 }
 
-/// Writes what waits for the client, and a last word once this member stops.
+/// Writes the client's queued frames, and a final frame when this controller stops.
 async fn write(
     app: &App,
     mailbox: &Mailbox,

@@ -1,13 +1,14 @@
-//! Packets between machines that are connected to different controllers: a firewall may keep a machine
-//! from the controller that the others use, or it has IPv4 alone.
+//! Relays packets between machines connected to different controllers. A firewall, or having only
+//! IPv4, may keep a machine from the controller that its peers use.
 //!
 //! ```text
 //!  a ─► relay of this member ─► Pass ─► relay of another member ─► b
 //!              ▲ Here, Left                    │
 //!              └───────────────────────────────┘
 //! ```
-//! Each relay has one connection to each other one. It says there who its clients are, and passes
-//! packets for the clients of the other. What is known of a member's clients ends with its connection.
+//! Each relay has one connection to every other. On it, it announces its own clients and forwards
+//! packets for the other's. Knowledge of a member's clients is discarded when its connection
+//! closes.
 
 use crate::http::agent::relay::{Place, Queue, Relay};
 use crate::service::App;
@@ -22,29 +23,29 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// Bytes that wait for another member; packets beyond them are dropped.
+/// Maximum bytes queued for another cluster member; further packets are dropped.
 const PACKETS_MAX: usize = 1 << 20;
-/// The same with news of clients. Without room for them the connection is made anew, and begins with
-/// all clients.
+/// Queue limit for client announcements. On overflow, the connection is reestablished and starts
+/// with the full client list.
 const NEWS_MAX: usize = 8 << 20;
-/// A member that takes nothing for so long is gone.
+/// A member whose write blocks for this long is disconnected.
 const WRITE_TIME: Duration = Duration::from_secs(10);
-/// Between two attempts to connect: doubled with each one, up to the second.
+/// Initial and maximum reconnect delay. It doubles after each attempt.
 const AGAIN: Duration = Duration::from_millis(500);
 const AGAIN_MOST: Duration = Duration::from_secs(30);
 const READ: usize = 64 << 10;
 
-/// The relays of the other members.
+/// Links to the relays of the other cluster members.
 #[derive(Default)]
 pub struct Links {
-    /// Who is connected to which of them.
+    /// The member that each remote client is connected to.
     elsewhere: RwLock<HashMap<Place, Source>>,
-    /// What waits for each of them, while there is a connection to it.
+    /// The outgoing queue of each connected member.
     queues: RwLock<BTreeMap<u64, Arc<Queue>>>,
     connections: AtomicU64,
 }
 
-/// Where it is known from that a machine is connected elsewhere.
+/// The member and connection that announced a remote client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Source {
     member: u64,
@@ -52,16 +53,16 @@ struct Source {
 }
 
 impl Links {
-    /// Tells all other relays.
+    /// Sends a frame to all other relays.
     pub fn tell(&self, news: &Between) {
         for queue in self.queues.read().unwrap_or_else(PoisonError::into_inner).values() {
-            // Where there is no room, `speak` ends the connection.
+            // On overflow, the sending task closes the connection.
             queue.put(NEWS_MAX, |out| news.encode(out));
         }
     }
 
-    /// Passes a packet on. Returns whether there was room, or None where no other relay is known to have
-    /// the receiver.
+    /// Forwards a packet to another relay. Returns whether it fitted, or `None` if no other relay
+    /// is known to have the receiver.
     pub fn pass(&self, (cvlan, to): Place, from: Key, packet: &Bytes) -> Option<bool> {
         let elsewhere = self.elsewhere.read().unwrap_or_else(PoisonError::into_inner);
         let member = elsewhere.get(&(cvlan, to))?.member;
@@ -77,7 +78,7 @@ impl Links {
     }
 }
 
-/// The connections to other members.
+/// The tasks that maintain the connections to other members.
 #[derive(Default)]
 pub struct LinksKept {
     tasks: JoinSet<()>,
@@ -85,7 +86,7 @@ pub struct LinksKept {
 }
 
 impl LinksKept {
-    /// Connects to the members that are in the log, and to no others.
+    /// Connects to exactly the members in the log.
     pub fn follow(&mut self, app: &Arc<App>, relay: &Arc<Relay>) {
         let head = app.log.head();
         let addresses = &head.members.addresses;
@@ -104,27 +105,27 @@ impl LinksKept {
     }
 }
 
-/// Keeps a connection to one member.
+/// Maintains the connection to one member.
 async fn connect(app: Arc<App>, relay: Arc<Relay>, member: u64) {
     let mut again = AGAIN;
     loop {
         let address = app.log.head().members.addresses.get(&member).cloned().unwrap_or_default();
         match app.peers.transport.relay(member, &address).await {
             Ok(stream) => {
-                tracing::debug!(member, "its relay is connected");
+                tracing::debug!(member, "connected to the member's relay");
                 again = AGAIN;
                 let ended = speak(&relay, member, stream).await;
-                tracing::debug!(member, ?ended, "its relay is no longer connected");
+                tracing::debug!(member, ?ended, "disconnected from the member's relay");
             }
-            // Members of earlier versions take no such connection.
-            Err(error) => tracing::debug!(member, %error, "its relay cannot be reached"),
+            // Older members do not accept this kind of connection.
+            Err(error) => tracing::debug!(member, %error, "cannot reach the member's relay"),
         }
         sleep(again).await;
         again = (again * 2).min(AGAIN_MOST);
     }
 }
 
-/// Ends what waits for a member with the connection to it.
+/// Removes a member's queue when the connection to it closes.
 struct Outgoing<'a> {
     links: &'a Links,
     member: u64,
@@ -138,7 +139,7 @@ impl Drop for Outgoing<'_> {
     }
 }
 
-/// Tells another member's relay of the clients here, and passes packets on to it.
+/// Announces this relay's clients to another member's relay, and forwards packets to it.
 pub(super) async fn speak(
     relay: &Relay,
     member: u64,
@@ -148,7 +149,7 @@ pub(super) async fn speak(
     let queues = || relay.links.queues.write().unwrap_or_else(PoisonError::into_inner);
     queues().insert(member, queue.clone());
     let outgoing = Outgoing { links: &relay.links, member, queue };
-    // From here on news are in the queue: no client is left out.
+    // From here on, announcements go into the queue, so no client is missed.
     let mut out = BytesMut::new();
     for (cvlan, key) in relay.places() {
         Between::Here { cvlan, key, new: false }.encode(&mut out);
@@ -166,18 +167,18 @@ pub(super) async fn speak(
             outgoing.queue.filled.notified().await;
             out = outgoing.queue.take();
             if out.len() > NEWS_MAX {
-                return Err(io::Error::other("it takes too little, and news were lost"));
+                return Err(io::Error::other("the member reads too slowly, and announcements were lost"));
             }
         }
     };
     tokio::select! {
         ended = write => ended,
-        // The other side says nothing on this connection.
+        // The other side sends nothing on this connection.
         ended = reader.read_u8() => ended.map(drop),
     }
 }
 
-/// Ends what is known of a member's clients with its connection.
+/// Removes a member's clients when its connection closes.
 struct Incoming<'a> {
     links: &'a Links,
     from: Source,
@@ -190,7 +191,7 @@ impl Drop for Incoming<'_> {
     }
 }
 
-/// Takes what another member's relay says.
+/// Processes the frames from another member's relay.
 pub async fn listen(relay: &Relay, member: u64, mut io: impl AsyncRead + Unpin) -> io::Result<()> {
     let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
     let _incoming = Incoming { links: &relay.links, from };
@@ -211,7 +212,7 @@ fn take(relay: &Relay, from: Source, frame: Between) {
     match frame {
         Between::Here { cvlan, key, new: true } => {
             elsewhere().insert((cvlan, key), from);
-            // A connection of the same machine to this relay is older, and may be dead.
+            // Any connection of the same machine to this relay is older, and may be dead.
             if let Some(mailbox) = relay.find(cvlan, key) {
                 mailbox.out.notify_one();
             }
@@ -253,7 +254,7 @@ mod tests {
         relay.enter(NodeId(Uuid::from_u128(n.into())), CVLAN, [n; 32])
     }
 
-    /// The next frame for a client.
+    /// Returns the next frame for a client.
     async fn next(seat: &Seat) -> Frame {
         let mut waiting = BytesMut::new();
         let frame = async {
@@ -299,7 +300,7 @@ mod tests {
         forward(&b, [1; 32], &packet);
         assert_eq!(next(&a).await, got(2, &packet));
 
-        // b goes to the other member, and its old connection ends.
+        // b moves to the other member, and its old connection is closed.
         let newer = enter(&one, 2);
         let out = timeout(PATIENCE, b.mailbox.out.notified());
         out.await.expect("the old connection stays");

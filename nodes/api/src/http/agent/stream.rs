@@ -1,13 +1,13 @@
-//! An agent's stream: after the upgrade, bare varint-delimited frames both ways. What is sent and
-//! when is [`cvlan_core::sync::Session`]'s; this moves bytes.
+//! An agent's sync stream: varint-delimited frames in both directions after the upgrade.
+//! [`cvlan_core::sync::Session`] decides what to send and when; this module does the I/O.
 //!
 //! ```text
 //!  read ─► handle ─► endpoints: a command of the node's own        wake (scope), deadline ─┐
 //!                                                                                          ▼
 //!  write ◄── frame ◄──────────────────────────────────────────────── poll until it has nothing to say
 //! ```
-//! Back-pressure is the write: while the agent does not read, nothing is made for it. One part of a
-//! map is in memory.
+//! The write provides back-pressure: nothing is generated for an agent that does not read. Only one
+//! part of a map is in memory.
 
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
@@ -45,21 +45,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-/// What the client asks to upgrade to.
+/// The protocol name in the Upgrade header.
 pub const PROTOCOL: &str = "cvlan-sync/1";
-/// A frame must be written within this; an agent that does not read that long is gone.
+/// Timeout for writing a frame. An agent that does not read for this long is disconnected.
 pub const WRITE_TIME: Duration = Duration::from_secs(20);
-/// Told to a machine that knows another epoch: a backup from before it came must not switch it off
-/// for good.
-const UNKNOWN: &str = "this controller was restored, or went on alone, from before this node came: the machine asks again from \
-                       time to time; to bring it back at once, remove /var/lib/cvlan and register with a new token";
-/// First size of a stream's read buffer; agents say little.
+/// Sent to a machine from another epoch. Restoring a backup that predates the machine must not
+/// disable it permanently.
+const UNKNOWN: &str = "this controller was restored or forced into a new cluster from a state that predates this \
+     node; the machine retries periodically. To reconnect it immediately, remove /var/lib/cvlan \
+     and enrol with a new token";
+/// Initial size of a stream's read buffer. Agents send little.
 const READ_BUFFER: usize = 512;
-/// A drained agent comes back after this much, and up to that much again, milliseconds.
+/// A drained agent reconnects after this many milliseconds, plus up to as much jitter.
 const BACK_AFTER_MS: u32 = 500;
 
-/// Checks the certificate against the state and answers 101; the stream then runs in a task of its
-/// own.
+/// Checks the certificate against the state and responds with 101. The stream then runs in its own
+/// task.
 pub async fn upgrade(
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
@@ -79,7 +80,7 @@ pub async fn upgrade(
         let is_contested = speaks && duplicate_identity::is_contested(&app, node);
         let speaks = speaks && !is_contested;
         let open = app.streams.open_as(scope, node, speaks);
-        // The copy of the state was for the checks; the session reads the newest.
+        // This snapshot was only for the checks; the session reads the latest state.
         drop(here);
         let mut stream = Stream {
             app,
@@ -99,25 +100,25 @@ pub async fn upgrade(
         if let Err(error) = ended {
             tracing::debug!(%node, %error, "sync stream ended");
         }
-        // The other side may be gone already.
+        // The peer may already be gone.
         let _ = tokio::time::timeout(WRITE_TIME, stream.io.shutdown()).await;
     });
     Ok(switching(PROTOCOL))
 }
 
-/// 426 where the request does not ask for an upgrade to `protocol`.
+/// Fails with 426 if the request does not ask for an upgrade to `protocol`.
 pub(super) fn upgrade_asked(headers: &HeaderMap, protocol: &'static str) -> Result<(), Problem> {
     let asked = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     if asked.eq_ignore_ascii_case(protocol) {
         return Ok(());
     }
     let detail =
-        format!("this path speaks {protocol}: send Connection: Upgrade and Upgrade: {protocol}");
+        format!("this path requires {protocol}: send Connection: Upgrade and Upgrade: {protocol}");
     let problem = Problem::new(StatusCode::UPGRADE_REQUIRED, "upgrade_required", detail);
     Err(problem.with_header(header::UPGRADE, protocol).with_header(header::CONNECTION, "upgrade"))
 }
 
-/// 101: the connection speaks `protocol` from now on.
+/// Returns the 101 response that switches the connection to `protocol`.
 pub(super) fn switching(protocol: &'static str) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -127,9 +128,8 @@ pub(super) fn switching(protocol: &'static str) -> Response {
     response
 }
 
-/// The node whose certificate this is, if it may talk. TLS has proven the chain; a resumed session
-/// is not proven again, so its times are looked at here too. A vrouter speaks for a node that it
-/// names.
+/// Authenticates the node by its certificate. TLS has verified the chain, but not for a resumed
+/// session, so the validity period is checked here too. A vrouter acts for the node that it names.
 pub(super) async fn proven(
     app: &App,
     client: &Client,
@@ -139,7 +139,7 @@ pub(super) async fn proven(
     let der = client.certificate.as_ref().ok_or_else(|| {
         Problem::unproven(
             "certificate_missing",
-            "sync needs the node's certificate; register with a token first",
+            "sync requires the node's certificate; enrol with a token first",
         )
     })?;
     if vrouter_read(der).is_some() {
@@ -161,7 +161,7 @@ struct Stream<T> {
     app: Arc<App>,
     open: Open,
     vrouter: Option<VRouterId>,
-    /// It is the node's own stream, and not that of a standby vrouter.
+    /// True for the node's own stream, false for that of a standby vrouter.
     speaks: bool,
     node: NodeId,
     source: IpAddr,
@@ -170,13 +170,13 @@ struct Stream<T> {
     frames: FrameWriter,
 }
 
-/// Writes frames, each behind its length.
+/// Writes length-prefixed frames.
 #[derive(Default)]
 struct FrameWriter(Vec<u8>);
 
 impl FrameWriter {
-    /// Returns once the other side has room for all of it. Of a large frame nothing stays in memory:
-    /// a stream is quiet most of its life.
+    /// Returns once the whole frame is written. The buffer is shrunk afterwards, because a stream
+    /// is idle most of the time.
     async fn write(
         &mut self,
         io: &mut (impl AsyncWrite + Unpin),
@@ -184,7 +184,7 @@ impl FrameWriter {
     ) -> io::Result<()> {
         let Self(buffer) = self;
         frame.encode_length_delimited(buffer).map_err(|e| io::Error::other(e.to_string()))?;
-        // A slow reader holds up its bytes alone.
+        // A slow reader should only pin the encoded bytes.
         drop(frame);
         let written = write(io, buffer).await;
         buffer.clear();
@@ -193,7 +193,7 @@ impl FrameWriter {
     }
 }
 
-/// Returns once the other side has room for all of it.
+/// Writes and flushes all bytes, with a timeout.
 async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     let written = async {
         io.write_all(bytes).await?;
@@ -218,12 +218,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             age: upgraded_at.elapsed(),
             has_map: !hello.checkpoint.is_empty(),
         };
-        // Boxed, or the task of every stream would have room for a TLS connection to another member.
+        // Boxed, or every stream's task would reserve space for a TLS connection to another member.
         match Box::pin(duplicate_identity::decide(&self.app, &newcomer)).await {
             Admission::Admit => self.run(Some(first)).await,
             Admission::Retry => Ok(()),
             Admission::Refuse => {
-                // Released agents take their tunnel down, and keep their identity, only if they are disabled.
+                // Released agents only take their tunnel down and keep their identity if they are
+                // reported as disabled.
                 let knows = hello.features.iter().any(|feature| feature == DUPLICATES);
                 let code = if knows { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
                 let detail = duplicate_identity::refusal_detail(self.vrouter.is_some());
@@ -244,7 +245,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         }
     }
 
-    /// `first` is a frame that was read already.
+    /// `first` is a frame that has already been read.
     async fn run(&mut self, mut first: Option<SyncFrame>) -> io::Result<()> {
         let started = Instant::now();
         let now = || started.elapsed().as_millis() as u64;
@@ -257,7 +258,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         let mut is_probed = false;
         loop {
             if self.role_follow() {
-                // The stream that was registered before may have been woken.
+                // The previously registered stream may have received a wake-up.
                 session.wake(now(), self.open.streams());
             }
             if self.open.is_displaced() {
@@ -272,7 +273,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     self.open.liveness.record_ack(checkpoint, self.vrouter);
                 }
             }
-            // A member that was merely behind has caught up by then.
+            // A member that was merely lagging has caught up by then.
             if !ahead
                 && now() > HEARTBEAT_MS
                 && let Some(have) = session.ahead(self.app.log.head().checkpoint())
@@ -281,7 +282,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 older_suspected(&self.app, self.node, have);
             }
             endpoints = session.endpoints_due(now(), &self.app.log.head().machine).or(endpoints);
-            // Endpoints of a standby vrouter count once that vrouter is active.
+            // A standby vrouter's endpoints take effect once it becomes active.
             if let Some(endpoints) = endpoints.take_if(|_| self.speaks) {
                 endpoints_told(&self.app, self.node, self.source, endpoints);
             }
@@ -291,12 +292,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             {
                 session.relay_again(loss);
             }
-            // Nothing limits how many streams receive a full map at once; each holds one part of it. A
-            // limit needs a share for each tenant, or slow readers would delay everybody.
+            // Nothing limits how many streams receive a full map at once; each holds one part of
+            // it. A limit would need a per-tenant share, or slow readers would delay all others.
             loop {
                 if self.open.is_superseded() {
                     if self.role_follow() {
-                        // Another vrouter is the active one now, and this one goes on as a standby.
+                        // Another vrouter is active now, and this one continues as a standby.
                         session.wake(now(), self.open.streams());
                         continue;
                     }
@@ -304,7 +305,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     return self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await;
                 }
                 let output = {
-                    // Not kept while a slow agent takes what is sent.
+                    // Do not hold the state while writing to a slow agent.
                     let head = self.app.log.head();
                     let view = View { epoch: head.epoch, seq: head.seq, state: &head.machine };
                     session.poll_shared(now(), view, &self.app.streams.peers)
@@ -344,8 +345,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         }
     }
 
-    /// A gateway's node is where its active vrouter is, and that may change at any time. Returns
-    /// whether it has.
+    /// Updates whether this stream is the node's own, because a gateway's active vrouter may change
+    /// at any time. Returns true if it changed.
     fn role_follow(&mut self) -> bool {
         let speaks = speaks(&self.app.log.head().machine, self.vrouter, self.node);
         let changed = speaks != std::mem::replace(&mut self.speaks, speaks);
@@ -355,7 +356,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         changed
     }
 
-    /// A whole frame out of what was read, if it is there.
+    /// Takes a complete frame from the read buffer, if there is one.
     fn frame_take(&mut self) -> io::Result<Option<SyncFrame>> {
         let mut peek = self.read.as_ref();
         let length = match prost::encoding::decode_varint(&mut peek) {
@@ -364,7 +365,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             Err(e) => return Err(malformed(e.to_string())),
         };
         if length > FRAME_MAX {
-            return Err(malformed(format!("a frame of {length} bytes, of at most {FRAME_MAX}")));
+            return Err(malformed(format!("frame of {length} bytes exceeds the limit of {FRAME_MAX}")));
         }
         let start = self.read.len() - peek.len();
         if peek.len() < length {
@@ -399,13 +400,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
     }
 }
 
-/// An agent's own endpoints become an event, off the stream's path: it goes on while that is being
-/// written. It says them once: where nobody leads they are tried again, while it is here and says
-/// nothing else. Each member counts the pause between two endpoint events by itself, so a machine
-/// that moves to another member may report sooner.
+/// Commits an agent's endpoints in a separate task, so that the stream is not blocked. The agent
+/// reports them only once, so the write is retried without a leader, while the agent stays
+/// connected and reports no newer ones. Each member rate-limits endpoint events separately, so a
+/// machine that moves to another member may report sooner.
 pub(super) fn endpoints_told(app: &Arc<App>, node: NodeId, source: IpAddr, endpoints: Vec<String>) {
     let app = app.clone();
-    // Before the task begins: tasks need not begin in the order in which they were made.
+    // Do this before spawning, because tasks may start in any order.
     let said = app.streams.endpoints_said(node);
     tokio::spawn(async move {
         let mut taken = false;
@@ -429,7 +430,7 @@ pub(super) fn endpoints_told(app: &Arc<App>, node: NodeId, source: IpAddr, endpo
                 endpoints: endpoints.clone(),
             };
             let Err(problem) = app.command(meta, Command::Node(command)).await else { return };
-            tracing::info!(%node, code = problem.code, detail = %problem.detail, "endpoints were not taken");
+            tracing::info!(%node, code = problem.code, detail = %problem.detail, "cannot commit endpoints");
             if problem.retry_after.is_none() {
                 return;
             }
@@ -446,7 +447,8 @@ fn malformed(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// This member stops, or hears nothing new: go somewhere else, not all at once.
+/// Builds a redirect with a jittered delay, for when this member is stopping or is cut off from the
+/// cluster.
 pub(super) fn redirect(app: &App) -> SyncFrame {
     let [spread] = crate::base::random::bytes::<1>();
     let urls = app.node_urls_elsewhere();

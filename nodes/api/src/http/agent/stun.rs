@@ -1,5 +1,5 @@
-//! Tells machines under which address others see them: STUN, on the UDP port of the same number as
-//! the machines' HTTPS port. The controller keeps nothing of a request.
+//! A stateless STUN server that reports to machines their public address. It uses the same port
+//! number as the agent listener, over UDP.
 
 use crate::http::drained;
 use crate::service::App;
@@ -17,17 +17,19 @@ use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// The longest request that is read.
+/// Maximum request size.
 const REQUEST_MAX: usize = 512;
 
-/// Answers until this member stops. If the port is taken, machines behind routers use the relay.
+/// Serves until this member stops. If the port is in use, machines behind NAT fall back to the
+/// relay.
 pub async fn serve(app: Arc<App>, at: SocketAddr) {
     let server = match Server::bind(at).await {
         Ok(server) => server,
         Err(error) => {
             let port = at.port();
             tracing::warn!(
-                "cannot listen on UDP port {port}: {error}; machines behind NAT find no direct path"
+                "cannot listen on UDP port {port}: {error}; machines behind NAT cannot find \
+                 direct paths"
             );
             return;
         }
@@ -35,17 +37,18 @@ pub async fn serve(app: Arc<App>, at: SocketAddr) {
     let mut draining = app.lifecycle.draining.subscribe();
     loop {
         tokio::select! {
-            // An error tells that an earlier answer did not arrive.
+            // An error only reports that an earlier response was not delivered.
             _ = server.answer_next() => {}
             () = drained(&mut draining) => return,
         }
     }
 }
 
-/// A socket whose answers leave from the address that was called: firewalls let in no others.
+/// A socket that responds from the request's destination address, because firewalls drop responses
+/// from any other.
 struct Server(UdpSocket);
 
-/// The address that was called, as the kernel tells it and takes it back (ip(7), ipv6(7)).
+/// The request's destination address, as packet info for receiving and sending (ip(7), ipv6(7)).
 enum Called {
     Ipv4(in_pktinfo),
     Ipv6(in6_pktinfo),
@@ -70,7 +73,7 @@ impl Server {
         let at = from.as_sockaddr_in().map(|at| SocketAddr::V4((*at).into()));
         let at = at.or_else(|| Some(SocketAddr::V6((*from.as_sockaddr_in6()?).into())));
         if let Some((transaction, at)) = transaction.zip(at) {
-            // A full socket loses answers, and machines ask again.
+            // If the socket buffer is full, the response is dropped and the machine retries.
             let answer = answer(transaction, at);
             self.send(&answer, &from, called.as_ref())?;
         }
@@ -82,7 +85,7 @@ impl Server {
         let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
         let found = recvmsg::<SockaddrStorage>(fd, &mut slices, Some(&mut space), flags)?;
         let called = found.cmsgs()?.find_map(|told| match told {
-            // An answer takes the way that the kernel has for it.
+            // Clear the interface index, so that the kernel routes the response.
             ControlMessageOwned::Ipv4PacketInfo(info) => {
                 Some(Called::Ipv4(in_pktinfo { ipi_ifindex: 0, ..info }))
             }

@@ -1,4 +1,4 @@
-//! The vrouters' part of the machines' port.
+//! The vrouter endpoints of the agent listener.
 //!
 //! ```text
 //!  POST /vrouter/join                           anyone with a vrouter's join token, 10/s an address
@@ -11,8 +11,8 @@
 //!  POST /vrouter/gateways/{cvlan}/devices       a vrouter's certificate: the plain devices that came or went
 //!  POST /vrouter/gateways/{cvlan}/sites         a vrouter's certificate: the sites that are connected
 //! ```
-//! For each gateway that has a key, the vrouter syncs as that node: with its own certificate, and the
-//! header `Cvlan-Node`.
+//! For each gateway that has a key, the vrouter syncs as that node, using its own certificate and
+//! the `Cvlan-Node` header.
 
 use crate::base::problem::Problem;
 use crate::http::agent::{Asked, json, json_body, only, with_keys};
@@ -38,12 +38,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The longest that a question waits, seconds.
+/// Maximum long-poll duration, in seconds.
 const WAIT_MAX_S: u64 = 55;
-/// Changes are gathered for so long: one command may set many gateways.
+/// Changes are batched for this long, because one command may set many gateways.
 const GATHER: Duration = Duration::from_millis(50);
 
-/// Its routes.
 pub fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/vrouter/join", only("POST, OPTIONS").post(join))
@@ -81,17 +80,17 @@ async fn renew(
     }
 }
 
-/// The vrouter whose certificate TLS has proven.
+/// Authenticates a vrouter by its TLS client certificate.
 async fn proven(app: &App, client: &Client) -> Result<Arc<VRouter>, Problem> {
     app.quotas.rate.poll.check(client.address, &app.metrics)?;
     let der = client.certificate.as_ref().ok_or_else(|| {
-        let detail = "this needs the vrouter's certificate; join with a token first";
+        let detail = "this request requires the vrouter's certificate; join with a token first";
         Problem::unproven("certificate_missing", detail)
     })?;
     vrouter::holder(app, der, 0).await
 }
 
-/// A vrouter's request to a member that can write, with its body.
+/// Authenticates a vrouter and parses its JSON body. Fails unless this member can write.
 async fn said<T: DeserializeOwned>(
     app: &App,
     client: &Client,
@@ -103,17 +102,17 @@ async fn said<T: DeserializeOwned>(
     if app.is_keyed_voter() { Ok((id, body)) } else { Err(keys_missing()) }
 }
 
-/// The vrouter that shows this certificate, if it is one.
+/// Returns the vrouter that presented this certificate, if it is a vrouter's.
 pub(super) fn vrouter_of(client: &Client) -> Option<VRouterId> {
     client.certificate.as_ref().and_then(|der| vrouter_read(der)).map(|peer| peer.vrouter)
 }
 
-/// True if a stream is the node's own, and not that of a standby vrouter.
+/// Returns true if a stream is the node's own, and not that of a standby vrouter.
 pub(super) fn speaks(state: &Machine, vrouter: Option<VRouterId>, node: NodeId) -> bool {
     vrouter.is_none_or(|vrouter| speaks_for(state, vrouter, node))
 }
 
-/// The gateway that a vrouter names in the header, as the node that it is.
+/// Returns the node of the gateway that a vrouter names in the header.
 pub(super) async fn gateway_node(
     app: &App,
     der: &[u8],
@@ -122,7 +121,7 @@ pub(super) async fn gateway_node(
     let vrouter = vrouter::holder(app, der, 0).await?.id;
     let named = headers.get(NODE).and_then(|value| value.to_str().ok());
     let node: NodeId = named.and_then(|text| text.parse().ok()).ok_or_else(|| {
-        let detail = "a vrouter names the gateway that it speaks for: Cvlan-Node: NODE_ID";
+        let detail = "a vrouter must name the gateway that it acts for: Cvlan-Node: NODE_ID";
         Problem::invalid("node_missing", detail)
     })?;
     let view = |state: &Machine| match gateway_of(state, vrouter, node) {
@@ -131,7 +130,7 @@ pub(super) async fn gateway_node(
     };
     match view(&app.log.head().machine) {
         Ok(here) => Ok(here),
-        // A vrouter that is told so stops the gateway: not on the word of a member that may be behind.
+        // This error makes the vrouter stop the gateway, so confirm it with a linearizable read.
         Err(_) => {
             app.linearize().await?;
             Ok(view(&app.log.head().machine)?)
@@ -203,7 +202,7 @@ async fn alive(
     Ok(json_body(takeover::alive(&app, id, body).await?.into()))
 }
 
-/// What the vrouter has, and how long to wait for another list.
+/// Parses the query: the vrouter's current revision, and the long-poll duration.
 fn asked(uri: &Uri) -> Result<(Option<Told>, Duration), Problem> {
     let (mut after, mut wait) = (String::new(), 0);
     for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
@@ -211,7 +210,7 @@ fn asked(uri: &Uri) -> Result<(Option<Told>, Duration), Problem> {
             "after" => after = value.into_owned(),
             "wait" => {
                 wait = value.parse().ok().filter(|wait| *wait <= WAIT_MAX_S).ok_or_else(|| {
-                    let detail = format!("wait is a number of seconds, at most {WAIT_MAX_S}");
+                    let detail = format!("wait must be a number of seconds, at most {WAIT_MAX_S}");
                     Problem::invalid("query_invalid", detail)
                 })?;
             }
@@ -229,11 +228,12 @@ async fn gateways(
     let id = proven(&app, &client).await?.id;
     let (before, wait) = asked(&uri)?;
     if wait.is_zero() {
-        // A vrouter that has just started must not play a gateway that has moved meanwhile.
+        // A vrouter that has just started must not activate a gateway that has failed over
+        // meanwhile.
         app.linearize().await?;
     }
     let busy = |_| {
-        let detail = "too many machines wait here; try again, or another controller";
+        let detail = "too many machines are polling this controller; try again, or use another controller";
         Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
     };
     let _turn = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
@@ -243,7 +243,8 @@ async fn gateways(
     loop {
         let head = app.log.head();
         if !head.machine.vrouters.contains_key(&id) {
-            // Removed meanwhile: the newest state says so, or the vrouter asks again.
+            // The vrouter may have been removed: the latest state confirms that, or the vrouter
+            // polls again.
             proven(&app, &client).await?;
         }
         let behind = before.as_ref().is_some_and(|told| told.is_ahead(&head));
@@ -254,7 +255,7 @@ async fn gateways(
                 return json(&list);
             }
         } else if over || Instant::now() >= until {
-            let detail = "this controller is behind what the vrouter has; ask another one";
+            let detail = "this controller is behind the vrouter's revision; use another controller";
             return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "view_behind", detail, 1));
         }
         drop(head);

@@ -1,5 +1,6 @@
-//! This member's certificates: for its doors, and what it proves itself with. Signed here where the
-//! CA's key is, else by a voter from a CSR: the keys that they are for never leave this machine.
+//! Issues and renews this controller's server certificate and its cluster member certificate. They
+//! are signed locally if the CA key is here, or else by a voter from a CSR. Their private keys
+//! never leave this machine.
 //!
 //! ```text
 //!  start    voter: a new key, in memory        follower: keys/doors.key and keys/doors.pem, as long as they fit; else a CSR
@@ -31,10 +32,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Why this member has no certificate for its servers.
+/// Why this controller has no certificate for its listeners.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerCertificateError {
-    /// keys/ or the CA.
+    /// An error with keys/ or the CA.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// No voter signed it.
@@ -60,18 +61,18 @@ impl From<CaError> for ServerCertificateError {
     }
 }
 
-/// Certificates are looked at so often; after a failure, sooner.
+/// Interval between certificate checks, and the retry interval after a failure.
 const RENEW_EVERY: Duration = Duration::from_secs(24 * 3600);
 const RENEW_AGAIN: Duration = Duration::from_secs(600);
-/// The same while a new CA takes the place of the former CA: a voter may take it up a moment later.
+/// Retry interval during a CA rotation, since a voter may adopt the new CA slightly later.
 const CA_AGAIN: Duration = Duration::from_secs(2);
-/// At the start a voter is asked again after this.
+/// Delay before asking a voter again at startup.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// A member that joins has told the others by then where it is.
+/// Time allowed for a joining member's addresses to reach the log.
 const TOLD: Duration = Duration::from_secs(5);
 
-/// The certificate of the doors under these names, for a start.
+/// Returns the listeners' certificate for these names, at startup.
 pub async fn doors_certificate(
     app: &App,
     names: &[String],
@@ -85,13 +86,13 @@ pub async fn doors_certificate(
         return Ok(doors_new(app, names).await.unwrap_or(kept));
     }
     if app.security.cluster_keys.get().is_none() {
-        // A voter refuses names of other members, unless the log says that this member has them, too.
+        // A voter rejects names of other members, unless the log lists them for this member too.
         let _ = timeout(TOLD, app.applied.subscribe().wait_for(|_| is_told(app))).await;
     }
     let end = Instant::now() + FIRST_STATE;
     loop {
         match doors_new(app, names).await {
-            // What this member says of itself may not have reached the voter yet.
+            // This member's announcement may not have reached the voter yet.
             Err(problem) if problem.retry_after.is_some() && Instant::now() < end => {
                 sleep(AGAIN).await
             }
@@ -100,7 +101,7 @@ pub async fn doors_certificate(
     }
 }
 
-/// True once the log says under which addresses people and machines reach this member.
+/// Returns true once the log has this member's advertised API and agent URLs.
 fn is_told(app: &App) -> bool {
     let (head, site) = (app.log.head(), &app.site);
     head.machine.members.get(&app.member).is_some_and(|member| {
@@ -108,7 +109,8 @@ fn is_told(app: &App) -> bool {
     })
 }
 
-/// As it was kept, and whether it is young; `None` where it has ended or is for other names.
+/// Loads the stored certificate, and whether it is fresh. Returns `None` if it has expired or is
+/// for other names.
 fn doors_kept(
     app: &App,
     names: &[String],
@@ -127,7 +129,8 @@ fn doors_kept(
     Ok(Some((ca.chain(leaf, &key)?, fresh)))
 }
 
-/// Whether it is for this key and these names, each however it is written, and good now.
+/// Returns true if the certificate is currently valid for this key and these names, after
+/// normalising them.
 fn doors_fit(read: &Server, key: &KeyPair, names: &[String], now_ms: u64) -> bool {
     let hosts = |names: &[String]| names.iter().map(|name| Host::of(name)).collect::<BTreeSet<_>>();
     let good = (read.not_before_ms..read.not_after_ms).contains(&now_ms);
@@ -142,7 +145,8 @@ async fn doors_new(app: &App, names: &[String]) -> Result<Arc<CertifiedKey>, Pro
             let leaf = asked(app, &key, names).await?;
             if !server_read(&leaf).is_some_and(|read| doors_fit(&read, &key, names, now_ms())) {
                 return Err(Problem::internal(
-                    "a voter's certificate is not good now, or not for these doors",
+                    "the certificate from a voter is not currently valid, or does not match \
+                     these listeners",
                 ));
             }
             app.security
@@ -155,7 +159,8 @@ async fn doors_new(app: &App, names: &[String]) -> Result<Arc<CertifiedKey>, Pro
     app.security.ca.now().chain(leaf, &key).map_err(Problem::internal)
 }
 
-/// A voter signs it: for the doors under these names, or, without one, for the member itself.
+/// Requests a certificate from a voter: a server certificate for these names, or the member
+/// certificate if there are none.
 async fn asked(
     app: &App,
     key: &KeyPair,
@@ -168,26 +173,26 @@ async fn asked(
     if app.security.ca.now().signed(&made) {
         Ok(made)
     } else {
-        // One of the two may not have taken up another CA yet.
-        let detail = "a voter's certificate is none of this CA's";
+        // One of the two may not have adopted the new CA yet.
+        let detail = "the certificate from a voter was not issued by this CA";
         Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "ca_not_ready", detail, 1))
     }
 }
 
-/// Keeps the certificate of the doors and that of the member young, and takes up another CA.
+/// Renews the server and member certificates, and follows CA rotations.
 pub async fn renew(app: Arc<App>, doors: Arc<Live>, names: Vec<String>, own: Arc<Live>) {
     let mut applied = app.applied.subscribe();
     loop {
         let mut next = RENEW_EVERY;
         if let Err(problem) = ca_follow(&app).await {
-            tracing::error!(detail = %problem.detail, "another certificate authority signs, and this member does not know it");
+            tracing::error!(detail = %problem.detail, "the certificate authority has changed, and this member cannot adopt the new one");
             next = CA_AGAIN;
         }
         match own_renewed(&app).await {
             Ok(Some(new)) => own.set(new),
             Ok(None) => {}
             Err(problem) => {
-                tracing::error!(detail = %problem.detail, "the member's certificate was not renewed");
+                tracing::error!(detail = %problem.detail, "cannot renew the cluster member certificate");
                 next = next.min(RENEW_AGAIN);
             }
         }
@@ -195,7 +200,7 @@ pub async fn renew(app: Arc<App>, doors: Arc<Live>, names: Vec<String>, own: Arc
             match doors_new(&app, &names).await {
                 Ok(new) => doors.set(new),
                 Err(problem) => {
-                    tracing::error!(detail = %problem.detail, "the doors' certificate was not renewed");
+                    tracing::error!(detail = %problem.detail, "cannot renew the listeners' certificate");
                     next = next.min(RENEW_AGAIN);
                 }
             }
@@ -220,7 +225,7 @@ pub async fn renew(app: Arc<App>, doors: Arc<Live>, names: Vec<String>, own: Arc
     }
 }
 
-/// True if this member has the CA of the log, and seals with the cluster key that the log names.
+/// Returns true if this member uses the log's current CA and cluster key.
 fn follows(app: &App) -> bool {
     let (head, security) = (app.log.head(), &app.security);
     let system = &head.machine.system;
@@ -228,7 +233,7 @@ fn follows(app: &App) -> bool {
         && security.cluster_keys.get().is_none_or(|secrets| secrets.seals_for(system))
 }
 
-/// Takes up the cluster key that the log names. Returns false if this member has to try again.
+/// Adopts the log's current cluster key. Returns false if it must be retried.
 async fn cluster_key_follow(app: &Arc<App>) -> bool {
     let shared = app.clone();
     let followed = tokio::task::spawn_blocking(move || {
@@ -239,20 +244,21 @@ async fn cluster_key_follow(app: &Arc<App>) -> bool {
         Ok(Ok(is_here)) => {
             if !is_here {
                 tracing::error!(
-                    "the log's secrets are sealed under a cluster key that this member does not have; \
-                     another voter sends it when `cvlanctl cluster key replace` is run again"
+                    "the log's secrets are sealed under a cluster key that this member does not \
+                     have; run `cvlanctl cluster key replace` again to have another voter send it"
                 );
             }
             is_here
         }
         Ok(Err(problem)) | Err(problem) => {
-            tracing::error!(detail = %problem.detail, "the new cluster key was not kept");
+            tracing::error!(detail = %problem.detail, "cannot save the new cluster key");
             false
         }
     }
 }
 
-/// Takes up the CA of the log if it is new to this member. The CA's key is durable before it signs anything.
+/// Adopts the log's CA if it is new to this member. The CA's key is durable before it signs
+/// anything.
 async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
     if app.security.ca.now().is_of(&app.log.head().machine.system) {
         return Ok(());
@@ -276,13 +282,14 @@ async fn ca_follow(app: &Arc<App>) -> Result<(), Problem> {
         }
         ca_publish(&app.site.data, app.site.ca_export.as_deref(), &ca)
             .map_err(Problem::internal)?;
-        tracing::info!(fingerprint = ca.fingerprint(), "this certificate authority signs");
+        tracing::info!(fingerprint = ca.fingerprint(), "switched to a new certificate authority");
         Ok(())
     });
     followed.await.map_err(Problem::internal)?
 }
 
-/// Tells the log once that this member does not need the former CA. Returns false if the member has to try again.
+/// Records in the log, once, that this member no longer needs the former CA. Returns false if it
+/// must be retried.
 async fn ca_learned(app: &App, doors: &CertifiedKey, own: &CertifiedKey) -> bool {
     let (ca, member) = (app.security.ca.now(), app.member);
     let head = app.log.head();
@@ -299,8 +306,9 @@ async fn ca_learned(app: &App, doors: &CertifiedKey, own: &CertifiedKey) -> bool
     learned.await
 }
 
-/// True if a third of the certificate's life is over, if the present CA did not sign it, or if its chain ends with a retired
-/// CA. The certificate itself says when it was made, because it may be from before a restart.
+/// Returns true if a third of the certificate's lifetime has passed, the current CA did not sign
+/// it, or its chain ends in a retired CA. Its age is read from the certificate, which may predate a
+/// restart.
 fn doors_due(ca: &Ca, served: &CertifiedKey, now_ms: u64) -> bool {
     // Leaf, cross certificate and former CA.
     let leads_to_former = served.cert.len() > 2;
@@ -310,7 +318,7 @@ fn doors_due(ca: &Ca, served: &CertifiedKey, now_ms: u64) -> bool {
     read.is_none_or(|read| now_ms + SERVER_MS / 3 * 2 >= read.not_after_ms)
 }
 
-/// Another one of the member, where it is time.
+/// Renews the member certificate if it is due.
 async fn own_renewed(app: &App) -> Result<Option<Arc<CertifiedKey>>, Problem> {
     let broken = |e: IdentityError| Problem::internal(e);
     let (member, signs) = (app.member.0, app.security.cluster_keys.get().is_some());
@@ -321,16 +329,17 @@ async fn own_renewed(app: &App) -> Result<Option<Arc<CertifiedKey>>, Problem> {
     if !signs {
         let key = own_key(&app.security.keys).map_err(broken)?;
         let made = asked(app, &key, &[]).await?;
-        // What is there is better than one that nobody takes.
+        // Keep the current certificate rather than store one that no peer accepts.
         match fits(&ca, &made, member, &key, now_ms()) {
             Fit::Good(_) => {}
             fit @ (Fit::Early | Fit::Ended | Fit::Other) => {
                 return Err(Problem::internal(format!(
-                    "a voter's certificate is not one to keep: {fit:?}"
+                    "the certificate from a voter is unusable: {fit:?}"
                 )));
             }
         }
-        // Keys that came meanwhile have brought a better one.
+        // If the cluster keys arrived in the meantime, a better certificate has already been
+        // stored.
         if app.security.cluster_keys.get().is_none() {
             certificate_write(&app.security.keys, &made).map_err(broken)?;
         }
@@ -374,7 +383,7 @@ mod tests {
         let served = ca.chain(leaf, &key).unwrap();
         let day = 24 * 3600 * 1000;
         assert!(!doors_due(&ca, &served, made + 29 * day));
-        // Also where it was kept over a restart, and after its end.
+        // This also holds after a restart, and after it has expired.
         assert!(
             doors_due(&ca, &served, made + 31 * day) && doors_due(&ca, &served, made + 91 * day)
         );

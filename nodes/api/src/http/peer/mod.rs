@@ -1,4 +1,5 @@
-//! Connections between controllers ("members"): who they are, how one comes in, what they speak.
+//! The peer listener: authenticates connections from other cluster members, and dispatches them by
+//! protocol.
 //!
 //! ```text
 //!  8445 ─► TLS 1.3 ─┬─ cvlan-member/1 ─► certificate: a member's, not removed, its known key ─► Raft (Member::accept)
@@ -8,9 +9,9 @@
 //!                   └─ cvlan-relay/1 ──► certificate, standing ─► packets for machines that are connected here
 //!  log's members ─► membership_reconciler (on the leader) ─► Raft's members: learners first, voters once caught up, 1, 3 or 5
 //! ```
-//! Invariants: a node's certificate opens nothing here, and a member's nothing at the machines' port.
-//! A member that the log and Raft have removed is turned away. Only members with a certificate reach
-//! Raft, and only members with the CA's key lead. Start reading at [`serve`].
+//! Invariants: a node's certificate grants no access here, and a member's none on the agent
+//! listener. A member removed from the log and Raft is rejected. Only members with a certificate
+//! reach Raft, and only members with the CA's key become the leader. Start reading at [`serve`].
 
 pub mod certificates;
 pub mod voter_server;
@@ -38,43 +39,43 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use voter_server::Routers;
 
-/// Connections of members that are open at once.
+/// Maximum number of open connections from cluster members.
 const CONNECTIONS: usize = 512;
-/// Of one of them: it has one, and another one while it is renewed.
+/// Limit per member. A member normally has one, and a second while it is being renewed.
 const CONNECTIONS_EACH: usize = 16;
-/// Questions of members that are answered at once.
+/// Maximum number of concurrent requests from members.
 const QUESTIONS: usize = 256;
-/// Handshakes at once; further ones wait in the listener's queue.
+/// Maximum number of concurrent handshakes. Further connections wait in the listen backlog.
 const ENTERING: usize = 512;
-/// Of one address: whoever says nothing takes none of the others' places.
+/// Limit per address, so that a silent client cannot take the others' slots.
 const ENTERING_EACH: usize = 128;
-/// Joins at once, and of one address.
+/// Maximum number of concurrent joins, in total and per address.
 const JOINING: usize = 64;
 const JOINING_EACH: usize = 8;
-/// Rebuilds at once.
+/// Maximum number of concurrent rebuilds.
 const REBUILDING: usize = 8;
-/// Between two looks whether a member that is connected still is one.
+/// Interval between checks that a connected peer is still a cluster member.
 const LOOK: Duration = Duration::from_secs(1);
-/// After a failed accept (no file descriptor left, say) the loop rests.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-/// How often the log is told of controllers that do not know this one.
+/// Minimum interval between warnings about controllers that reject this one's certificate.
 const STRANGER_EVERY: Duration = Duration::from_secs(600);
 
-/// The server for other members.
+/// The server for other cluster members.
 pub struct PeerServer {
-    /// Bound already.
+    /// Already bound.
     pub listener: TcpListener,
-    /// Load balancers that may say whose connection it is.
+    /// Load balancers that are trusted to report the client's address.
     pub trusted_proxies: TrustedProxies,
     /// Raft and the keys.
     pub context: PeerContext,
-    /// Carry out what other members forward. They come last: a new member gets its log through this
-    /// server, and without a log there is nothing to route.
+    /// Routers for forwarded requests. They are set later, because a new member receives its log
+    /// through this server and has nothing to route before that.
     pub routers: watch::Receiver<Option<Routers>>,
 }
 
-/// Serves until it is dropped; open connections end with it.
+/// Serves until it is dropped, which also closes the open connections.
 pub async fn serve(server: PeerServer) {
     let PeerServer { listener, trusted_proxies, context, routers } = server;
     let entering = Arc::new(Semaphore::new(ENTERING));
@@ -127,7 +128,7 @@ struct Shared {
     joiners: PerKeyLimit<IpAddr>,
     joining: Semaphore,
     rebuilding: Semaphore,
-    /// When the log was last told of a controller that does not know this one.
+    /// When the last warning about a foreign controller was logged.
     stranger_told: Mutex<Option<Instant>>,
 }
 
@@ -139,22 +140,23 @@ async fn connection(
 ) {
     let Err(error) = enter(&shared, tcp, address, entering).await else { return };
     if !is_stranger(&error) {
-        tracing::info!(%address, %error, "a connection of another controller was refused");
+        tracing::info!(%address, %error, "rejected a connection from another controller");
         return;
     }
-    // It calls several times a second.
+    // It reconnects several times a second.
     let mut told = shared.stranger_told.lock().unwrap_or_else(PoisonError::into_inner);
     if told.is_none_or(|at| at.elapsed() >= STRANGER_EVERY) {
         *told = Some(Instant::now());
         tracing::warn!(
             %address,
-            "a controller calls that does not know this one: it belongs to another cluster, or to the cluster from which \
-             this controller was lost. `cvlanctl cluster status` there lists its members"
+            "a connecting controller does not trust this one; it belongs to another cluster, or \
+             to the cluster that this controller was separated from. Run `cvlanctl cluster \
+             status` there to list its members"
         );
     }
 }
 
-/// True where the caller refused this controller's certificate.
+/// Returns true if the caller rejected this controller's certificate.
 fn is_stranger(error: &io::Error) -> bool {
     use rustls::AlertDescription::{BadCertificate, DecryptError, UnknownCA};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
@@ -172,10 +174,10 @@ async fn enter(
     let source = address_key(shared.trusted_proxies.connected(&mut tcp, address).await?);
     let place = shared.sources.enter(source, ENTERING_EACH);
     let place =
-        place.ok_or_else(|| io::Error::other("too many connections of this address begin"))?;
+        place.ok_or_else(|| io::Error::other("too many concurrent handshakes from this address"))?;
     match transport.accept(tcp).await? {
         Accepted::Joiner(stream) => {
-            let full = || io::Error::other("too many join");
+            let full = || io::Error::other("too many concurrent joins");
             let _own = shared.joiners.enter(source, JOINING_EACH).ok_or_else(full)?;
             let _turn = shared.joining.try_acquire().map_err(|_| full())?;
             drop((entering, place));
@@ -183,28 +185,28 @@ async fn enter(
         }
         Accepted::Rebuilder(peer, stream) => {
             let turn = shared.rebuilding.try_acquire();
-            let _turn = turn.map_err(|_| io::Error::other("too many are rebuilt"))?;
+            let _turn = turn.map_err(|_| io::Error::other("too many concurrent rebuilds"))?;
             drop((entering, place));
             rebuild::serve(log, cluster_keys, peer, stream, source).await
         }
         Accepted::Asker(peer, stream) => {
             if standing(&log.head(), &peer) != Standing::Member {
-                return Err(denied("it is no member"));
+                return Err(denied("it is not a cluster member"));
             }
             let turn = shared.questions.clone().try_acquire_owned();
-            let _turn = turn.map_err(|_| io::Error::other("too many questions of members"))?;
+            let _turn = turn.map_err(|_| io::Error::other("too many concurrent requests from cluster members"))?;
             drop((entering, place));
             voter_server::serve(&shared.context, &shared.routers, peer, stream).await
         }
         Accepted::Relay(peer, mut stream) => {
             if standing(&log.head(), &peer) != Standing::Member {
-                return Err(denied("it is no member"));
+                return Err(denied("it is not a cluster member"));
             }
             let own = shared.each.enter(peer.member, CONNECTIONS_EACH);
             let _own =
-                own.ok_or_else(|| io::Error::other("too many connections of this member"))?;
+                own.ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
             drop((entering, place));
-            // It may begin to serve machines a moment later.
+            // This controller may start serving machines slightly later.
             let mut routers = shared.routers.clone();
             let relay = match routers.wait_for(Option::is_some).await {
                 Ok(routers) => routers.as_ref().and_then(|routers| routers.relay.clone()),
@@ -229,17 +231,18 @@ async fn enter(
                     return Err(denied("it was removed from the cluster"));
                 }
                 Standing::OtherKey => {
-                    return Err(denied("the log knows another key of this member"));
+                    return Err(denied("the log has a different key for this cluster member"));
                 }
             }
             let open = shared.connections.clone().try_acquire_owned();
-            let _open = open.map_err(|_| io::Error::other("too many connections of members"))?;
+            let _open = open.map_err(|_| io::Error::other("too many connections from cluster members"))?;
             let own = shared.each.enter(peer.member, CONNECTIONS_EACH);
             let _own =
-                own.ok_or_else(|| io::Error::other("too many connections of this member"))?;
+                own.ok_or_else(|| io::Error::other("too many connections from this cluster member"))?;
             let pipe = welcome(stream).await?;
             drop((entering, place));
-            // While the one that leads looks for it elsewhere, it cannot tell the log itself.
+            // The member cannot record its new address itself while the leader is still using the
+            // old one.
             let (told, served) =
                 (moved(log, &peer, address), log.accept(Some(peer.member), peer.votes, pipe));
             tokio::select! {
@@ -250,8 +253,8 @@ async fn enter(
     }
 }
 
-/// Tells the log, for the member itself, that it is reached elsewhere now; a voter's word counts
-/// for another member.
+/// Records a member's new address in the log on its behalf. Only a voter may do that for another
+/// member.
 async fn moved(log: &Log, peer: &MemberPeer, address: String) {
     if !log.votes() {
         return;
@@ -267,14 +270,15 @@ async fn moved(log: &Log, peer: &MemberPeer, address: String) {
     let announce = MemberCommand::Announce { id, key_sha256, address, version, note_key };
     let meta = Meta { id: CommandId(uuid()), ..Meta::default() };
     match log.write(CommandEnvelope { meta, command: Command::Member(announce) }).await {
-        Ok(_) => tracing::info!(member = peer.member, "it is reached elsewhere now"),
+        Ok(_) => tracing::info!(member = peer.member, "recorded the member's new address"),
         Err(error) => {
-            tracing::warn!(member = peer.member, %error, "its new address was not written")
+            tracing::warn!(member = peer.member, %error, "cannot record the member's new address")
         }
     }
 }
 
-/// Waits until it is none any more: a connection that was made before gives it nothing further.
+/// Returns once the peer has been removed from the cluster, so that its existing connection can be
+/// closed.
 async fn removed(log: &Log, peer: &MemberPeer) {
     while standing(&log.head(), peer) != Standing::Removed {
         tokio::time::sleep(LOOK).await;
@@ -288,9 +292,9 @@ enum Standing {
     OtherKey,
 }
 
-/// What this member's log says of one that has proven its certificate. Its id is the number of the
-/// event that admitted it: one that this log has not reached yet cannot be judged here, and its
-/// certificate is enough.
+/// Looks up an authenticated peer in this controller's log. A member's id is the number of the
+/// event that admitted it. If this log has not reached that event, the certificate alone is
+/// trusted.
 fn standing(head: &Head<State>, peer: &MemberPeer) -> Standing {
     let known = head.machine.members.get(&MemberId(peer.member));
     match known.and_then(|m| m.joined.as_ref()) {

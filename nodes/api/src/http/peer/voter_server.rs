@@ -1,5 +1,5 @@
-//! What a member answers over `cvlan-voter/1`, to another member whose certificate and standing are
-//! proven.
+//! Serves `cvlan-voter/1` to other cluster members, whose certificate and membership have been
+//! verified.
 //!
 //! ```text
 //!  ForwardedRequest   keys here? ─► this member's own router, as if it had come to its door ─► answer
@@ -11,9 +11,9 @@
 //!  IdentityProbe     of any member ─► is the node's stream here alive?
 //!  WebCertificateRequest  of one who votes? ─► the same ACME settings? ─► the certificate with its key
 //! ```
-//! A forwarded request brings the caller's credentials, and nothing else counts: what the member
-//! that forwards it is allowed to do gives it no right. Only where it came from, for limits and
-//! audit, is taken on that member's word.
+//! A forwarded request is authorised only by the caller's own credentials, never by the forwarding
+//! member's. Only the source address, used for limits and auditing, is taken on trust from that
+//! member.
 
 use crate::base::clock::now_ms;
 use crate::base::pem;
@@ -54,30 +54,30 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The longest question: a body and its head.
+/// Maximum request size: a body plus its head.
 pub const QUESTION_MAX: usize = BODY_LARGE_MAX + (128 << 10);
-/// The longest body of an answer.
+/// Maximum size of a response body.
 const ANSWER_BODY_MAX: usize = ANSWER_MAX - (128 << 10);
-/// Names in a certificate, and bytes of one.
+/// Maximum number of names in a certificate, and maximum length of each.
 const NAMES_MAX: usize = 64;
 const NAME_MAX: usize = 253;
 
-/// What this member serves at its own ports.
+/// What this controller serves on its own listeners.
 #[derive(Clone)]
 pub struct Routers {
-    /// For people and scripts.
+    /// For users and scripts.
     pub admin: Router,
     /// For machines.
     pub agent: Router,
-    /// For machines that are connected to other members; None = this member relays no packets.
+    /// For machines connected to other members; `None` if this controller does not relay packets.
     pub relay: Option<Arc<Relay>>,
-    /// For probes of the streams at this member.
+    /// For probing the streams on this controller.
     pub app: Arc<App>,
     /// For other voters: the web UI's certificate, if it is from an ACME server.
     pub page: Option<Arc<PageCertificate>>,
 }
 
-/// Serves one question.
+/// Serves one request.
 pub async fn serve(
     context: &PeerContext,
     routers: &watch::Receiver<Option<Routers>>,
@@ -89,11 +89,11 @@ pub async fn serve(
         timeout(QUESTION_TIME, message_read(&mut stream, QUESTION_MAX)).await??;
     let answer = match timeout(ANSWER_TIME, answers.answer(&peer, question)).await {
         Ok(Ok(answer)) => answer,
-        // Whether it was done, or what came of it, cannot be told: say nothing.
+        // The outcome is unknown, so close the connection without a response.
         Ok(Err(Not::Told(why))) => return Err(io::Error::other(why)),
         Ok(Err(Not::Done(problem))) => {
             let (member, code) = (peer.member, problem.code);
-            tracing::warn!(member, code, detail = %problem.detail, "a member was refused what takes keys");
+            tracing::warn!(member, code, detail = %problem.detail, "rejected a cluster member's request");
             VoterAnswer {
                 refused: code.to_owned(),
                 detail: problem.detail.into_owned(),
@@ -106,11 +106,11 @@ pub async fn serve(
     stream.shutdown().await
 }
 
-/// Why there is no answer.
+/// Why a request has no response.
 enum Not {
-    /// It was not done: the next voter may be asked.
+    /// It was not executed, so the next voter may be tried.
     Done(Problem),
-    /// It may have been done.
+    /// It may have been executed.
     Told(String),
 }
 
@@ -120,7 +120,7 @@ impl From<Problem> for Not {
     }
 }
 
-/// What the questions are answered with.
+/// The state needed to handle requests.
 struct Answers<'a> {
     context: &'a PeerContext,
     routers: &'a watch::Receiver<Option<Routers>>,
@@ -148,20 +148,20 @@ impl Answers<'_> {
             }
             Some(Kind::WebCertificate(wanted)) => Ok(self.web_certificate(peer, &wanted)?),
             None => {
-                Err(Problem::invalid("question_unknown", "this member does not know that question")
+                Err(Problem::invalid("question_unknown", "this cluster member does not support the request")
                     .into())
             }
         }
     }
 
     async fn request(&self, asked: ForwardedRequest) -> Result<VoterAnswer, Not> {
-        // One that has none, or does not vote, would only pass it on.
+        // A member without keys or without a vote would only forward it again.
         self.context.cluster_keys.need_voting(&self.context.log)?;
         let routers = self.routers.borrow().clone().ok_or_else(keys_missing)?;
         let router = if asked.machines { routers.agent } else { routers.admin };
         let request = request(asked)
-            .ok_or_else(|| Problem::invalid("request_invalid", "that is no request"))?;
-        // A router answers everything.
+            .ok_or_else(|| Problem::invalid("request_invalid", "the forwarded request is malformed"))?;
+        // A router is infallible.
         let answered = TowerToHyperService::new(router).call(request).await;
         let (parts, body) = answered.map_err(|e| Not::Told(e.to_string()))?.into_parts();
         let body = axum::body::to_bytes(body, ANSWER_BODY_MAX)
@@ -186,14 +186,15 @@ impl Answers<'_> {
     ) -> Result<VoterAnswer, Problem> {
         let PeerContext { log, cluster_keys, .. } = self.context;
         let secrets = cluster_keys.need()?;
-        // This one may be behind, or cut off: a member that was removed meanwhile gets none.
+        // This member may be lagging or partitioned. Linearize, so that a removed member gets no
+        // certificate.
         log.linearize().await?;
         let head = log.head();
         if !matches!(standing(&head, peer), Standing::Member) {
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
                 "member_gone",
-                "this member was removed, or has another key",
+                "this member has been removed, or has a different key",
             ));
         }
         let csr = Csr::read(&pem::encode("CERTIFICATE REQUEST", &wanted.csr))?;
@@ -201,18 +202,18 @@ impl Answers<'_> {
             if csr.key_sha256 != peer.key_sha256 {
                 return Err(Problem::invalid(
                     "csr_invalid",
-                    "the request is of another key than the certificate",
+                    "the CSR's key does not match the member's certificate",
                 ));
             }
             secrets.signer.member(peer.member, csr.key(), now_ms())
         } else {
-            // A voter signs any name that the member gives, except members' own names and hosts that
-            // another member advertises.
+            // A voter signs any name that the member requests, except members' own names and hosts
+            // that another member advertises.
             let names = names_check(&head.machine, MemberId(peer.member), &wanted.names)?;
             secrets.signer.server(&names, csr.key(), now_ms())
         };
         let certificate = made.map_err(Problem::internal)?.to_vec();
-        tracing::info!(member = peer.member, names = ?wanted.names, "a certificate for a member that follows");
+        tracing::info!(member = peer.member, names = ?wanted.names, "issued a certificate for a cluster member without the CA key");
         Ok(VoterAnswer { certificate, ..VoterAnswer::default() })
     }
 
@@ -232,7 +233,7 @@ impl Answers<'_> {
         Ok(VoterAnswer { body: body.unwrap_or_default(), ..VoterAnswer::default() })
     }
 
-    /// A member that votes has proven the vrouter.
+    /// Handles a vrouter heartbeat that a voter has authenticated.
     fn vrouter_alive(
         &self,
         peer: &MemberPeer,
@@ -242,11 +243,11 @@ impl Answers<'_> {
         let head = log.head();
         voter_check(&head, peer)?;
         if !liveness::decides(&log.status(), &head.members) {
-            let detail = "this member does not lead; ask again";
+            let detail = "this member is not the leader; try again";
             return Err(Problem::later(StatusCode::SERVICE_UNAVAILABLE, "leads_not", detail, 1));
         }
         let (from, said) = (VRouterId::of(&alive.vrouter_id), alive.request.as_ref());
-        let said = said.ok_or_else(|| Problem::invalid("request_invalid", "that is no request"))?;
+        let said = said.ok_or_else(|| Problem::invalid("request_invalid", "the forwarded request is malformed"))?;
         let answer = streams.vrouters.hear(&head.machine, from, said, Instant::now());
         let body = serde_json::to_vec(&answer).map_err(Problem::internal)?;
         Ok(VoterAnswer { body, ..VoterAnswer::default() })
@@ -263,7 +264,8 @@ impl Answers<'_> {
             certified(&keys, signer.ca(), Some(signer), member, now_ms()).map_err(Problem::internal)
         });
         own.set(certified.await.map_err(Problem::internal)??);
-        // Over those that prove less its first vote would be lost.
+        // Reconnect with the new certificate; its first vote would be lost on the old, non-voter
+        // connections.
         log.connections_renew();
         Ok(VoterAnswer::default())
     }
@@ -276,7 +278,7 @@ impl Answers<'_> {
         let PeerContext { log, keys, cluster_keys, .. } = self.context.clone();
         voter_check(&log.head(), peer)?;
         let next = cluster_key_of(given).ok_or_else(|| {
-            Problem::invalid("keys_invalid", "a cluster key has 32 bytes, and this one has not")
+            Problem::invalid("keys_invalid", "a cluster key must be 32 bytes")
         })?;
         let kept = tokio::task::spawn_blocking(move || cluster_keys.other_keep(&keys, next));
         kept.await.map_err(Problem::internal)??;
@@ -288,7 +290,7 @@ fn voter_check(head: &Head<State>, peer: &MemberPeer) -> Result<(), Problem> {
     if head.members.voters.iter().any(|set| set.contains(&peer.member)) {
         return Ok(());
     }
-    let detail = "only a member that votes has keys to give, and can prove vrouters";
+    let detail = "only a voter may send keys or authenticate vrouters";
     Err(Problem::new(StatusCode::FORBIDDEN, "not_a_voter", detail))
 }
 
@@ -307,8 +309,8 @@ fn request(asked: ForwardedRequest) -> Option<Request<Body>> {
     Some(request)
 }
 
-/// A member's doors are not under what it would prove itself as to other members, nor under the
-/// name of another one's. Returns them, each written in one way.
+/// Rejects server names that are reserved for member certificates, or that belong to another
+/// member. Returns the names normalised.
 fn names_check(state: &State, id: MemberId, names: &[String]) -> Result<Vec<String>, Problem> {
     let refused =
         |detail: String| Err(Problem::new(StatusCode::FORBIDDEN, "names_refused", detail));
@@ -333,10 +335,10 @@ fn names_check(state: &State, id: MemberId, names: &[String]) -> Result<Vec<Stri
             }
         };
         if !fits {
-            return refused(format!("{name:?} is no name of a door"));
+            return refused(format!("{name:?} is not a valid name for a listener"));
         }
         if !here && !own.contains(&host) && others.contains(&host) {
-            return refused(format!("{name} is another member's"));
+            return refused(format!("{name} belongs to another cluster member"));
         }
         written.push(text);
     }

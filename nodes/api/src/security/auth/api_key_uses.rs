@@ -1,12 +1,13 @@
-//! When API keys were last used at this member. The log notes one use of a key a day, so that a
-//! busy script does not fill it.
+//! Tracks when API keys were last used at this member. The log records at most one use per key and
+//! day, so that a busy script does not fill it.
 
 use cvlan_core::State;
 use cvlan_core::id::ApiKeyId;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The last use of each key here, milliseconds since 1970. There are as many as the state has keys.
+/// The last local use of each key, in Unix milliseconds. It is bounded by the number of keys in the
+/// state.
 #[derive(Default)]
 pub struct ApiKeyUses(Mutex<HashMap<ApiKeyId, u64>>);
 
@@ -15,17 +16,17 @@ impl ApiKeyUses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request has proven itself by this key.
+    /// Records that a request authenticated with this key.
     pub fn note(&self, id: ApiKeyId, now_ms: u64) {
         self.uses().insert(id, now_ms);
     }
 
-    /// The last use here; 0 = none since this process started.
+    /// Returns the last local use; 0 if there was none since this process started.
     pub fn last_ms(&self, id: ApiKeyId) -> u64 {
         self.uses().get(&id).copied().unwrap_or_default()
     }
 
-    /// Keys whose use the log has to be told of. Forgets keys that were deleted.
+    /// Returns the keys whose use must be written to the log. Also drops deleted keys.
     pub fn due(&self, state: &State) -> Vec<ApiKeyId> {
         let mut uses = self.uses();
         uses.retain(|id, _| state.api_keys.get(*id).is_some());

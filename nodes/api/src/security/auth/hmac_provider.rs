@@ -1,4 +1,4 @@
-//! HMAC-SHA256 for `jsonwebtoken`. Sessions use HS256 alone, so the library's own providers, which
+//! HMAC-SHA256 for `jsonwebtoken`. Sessions only use HS256, so the library's own providers, which
 //! bring RSA and three elliptic curves, are not compiled.
 
 use hmac::{Hmac, Mac};
@@ -20,7 +20,7 @@ static PROVIDER: CryptoProvider = CryptoProvider {
 
 /// Must run before the first token is signed or checked; further calls do nothing.
 pub fn install() {
-    // An error says that it is installed already.
+    // An error only means that it is already installed.
     let _ = PROVIDER.install_default();
 }
 

@@ -1,4 +1,4 @@
-//! Sessions' tokens: JWT (RFC 7519), HS256, signed with a key of the log that `kid` names.
+//! Session tokens: JWTs (RFC 7519), signed with HS256 and the key from the log that `kid` names.
 
 use crate::base::problem::Problem;
 use crate::security::auth::hmac_provider;
@@ -11,51 +11,50 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 /// `iss` of every token.
 pub const ISSUER: &str = "cvlan";
-/// Life of an access token, seconds.
+/// Lifetime of an access token, in seconds.
 pub const ACCESS_S: u64 = 15 * 60;
-/// Life of a session, from the login on, seconds.
+/// Lifetime of a session from login, in seconds.
 pub const REFRESH_S: u64 = 7 * 24 * 3600;
-/// The longest token that is looked at, bytes.
+/// Maximum token length, in bytes.
 pub const JWT_MAX: usize = 4096;
 
-/// What a token is for.
+/// The purpose of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenType {
-    /// Proves who asks.
+    /// Authenticates requests.
     Access,
-    /// Is changed for a new pair.
+    /// Is exchanged for a new token pair.
     Refresh,
 }
 
-/// What a token says. Role, tenant and scopes are for whoever holds it; the controller asks its own
-/// state.
+/// A token's claims. Role, tenant and scopes are informational for the holder; the controller uses
+/// its own state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Claims {
     /// [`ISSUER`].
     pub iss: String,
     /// User id.
     pub sub: String,
-    /// Its role when it was issued.
+    /// The user's role when the token was issued.
     pub role: String,
-    /// Its tenant's id; empty = global.
+    /// The user's tenant id; empty for a global user.
     pub tenant: String,
-    /// Empty = all that the role may do.
+    /// Empty means everything that the role allows.
     pub scopes: Vec<String>,
-    /// What it is for.
     pub token_type: TokenType,
-    /// Seconds since 1970.
+    /// Issue time, in Unix seconds.
     pub iat: u64,
-    /// Seconds since 1970.
+    /// Expiry, in Unix seconds.
     pub exp: u64,
-    /// The session, random: logging out ends both of its tokens.
+    /// The random session id. Logging out revokes both of its tokens.
     pub sid: String,
-    /// The user's `sessions_valid_from_ms` that it was issued under: another one now, and the
-    /// session is over. An equality, so no clock has a say.
+    /// The user's `sessions_valid_from_ms` at issue time. The session ends if it changes. It is
+    /// compared for equality, so clocks do not matter.
     pub pwv: u64,
-    /// And the user's revision, which a new password moves too: the log's time may stand still
-    /// between two of them. The time tells apart what has one number before and after a restore. A
-    /// member of an older version issues none, while a cluster is upgraded.
+    /// The user's revision, which a password change also advances; the log's time may not advance
+    /// between two changes. `pwv` in turn distinguishes equal revisions before and after a restore.
+    /// Absent in tokens from an older member during an upgrade.
     #[serde(default)]
     pub rev: Option<u64>,
 }
@@ -66,9 +65,9 @@ struct Key {
     decode: DecodingKey,
 }
 
-/// Signs and checks.
+/// Signs and verifies tokens.
 pub struct Jwt {
-    /// The log's keys, opened once; read again when the log has another newest one.
+    /// The log's decrypted keys, cached until the log has a newer one.
     keys: RwLock<Arc<Vec<Key>>>,
     validation: Validation,
 }
@@ -76,12 +75,12 @@ pub struct Jwt {
 fn expired() -> Problem {
     Problem::unproven(
         "session_invalid",
-        "the session has ended or the token is not ours; log in again",
+        "the session has expired or the token is invalid; log in again",
     )
 }
 
 impl Jwt {
-    /// Knows no key yet.
+    /// Creates an instance with an empty key cache.
     pub fn new() -> Self {
         hmac_provider::install();
         let mut validation = Validation::new(Algorithm::HS256);
@@ -110,7 +109,7 @@ impl Jwt {
         Ok(opened)
     }
 
-    /// Signs with the newest key. `cluster` opens the log's secrets.
+    /// Signs with the newest key. `cluster` decrypts the log's secrets.
     pub fn sign(
         &self,
         cluster: &ClusterKey,
@@ -123,8 +122,8 @@ impl Jwt {
         jsonwebtoken::encode(&header, claims, &key.encode).map_err(Problem::internal)
     }
 
-    /// Checks signature, algorithm, issuer and expiry; with a single key, without reading the
-    /// header twice.
+    /// Verifies signature, algorithm, issuer and expiry. With a single key, the header is parsed
+    /// only once.
     pub fn check(
         &self,
         cluster: &ClusterKey,
@@ -163,12 +162,11 @@ impl Default for Jwt {
     }
 }
 
-/// Clocks of other members may be ahead by this much, seconds.
+/// Maximum clock skew of other members, in seconds.
 const SKEW_S: u64 = 5 * 60;
 
-/// What an access token says that another member is to check; refused where it cannot be one of
-/// this log's: of another issuer, under a key that the log does not have, or good for longer than
-/// any is made for.
+/// Returns the unverified claims of an access token that another member will verify. Rejects a
+/// token that cannot be from this log: wrong issuer, unknown key, or too long a lifetime.
 pub fn claims_likely(system: &SystemState, token: &str, now_s: u64) -> Result<Claims, Problem> {
     let claims = claims_read(token, TokenType::Access, now_s)?;
     let header = jsonwebtoken::decode_header(token).map_err(|_| expired())?;
@@ -179,7 +177,7 @@ pub fn claims_likely(system: &SystemState, token: &str, now_s: u64) -> Result<Cl
     if known && likely { Ok(claims) } else { Err(expired()) }
 }
 
-/// What a token says that somebody else has checked, or will.
+/// Parses the claims without verifying the signature, which another member does.
 pub fn claims_read(token: &str, token_type: TokenType, now_s: u64) -> Result<Claims, Problem> {
     use base64::Engine as _;
     let mut parts = token.split('.').take(4);
@@ -254,7 +252,7 @@ mod tests {
             assert_eq!(read(bad, kind, now), Err("session_invalid"), "{bad}");
         }
 
-        // What a member without the keys can see of it.
+        // What a member without the keys can check.
         let at = |system: &SystemState, claims: &Claims, now| {
             let token = jwt.sign(&cluster, system, claims).unwrap();
             claims_likely(&state, &token, now).map(|c| c.sub).map_err(|p| p.code)

@@ -1,5 +1,5 @@
-//! Failed logins: 5 for one (tenant, name, client address) lock that triple for 15 minutes, unknown
-//! names alike. In this member's memory, not in the log.
+//! Login lockout: 5 failures for one (tenant, name, client address) lock that triple for 15
+//! minutes, including for unknown names. The state is in this member's memory, not in the log.
 
 use crate::base::rate_limits::address_key;
 use cvlan_core::State;
@@ -8,30 +8,31 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
-/// Failures that lock.
+/// Number of failures that triggers a lockout.
 pub const FAILURES_MAX: u32 = 5;
-/// For so long.
+/// Duration of a lockout.
 pub const LOCK_MS: u64 = 15 * 60_000;
-/// Triples remembered; beyond, the one whose failure is oldest is forgotten.
+/// Maximum number of tracked triples. Beyond it, those with the oldest failures are evicted.
 pub const REMEMBERED_MAX: usize = 65_536;
 
-/// Who tried from where.
+/// The key under which login failures are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attempt {
-    /// The tenant's id, whichever of its names was given; where there is none, what was given.
-    /// Empty = global.
+    /// The tenant's id, however it was named; the given text if no such tenant exists. Empty for a
+    /// global user.
     pub tenant: String,
     /// Login name as given.
     pub name: String,
-    /// Client address; of IPv6, its /64.
+    /// Client address; for IPv6, its /64.
     pub from: IpAddr,
-    /// The user's, if there is one: a new password is not locked, on any member.
+    /// The user's revision, if the user exists. A new password therefore lifts the lockout on every
+    /// member.
     pub revision: Seq,
 }
 
 impl Attempt {
-    /// Another spelling is no other attempt. An id that no tenant has is one thing in all its
-    /// spellings too: the lock must not tell which there are.
+    /// Normalises the tenant, so that all spellings share one counter. Unknown ids are normalised
+    /// too, so that the lockout does not reveal which tenants exist.
     pub fn new(state: &State, tenant: &str, name: String, from: IpAddr) -> Self {
         let found = state.tenant_find(tenant).map(|found| found.record.id);
         let home = if tenant.is_empty() { Some(TenantId::default()) } else { found };
@@ -51,12 +52,12 @@ struct Failures {
     last_ms: u64,
 }
 
-/// The memory.
+/// The table of recent failures.
 #[derive(Default)]
 pub struct Lockout(Mutex<HashMap<Attempt, Failures>>);
 
 impl Lockout {
-    /// Seconds until the next attempt is allowed; `None` = now.
+    /// Returns the seconds until the next attempt is allowed, or `None` if it is not locked.
     pub fn locked_for(&self, attempt: &Attempt, now_ms: u64) -> Option<u64> {
         let map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let failures = map.get(attempt).filter(|f| f.count >= FAILURES_MAX)?;
@@ -64,13 +65,13 @@ impl Lockout {
         (left > 0).then(|| left.div_ceil(1000))
     }
 
-    /// Counts a failure; one that is older than the lock counts no more.
+    /// Counts a failure. Failures older than the lockout duration are discarded.
     pub fn failed(&self, attempt: Attempt, now_ms: u64) {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if map.len() >= REMEMBERED_MAX && !map.contains_key(&attempt) {
             map.retain(|_, f| f.last_ms + LOCK_MS > now_ms);
-            // Still full: someone fills it from many addresses. Make room in one sweep, oldest
-            // first.
+            // Still full, so an attacker is filling it from many addresses. Evict the oldest
+            // entries in one sweep.
             if map.len() >= REMEMBERED_MAX {
                 let mut ages: Vec<u64> = map.values().map(|f| f.last_ms).collect();
                 let (_, middle, _) = ages.select_nth_unstable(REMEMBERED_MAX / 8);
@@ -84,7 +85,7 @@ impl Lockout {
         failures.last_ms = now_ms;
     }
 
-    /// A login succeeded.
+    /// Clears the failures after a successful login.
     pub fn forget(&self, attempt: &Attempt) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(attempt);
     }

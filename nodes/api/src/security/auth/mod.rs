@@ -1,4 +1,4 @@
-//! Who asks: passwords, sessions, lockout, API keys.
+//! Authentication: passwords, sessions, lockout and API keys.
 //!
 //! ```text
 //!  login ─► rate limit (door) ─► lockout ─► argon2id off the async threads ─► access + refresh token
@@ -6,9 +6,9 @@
 //!          ─► user of the state, sessions still valid ─► Caller
 //!          or API key ─► its hash is in the state, its time is not over ─► Caller
 //! ```
-//! Invariants: an unknown name and a wrong password are the same error after the same work; nothing
-//! here trusts a token's role or tenant, both are read from the state; no request but a login or a
-//! new password runs argon2id.
+//! Invariants: an unknown name and a wrong password return the same error after the same work. A
+//! token's role and tenant are never trusted; both are read from the state. Only a login or a new
+//! password runs argon2id.
 
 pub mod api_key_uses;
 mod hmac_provider;

@@ -1,5 +1,5 @@
-//! Passwords: argon2id (RFC 9106), m = 19 MiB, t = 2, p = 1 (OWASP), on blocking threads, a few at
-//! a time.
+//! Password hashing with argon2id (RFC 9106), m = 19 MiB, t = 2, p = 1 (OWASP). Runs on blocking
+//! threads with bounded concurrency.
 
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
@@ -13,18 +13,18 @@ use tokio::sync::Semaphore;
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 const LANES: u32 = 1;
-/// Hashes computed at once: each takes 19 MiB and one core for tens of milliseconds.
+/// Maximum number of concurrent hashes. Each takes 19 MiB and one core for tens of milliseconds.
 const AT_ONCE: usize = 2;
-/// Callers that may wait for their turn.
+/// Maximum number of callers waiting for a permit.
 pub const WAITING_MAX: usize = 64;
-/// Those of them that make a new user or password: an administrator who makes many does not keep
-/// others from logging in.
+/// Maximum number of those callers that hash a new password, so that creating users in bulk cannot
+/// starve logins.
 const MAKING_MAX: usize = 16;
 
-/// No 0/O, 1/I: to be read from a screen. 32 letters, 5 bits each.
+/// Omits 0/O and 1/I, which are easy to misread. 32 characters, 5 bits each.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHJKLMNPQRSTUVWXYZ23456789";
 
-/// A password of 125 random bits, in groups.
+/// Generates a password of 125 random bits, in groups of five characters.
 pub fn generate() -> String {
     let random = bytes::<25>();
     let mut text = String::with_capacity(29);
@@ -42,7 +42,7 @@ fn argon2() -> Result<Argon2<'static>, Problem> {
     Ok(Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
 }
 
-/// Hashes on this very thread: PHC string.
+/// Hashes on the calling thread and returns a PHC string.
 pub fn hash_now(password: &str) -> Result<String, Problem> {
     let salt = SaltString::encode_b64(&bytes::<16>()).map_err(Problem::internal)?;
     let hash = argon2()?.hash_password(password.as_bytes(), &salt).map_err(Problem::internal)?;
@@ -55,22 +55,22 @@ fn verify_now(password: &str, phc: &str) -> bool {
 }
 
 fn busy() -> Problem {
-    let detail = "too many passwords are being checked; try again";
+    let detail = "too many password checks are in progress; try again";
     Problem::later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1)
 }
 
-/// Hashes and verifies, a few at a time.
+/// Hashes and verifies passwords with bounded concurrency.
 pub struct Passwords {
     turns: Arc<Semaphore>,
     waiting: AtomicUsize,
     making: Semaphore,
     hashed: AtomicU64,
-    /// A hash of a password that nobody has: an unknown user costs as much as a known one.
+    /// Hash of a random password, so that verifying an unknown user costs as much as a known one.
     nobody: Arc<str>,
 }
 
 impl Passwords {
-    /// Makes the hash of nobody's password: takes as long as one verification.
+    /// Computes the dummy hash, which takes as long as one verification.
     pub async fn new() -> Result<Self, Problem> {
         let made = tokio::task::spawn_blocking(|| hash_now(&generate())).await;
         let nobody: Arc<str> = made.map_err(Problem::internal)??.into();
@@ -104,18 +104,18 @@ impl Passwords {
         Ok(done)
     }
 
-    /// Hashes computed so far.
+    /// Number of hashes computed so far.
     pub fn hashed(&self) -> u64 {
         self.hashed.load(Relaxed)
     }
 
-    /// A new hash.
     pub async fn hash(&self, password: String) -> Result<String, Problem> {
         let _place = self.making.try_acquire().map_err(|_| busy())?;
         self.turn(move || hash_now(&password)).await?
     }
 
-    /// Is it the password of this hash? `None` = there is no such user: false, after the same work.
+    /// Returns true if the password matches the hash. For `None` (unknown user), does the same work
+    /// and returns false.
     pub async fn verify(&self, password: String, phc: Option<Arc<str>>) -> Result<bool, Problem> {
         let known = phc.is_some();
         let phc = phc.unwrap_or_else(|| self.nobody.clone());

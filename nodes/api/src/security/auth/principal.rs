@@ -1,4 +1,4 @@
-//! Who asks, once that is proven: a user, or a script with an API key. Roles count for both alike.
+//! The authenticated caller: a user or an API key. Roles apply to both alike.
 
 use cvlan_core::Actor;
 use cvlan_core::access::Role;
@@ -7,17 +7,14 @@ use cvlan_core::id::TenantId;
 use cvlan_core::user::User;
 use std::sync::Arc;
 
-/// Who asks, as in the state now.
+/// The authenticated caller, as found in the current state.
 #[derive(Clone, Debug)]
 pub enum Principal {
-    /// A person.
     User(Arc<User>),
-    /// A script.
     ApiKey(Arc<ApiKey>),
 }
 
 impl Principal {
-    /// What it may do.
     pub fn role(&self) -> Role {
         match self {
             Self::User(user) => user.role,
@@ -25,7 +22,7 @@ impl Principal {
         }
     }
 
-    /// Its own tenant; nil = global.
+    /// The principal's tenant; nil = global.
     pub fn home(&self) -> TenantId {
         match self {
             Self::User(user) => user.tenant,
@@ -33,7 +30,7 @@ impl Principal {
         }
     }
 
-    /// As commands name it.
+    /// The actor recorded in commands.
     pub fn actor(&self) -> Actor {
         match self {
             Self::User(user) => Actor::User(user.id, user.name.to_string()),

@@ -1,5 +1,5 @@
-//! Sessions: from a password to tokens, from a token to a user of the state. A request with an API
-//! key is a session of its own.
+//! Sessions: exchanges a password for tokens and resolves a token to a user. A request with an API
+//! key is its own session.
 
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
@@ -22,33 +22,31 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// Members that run show a new certificate authority after this time.
+/// Time after which all running cluster members present a new CA.
 const CA_FOLLOWED_MS: u64 = 60_000;
 
-/// Sessions that were logged out and whose tokens have not expired yet; beyond, the one that
-/// expires first is forgotten.
+/// Maximum number of logged-out sessions with unexpired tokens. When full, the entry that expires
+/// first is evicted.
 pub const REVOKED_MAX: usize = 65_536;
 
-/// Checked tokens remembered; beyond, they are all forgotten and checked again.
+/// Maximum number of cached verified tokens. When full, the cache is cleared.
 pub const CHECKED_MAX: usize = 4096;
 
-/// What a caller has shown, and this cluster has made.
+/// A credential that the caller presented and this cluster issued.
 #[derive(Clone, Debug)]
 pub enum Proof {
-    /// An access token.
     Token(Arc<Claims>),
-    /// An API key.
     ApiKey(ApiKeyId),
 }
 
-/// A session, proven by one of its tokens or by an API key.
+/// A session, authenticated by one of its tokens or by an API key.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Who, as in the state now.
+    /// The caller, as found in the current state.
     pub principal: Principal,
-    /// Which; empty for an API key.
+    /// Session id; empty for an API key.
     pub sid: String,
-    /// When what proved it ends, seconds since 1970.
+    /// When the credential expires, in seconds since 1970.
     pub expires_s: u64,
 }
 
@@ -58,18 +56,18 @@ impl Session {
         Self { principal: Principal::User(user), sid, expires_s }
     }
 
-    /// The caller's own tenant; nil = global.
+    /// The caller's tenant; nil = global.
     pub fn home(&self) -> TenantId {
         self.principal.home()
     }
 
-    /// The user who has logged in. An API key is none.
+    /// Returns the logged-in user. Fails for an API key.
     pub fn user(&self) -> Result<&Arc<User>, Problem> {
         match &self.principal {
             Principal::User(user) => Ok(user),
             Principal::ApiKey(key) => {
                 let detail = format!(
-                    "API key {:?} is no user, and has no password; log in as a user",
+                    "API key {:?} is not a user and has no password; log in as a user",
                     key.name
                 );
                 Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
@@ -78,40 +76,39 @@ impl Session {
     }
 }
 
-/// Everything that proves people.
+/// Authenticates users and API keys.
 pub struct Auth {
-    /// argon2id.
     pub passwords: Passwords,
-    /// Opens the JWT keys, where it has what that takes.
+    /// Decrypts the JWT keys, if this cluster member has the cluster keys.
     cluster_keys: Arc<ClusterKeyStore>,
     jwt: Jwt,
     lockout: Lockout,
-    /// Session → when its refresh token ends, seconds. It was ended through this member, and may
-    /// not be so in the log: nobody leads, or a member does not know of such events yet. In memory:
-    /// a restart forgets it, the tokens' ends do not move.
+    /// Session → expiry of its refresh token, in seconds. These sessions were logged out through
+    /// this cluster member. The logout may be missing from the log if there is no leader or a
+    /// member is too old for the event. In memory only: a restart clears it, and token expiry is
+    /// unaffected.
     revoked: Mutex<HashMap<String, u64>>,
-    /// Access tokens whose signature was checked before, by their SHA-256; what their user may do
-    /// is asked each time.
+    /// Access tokens with an already verified signature, by SHA-256. The user's permissions are
+    /// still checked on every request.
     checked: RwLock<HashMap<[u8; 32], Arc<Claims>>>,
-    /// When API keys were used here.
+    /// When each API key was last used on this controller.
     pub api_key_uses: ApiKeyUses,
 }
 
-/// A voter that is cut off answers this too if the user or the password is newer than its state.
+/// A partitioned voter also returns this if the user or the password is newer than its state.
 fn login_failed() -> Problem {
     Problem::unproven(
         "login_failed",
-        "the name, the password or the tenant is wrong; a user of a tenant has to name that tenant",
+        "wrong name, password or tenant; a tenant's user must specify the tenant",
     )
 }
 
-/// 401.
+/// The 401 response for an expired or revoked session.
 pub fn session_over() -> Problem {
     Problem::unproven("session_invalid", "the session has ended; log in again")
 }
 
 impl Auth {
-    /// With the place of the key that opens the log's secrets.
     pub async fn new(cluster_keys: Arc<ClusterKeyStore>) -> Result<Self, Problem> {
         Ok(Self {
             passwords: Passwords::new().await?,
@@ -124,8 +121,8 @@ impl Auth {
         })
     }
 
-    /// From a password to tokens. `state` is asked again after the hash: the user may be gone by
-    /// then.
+    /// Exchanges a password for tokens. `state` is read again after hashing, because the user may
+    /// have been deleted meanwhile.
     pub async fn login(
         &self,
         state: impl Fn() -> State,
@@ -146,8 +143,8 @@ impl Auth {
             .passwords
             .verify(password, found.as_ref().map(|u| u.password_hash.clone()))
             .await?;
-        // Guesses that were sent at once waited for each other's turn: what failed meanwhile
-        // counts.
+        // Concurrent guesses queue for the hasher, so count the failures that happened while this
+        // one waited.
         self.locked(&attempt, now_ms)?;
         let Some(user) = found.filter(|_| known) else {
             self.lockout.failed(attempt, now_ms);
@@ -167,7 +164,8 @@ impl Auth {
         let Some(seconds) = self.lockout.locked_for(attempt, now_ms) else { return Ok(()) };
         let minutes = seconds.div_ceil(60);
         let detail = format!(
-            "too many failed logins for this name from here: wait {minutes} min, or ask an administrator for a new password"
+            "too many failed logins for this name from this address; wait {minutes} min, or ask \
+             an administrator for a new password"
         );
         Err(Problem::later(StatusCode::TOO_MANY_REQUESTS, "login_locked", detail, seconds))
     }
@@ -195,7 +193,8 @@ impl Auth {
             pwv: user.sessions_valid_from_ms,
             rev: Some(user.revision.0),
         };
-        // A member that is behind shows the former one still. A member that is down does not hold the others up for long.
+        // A lagging cluster member still presents the former CA. A member that is down delays the
+        // others only briefly.
         let (_, waiting) = state.ca_waiting(now_ms, 1);
         let former = state.system.ca.former.as_ref();
         let is_shown = waiting.first().is_none_or(|first| first.kind != "member")
@@ -218,7 +217,7 @@ impl Auth {
         })
     }
 
-    /// A new pair of tokens for a refresh token. It ends when that does.
+    /// Exchanges a refresh token for a new token pair. The session's expiry does not move.
     pub fn refresh(
         &self,
         state: &State,
@@ -231,8 +230,8 @@ impl Auth {
         self.issue(state, &user, claims.sid, claims.exp, now_ms)
     }
 
-    /// Ends a session at this member, named by either of its tokens; one that has ended here may
-    /// not have ended elsewhere.
+    /// Ends the session of an access or refresh token on this cluster member. It may still be valid
+    /// on other members.
     pub fn logout(&self, state: &State, token: &str, now_ms: u64) -> Result<Session, Problem> {
         let secrets = self.cluster_keys.need()?;
         let check = |kind| self.jwt.check(&secrets.cluster, &state.system, token, kind);
@@ -257,7 +256,7 @@ impl Auth {
         revoked.insert(sid, now_s + REFRESH_S);
     }
 
-    /// A voter has ended the session of this token of either kind: it is over here too.
+    /// Revokes the session of an access or refresh token locally, after a voter has logged it out.
     pub fn logged_out(&self, token: &str, now_ms: u64) {
         let read = |kind| claims_read(token, kind, now_ms / 1000);
         if let Ok(claims) = read(TokenType::Access).or_else(|_| read(TokenType::Refresh)) {
@@ -265,7 +264,8 @@ impl Auth {
         }
     }
 
-    /// Was the session of this refresh token ended through this member?
+    /// Returns true if the session of this refresh token was logged out through this cluster
+    /// member.
     pub fn is_logged_out(&self, token: &str, now_ms: u64) -> bool {
         let claims = claims_read(token, TokenType::Refresh, now_ms / 1000);
         claims.is_ok_and(|claims| self.is_revoked(&claims.sid))
@@ -275,8 +275,8 @@ impl Auth {
         self.revoked.lock().unwrap_or_else(PoisonError::into_inner).contains_key(sid)
     }
 
-    /// What an access token says that this cluster made, and that has not ended; its user may be
-    /// gone, or not be here yet. `None` where it takes a voter to know.
+    /// Returns the claims of an unexpired access token issued by this cluster. Its user may be
+    /// deleted or not replicated yet. Returns `None` if only a voter can verify the token.
     pub fn claims(
         &self,
         state: &State,
@@ -296,7 +296,7 @@ impl Auth {
         Ok(Some(claims))
     }
 
-    /// A voter says that this is an access token of this cluster.
+    /// Caches an access token that a voter has verified.
     pub fn vouched(&self, state: &State, token: &str, claims: Claims) -> Arc<Claims> {
         let claims = Arc::new(claims);
         self.remember(checked_digest(state, token), claims.clone());
@@ -311,7 +311,7 @@ impl Auth {
         map.insert(digest, claims);
     }
 
-    /// Who has shown this. `now_ms`: the present, by which API keys end.
+    /// Resolves a credential to its session. API key expiry is checked against `now_ms`.
     pub fn session_of(
         &self,
         state: &State,
@@ -327,7 +327,7 @@ impl Auth {
         let key = state.api_keys.get(id).ok_or_else(api_key_gone)?;
         if key.has_expired(now_ms) {
             let detail = format!(
-                "API key {:?} has expired; `cvlanctl api-key create` makes another one",
+                "API key {:?} has expired; create a new one with `cvlanctl api-key create`",
                 key.name
             );
             return Err(Problem::unproven("api_key_expired", detail));
@@ -337,19 +337,19 @@ impl Auth {
         Ok(Session { principal, sid: String::new(), expires_s })
     }
 
-    /// The user of such a token, while the session goes on.
+    /// Returns the token's user, unless the session has ended.
     fn logged_in(&self, state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
         let user = named(state, claims)?;
         if self.is_over(&user, &claims.sid) { Err(session_over()) } else { Ok(user) }
     }
 
-    /// Was it logged out, here or elsewhere?
+    /// Returns true if the session was logged out on any cluster member.
     fn is_over(&self, user: &User, sid: &str) -> bool {
         !user.ended.is_empty() && user.has_ended(SessionId::of(sid)) || self.is_revoked(sid)
     }
 
-    /// Is it still good: neither logged out, nor its user gone or with another password, nor its
-    /// API key deleted or over?
+    /// Returns false after a logout, user deletion or password change, or if the API key is deleted
+    /// or expired.
     pub fn still_good(&self, state: &State, session: &Session, now_ms: u64) -> bool {
         match &session.principal {
             Principal::User(user) => state.users.get(&user.id).is_some_and(|now| {
@@ -362,7 +362,7 @@ impl Auth {
     }
 }
 
-/// The user that a token was made for, while that user is as then.
+/// Returns the user that a token was issued to, provided the user has not changed since.
 fn named(state: &State, claims: &Claims) -> Result<Arc<User>, Problem> {
     let user = state.users.get(&UserId::of(&claims.sub)).ok_or_else(session_over)?;
     if user.sessions_valid_from_ms != claims.pwv
@@ -381,8 +381,8 @@ fn user_of(state: &State, attempt: &Attempt) -> Option<Arc<User>> {
     state.user_find(tenant, &attempt.name).cloned()
 }
 
-/// What a token is remembered under once it was checked. The name of the newest key is in it: with another key, all tokens
-/// are checked again.
+/// Cache key of a verified token. It includes the newest key's id, so a key rotation forces all
+/// tokens to be verified again.
 fn checked_digest(state: &State, token: &str) -> [u8; 32] {
     let kid = state.system.jwt_keys.last().map(|key| key.kid.as_str()).unwrap_or_default();
     Sha256::new().chain_update(kid).chain_update([0]).chain_update(token).finalize().into()

@@ -1,5 +1,5 @@
-//! Certificate signing requests (PKCS #10, RFC 2986): proof that the machine holds the key it wants
-//! certified.
+//! Certificate signing requests (PKCS #10, RFC 2986), which prove that a machine holds the key it
+//! wants certified.
 
 use crate::base::problem::Problem;
 use cvlan_core::public_key::is_weak_ed25519;
@@ -10,19 +10,20 @@ use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-/// The longest CSR that is read, bytes of PEM.
+/// Maximum CSR size, in bytes of PEM.
 pub const CSR_MAX: usize = 16 << 10;
 
-/// A CSR whose signature holds and whose key is of a kind that is taken.
+/// A CSR with a valid signature and a supported key type.
 pub struct Csr {
     key: SubjectPublicKeyInfo,
     /// The request as the machine sent it, PEM.
     pub pem: String,
-    /// The name that the request asks for, which no certificate of this cluster gets.
+    /// The requested common name. Certificates issued by this cluster never use it.
     pub common_name: String,
-    /// SHA-256 of its SubjectPublicKeyInfo: the same again is the same machine.
+    /// SHA-256 of the SubjectPublicKeyInfo. The same hash identifies the same machine.
     pub key_sha256: [u8; 32],
-    /// SHA-256 of the whole request, DER: what the proof of the WireGuard key covers.
+    /// SHA-256 of the whole request in DER. The WireGuard key's proof of possession covers this
+    /// hash.
     pub sha256: [u8; 32],
 }
 
@@ -34,23 +35,23 @@ fn invalid(what: &'static str) -> Problem {
 }
 
 impl Csr {
-    /// Reads and checks one.
+    /// Parses and verifies a CSR.
     pub fn read(pem: &str) -> Result<Self, Problem> {
         if pem.len() > CSR_MAX {
             return Err(invalid("is too long"));
         }
         let der = CertificateSigningRequestDer::from_pem_slice(pem.as_bytes())
-            .map_err(|_| invalid("is no PEM"))?;
+            .map_err(|_| invalid("is not valid PEM"))?;
         let (rest, csr) =
-            X509CertificationRequest::from_der(&der).map_err(|_| invalid("cannot be read"))?;
+            X509CertificationRequest::from_der(&der).map_err(|_| invalid("cannot be parsed"))?;
         if !rest.is_empty() {
-            return Err(invalid("has bytes after its end"));
+            return Err(invalid("has trailing bytes"));
         }
         let spki = csr.certification_request_info.subject_pki.raw;
         let key = SubjectPublicKeyInfo::from_der(spki)
-            .map_err(|_| invalid("has a key of another kind"))?;
+            .map_err(|_| invalid("has an unsupported key type"))?;
         if key.algorithm() != &PKCS_ECDSA_P256_SHA256 && key.algorithm() != &PKCS_ED25519 {
-            return Err(invalid("has a key of another kind"));
+            return Err(invalid("has an unsupported key type"));
         }
         // The signature check accepts a small-order key, for which any client can sign.
         if key.algorithm() == &PKCS_ED25519 && is_weak_ed25519(key.der_bytes()) {
@@ -63,7 +64,6 @@ impl Csr {
         Ok(Self { key, pem: pem.to_owned(), common_name, key_sha256, sha256 })
     }
 
-    /// Its public key.
     pub fn key(&self) -> &SubjectPublicKeyInfo {
         &self.key
     }
@@ -90,7 +90,7 @@ mod tests {
         for (bad, what) in [
             (String::new(), "no PEM"),
             ("x".repeat(CSR_MAX + 1), "too long"),
-            (encode(label, b"nonsense"), "cannot be read"),
+            (encode(label, b"nonsense"), "cannot be parsed"),
             (encode("CERTIFICATE", good.der()), "no PEM"),
             (encode(label, &flipped), "not signed"),
             (encode(label, &longer), "after its end"),

@@ -1,4 +1,4 @@
-//! Certificates and keys in files, as people have them: blocks in any order, of any tool.
+//! Loads certificates and keys from files written by any tool, with blocks in any order.
 //!
 //! ```text
 //!  certificate file ─► every certificate in it ─┬─► the one of the key ─► issuer by issuer ─► chain
@@ -14,12 +14,11 @@ use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-/// Where a certificate and its key lie.
+/// Paths of a certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate, and those between it and its CA.
+    /// The certificate and its intermediates.
     pub certificate: PathBuf,
-    /// Its private key.
     pub key: PathBuf,
 }
 
@@ -34,9 +33,9 @@ pub struct CertificateError {
 /// A certificate with its chain and key.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The leaf comes first, each other one signed the one before.
+    /// Leaf first; each following certificate signed the previous one.
     pub certified: Arc<CertifiedKey>,
-    /// What the other side may not like; each names the file.
+    /// Problems that may make clients reject the chain. Each names the file.
     pub warnings: Vec<String>,
 }
 
@@ -51,7 +50,7 @@ fn read(file: &Path) -> Result<(Vec<u8>, Vec<Block>), CertificateError> {
     Ok((bytes, blocks.map_err(|e| wrong(file)(&e))?))
 }
 
-/// All certificates in a file.
+/// Reads all certificates in a file.
 pub fn certificates_read(file: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let (bytes, blocks) = read(file)?;
     let mut found = Vec::new();
@@ -59,7 +58,8 @@ pub fn certificates_read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
         match block.label.as_str() {
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => found.push(&block.der),
             "PKCS7" | "CMS" => {
-                let what = "this is PKCS #7; `openssl pkcs7 -print_certs -in FILE` prints its certificates";
+                let what = "the file is PKCS #7; extract its certificates with `openssl pkcs7 \
+                     -print_certs -in FILE`";
                 return Err(wrong(file)(&what));
             }
             _ => {}
@@ -71,22 +71,22 @@ pub fn certificates_read(file: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
     let certificate = |der: &Vec<u8>| -> Result<CertificateDer<'static>, CertificateError> {
         let (rest, _) = parse_x509_certificate(der).map_err(|_| match blocks.is_empty() {
             true => wrong(file)(
-                &"no certificate is in it; if it is a .pfx or .p12 file, `openssl pkcs12 -nodes -in FILE` prints its content",
+                &"no certificate found; for a .pfx or .p12 file, extract its contents with `openssl pkcs12 -nodes -in FILE`",
             ),
-            false => wrong(file)(&"a certificate in it is damaged"),
+            false => wrong(file)(&"the file contains a malformed certificate"),
         })?;
-        // What OpenSSL adds to a trusted certificate stands behind it.
+        // OpenSSL appends trust settings to a trusted certificate.
         let length = der.len() - rest.len();
         Ok(CertificateDer::from(der.get(..length).unwrap_or_default().to_vec()))
     };
     let found: Vec<_> = found.into_iter().map(certificate).collect::<Result<_, _>>()?;
-    if found.is_empty() { Err(wrong(file)(&"no certificate is in it")) } else { Ok(found) }
+    if found.is_empty() { Err(wrong(file)(&"no certificate found")) } else { Ok(found) }
 }
 
 fn key_read(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let (bytes, blocks) = read(file)?;
     let encrypted =
-        "the key is encrypted; `openssl pkey -in FILE -out NEW` writes it without its password";
+        "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`";
     for Block { label, der, encrypted: sealed } in blocks {
         match label.as_str() {
             _ if sealed => return Err(wrong(file)(&encrypted)),
@@ -95,23 +95,23 @@ fn key_read(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
             "RSA PRIVATE KEY" => return Ok(PrivateKeyDer::Pkcs1(PrivatePkcs1KeyDer::from(der))),
             "EC PRIVATE KEY" => return Ok(PrivateKeyDer::Sec1(PrivateSec1KeyDer::from(der))),
             "OPENSSH PRIVATE KEY" => {
-                return Err(wrong(file)(&"this is a key for SSH, which no certificate has"));
+                return Err(wrong(file)(&"this is an SSH key, not a certificate's private key"));
             }
             _ => {}
         }
     }
     let key = PrivateKeyDer::try_from(bytes);
-    key.map_err(|_| wrong(file)(&"no private key is in it"))
+    key.map_err(|_| wrong(file)(&"no private key found"))
 }
 
 impl CertificateFiles {
-    /// Reads both; an error names the file.
+    /// Reads both files. An error names the file.
     pub fn read(&self) -> Result<Loaded, CertificateError> {
         let certificates = certificates_read(&self.certificate)?;
         let key = key_read(&self.key)?;
         let provider = crate::base::tls::crypto_provider();
         let key = provider.key_provider.load_private_key(key).map_err(|_| {
-            let what = "this kind of key cannot be used here; RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519 can";
+            let what = "unsupported key type; use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
             wrong(&self.key)(&what)
         })?;
         let belongs = |certificate: &CertificateDer<'static>| {
@@ -123,7 +123,7 @@ impl CertificateFiles {
         };
         let leaf = certificates.iter().position(belongs).ok_or_else(|| {
             let what =
-                format!("the key belongs to no certificate in {}", self.certificate.display());
+                format!("the key does not match any certificate in {}", self.certificate.display());
             wrong(&self.key)(&what)
         })?;
         let (chain, mut warnings) = chained(&certificates, leaf);
@@ -134,7 +134,7 @@ impl CertificateFiles {
     }
 }
 
-/// The chain of the certificate `leaf`, issuer by issuer, and what is odd about it.
+/// Builds the chain from `leaf`, issuer by issuer, and returns it with warnings.
 fn chained(
     all: &[CertificateDer<'static>],
     leaf: usize,
@@ -159,18 +159,18 @@ fn chained(
     }
     let mut warnings = Vec::new();
     let unused = all.len() - chain.len();
-    // The other side knows the last issuer itself, which is a root. It knows none in between.
+    // Clients already have the last issuer, which is a root, but no intermediates.
     if let Some(name) = missing.filter(|_| chain.len() == 1 || unused > 0) {
         warnings.push(format!(
-            "the certificate of its issuer {name:?} is missing: programs that do not know it refuse this certificate; add it to the file"
+            "the certificate of its issuer {name:?} is missing, so clients that lack it will reject this certificate; add it to the file"
         ));
     }
     if !chain.iter().copied().eq(0..chain.len()) {
-        warnings.push("the certificates are out of order; they are sent in order".to_owned());
+        warnings.push("the certificates are out of order; they are sent in the correct order".to_owned());
     }
     if unused > 0 {
         warnings
-            .push(format!("{unused} certificates in it are not of this chain; they are not sent"));
+            .push(format!("{unused} certificates in the file are not part of this chain and are not sent"));
     }
     (chain.iter().filter_map(|at| all.get(*at).cloned()).collect(), warnings)
 }
@@ -180,7 +180,7 @@ mod tests {
     use crate::security::ca::files::*;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-    /// A certificate with this name, signed by `issuer` or by itself.
+    /// Returns a certificate with this name, signed by `issuer` or self-signed.
     fn made(name: &str, key: &KeyPair, issuer: Option<&Issuer<'_, &KeyPair>>) -> String {
         let mut params = CertificateParams::new(vec![format!("{name}.example")]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -275,14 +275,14 @@ mod tests {
                 Err("page.key: the key is encrypted"),
             ),
             ("another key", full.as_bytes(), other.as_bytes(), Err("belongs to no certificate in")),
-            ("no key", full.as_bytes(), leaf.as_bytes(), Err("no private key is in it")),
+            ("no key", full.as_bytes(), leaf.as_bytes(), Err("no private key found")),
             (
                 "no certificate",
                 key.as_bytes(),
                 key.as_bytes(),
                 Err("page.pem: no certificate is in it"),
             ),
-            ("empty", "".as_bytes(), key.as_bytes(), Err("no certificate is in it")),
+            ("empty", "".as_bytes(), key.as_bytes(), Err("no certificate found")),
             ("cut off", &leaf.as_bytes()[..200], key.as_bytes(), Err("cut off")),
         ] {
             check(what, pem, key, wanted);

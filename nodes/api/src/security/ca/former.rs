@@ -1,12 +1,12 @@
-//! The former CA, and the cross certificate that connects it with the present CA.
+//! The former CA and the cross certificate that links it to the current CA.
 //!
 //! ```text
 //!  old key ──signs──► cross certificate: the new key, the same name ◄── the same key ── new CA certificate
 //!  shown to others: leaf of the new key, cross certificate, old CA certificate
 //! ```
-//! A program that trusts only the old CA finds it at the end of the chain. A program that trusts only the new CA finds the
-//! new key in the cross certificate. Both CAs have the same name: programs ask for it, and the old CA allows no CA of another
-//! name below it.
+//! A client that trusts only the old CA finds it at the end of the chain. A client that trusts only
+//! the new CA finds the new key in the cross certificate. Both CAs have the same name: clients
+//! request it by name, and the old CA allows no differently named CA below it.
 
 use crate::base::pem;
 use crate::security::ca::{Ca, CaError, Signer, ca_make, ca_params, signed_by};
@@ -25,18 +25,19 @@ pub(super) struct Former {
     pub(super) cross: CertificateDer<'static>,
 }
 
-/// A CA that is to take the place of the present one.
+/// A CA that will replace the current one.
 pub struct Successor {
-    /// Its private key, PEM.
+    /// Private key, PEM.
     pub key_pem: String,
     /// DER.
     pub certificate: Vec<u8>,
-    /// DER; signed by the present one.
+    /// DER; signed by the current CA.
     pub cross_certificate: Vec<u8>,
 }
 
 impl Signer {
-    /// Makes a new CA, with a certificate that this CA signed. Programs that trust this CA accept the new CA, too.
+    /// Generates a new CA and cross-signs it, so that clients that trust this CA also accept the
+    /// new one.
     pub fn successor(&self, now_ms: u64) -> Result<Successor, CaError> {
         let (key_pem, certificate) = ca_make(now_ms)?;
         let key = KeyPair::from_pem(&key_pem)?;
@@ -56,7 +57,7 @@ fn not_before(der: &[u8]) -> Option<i64> {
 }
 
 impl Ca {
-    /// The present CA of this log, with the former CA.
+    /// Loads the log's current CA together with the former CA.
     pub fn of(system: &SystemState) -> Result<Self, CaError> {
         let ca = Self::read(&system.ca_certificate)?;
         let retired = system.ca.retired.iter().map(|ca| ca.certificate.clone().into()).collect();
@@ -69,7 +70,7 @@ impl Ca {
         Ok(Self { retired, retired_mark, ..ca })
     }
 
-    /// True if the log has this CA and the same former CA, or [is behind](Self::is_ahead).
+    /// Returns true if the log has this CA and the same former CA, or [is behind](Self::is_ahead).
     pub fn is_of(&self, system: &SystemState) -> bool {
         let same = match trusted_former(system) {
             Some(other) => self.follows(&other.ca.certificate),
@@ -79,7 +80,8 @@ impl Ca {
         same && *self.der == *system.ca_certificate || self.is_ahead(system)
     }
 
-    /// True if the log does not have this CA yet: the log of a member that has just joined or started may be behind.
+    /// Returns true if the log does not have this CA yet: the log of a member that has just joined
+    /// or started may be behind.
     pub fn is_ahead(&self, system: &SystemState) -> bool {
         let before = system.ca.former.iter().map(|former| &former.ca).chain(&system.ca.retired);
         let mut known = before.map(|ca| &ca.certificate).chain([&system.ca_certificate]);
@@ -99,12 +101,12 @@ impl Ca {
             && (self.former.is_none() || self.follows(replaced))
     }
 
-    /// True if it took the place of this CA, DER, which is trusted still.
+    /// Returns true if this CA replaced `root` (DER) and still trusts it.
     pub fn follows(&self, root: &[u8]) -> bool {
         self.former.as_ref().is_some_and(|former| *former.root == *root)
     }
 
-    /// With the CA before it, which signed `cross`. All of it may come from elsewhere.
+    /// Adds the former CA, which must have signed `cross`. All inputs are untrusted.
     pub fn after(self, root: &[u8], cross: &[u8]) -> Result<Self, CaError> {
         let (root, cross) = (Self::read(root)?, Self::read(cross)?);
         if cross.spki_sha256 != self.spki_sha256 || !signed_by(&root.der, &cross.der) {
@@ -113,18 +115,20 @@ impl Ca {
         Ok(Self { former: Some(Former { root: root.der, cross: cross.der }), ..self })
     }
 
-    /// As [`Ca::files_pem`] wrote it. A file of an earlier version has only the first certificate.
+    /// Parses the output of [`Ca::files_pem`]. A file from an earlier version has only the first
+    /// certificate.
     pub fn from_pem(pem: &str) -> Result<Self, CaError> {
         let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let read = read.map_err(|e| CaError::Broken(e.to_string()))?;
         match read.as_slice() {
             [own, cross, root] => Self::read(own)?.after(root, cross),
             [own, ..] => Self::read(own),
-            [] => Err(CaError::Broken("no certificate is in it".to_owned())),
+            [] => Err(CaError::Broken("no certificate found".to_owned())),
         }
     }
 
-    /// All that a member needs before it has the log: this CA, then what connects it with the one before.
+    /// The certificates that a cluster member needs before it has the log: this CA, then the cross
+    /// certificate and the former CA.
     pub fn files_pem(&self) -> String {
         let former = self.former.iter().flat_map(|former| [&former.cross, &former.root]);
         std::iter::once(&self.der)
@@ -133,17 +137,19 @@ impl Ca {
             .collect()
     }
 
-    /// The trusted CAs as PEM, this CA first: `ca.pem`, which people copy to other machines.
+    /// The trusted CAs as PEM, this CA first: `ca.pem`, which administrators copy to other
+    /// machines.
     pub fn roots_pem(&self) -> String {
         self.trusted().map(|der| pem::encode("CERTIFICATE", der)).collect()
     }
 
-    /// What follows a certificate that this CA signed, PEM each.
+    /// The chain that follows a certificate signed by this CA, one PEM string per certificate.
     pub fn chain_pem(&self) -> Vec<String> {
         self.issuers().into_iter().map(|der| pem::encode("CERTIFICATE", &der)).collect()
     }
 
-    /// The certificates between a certificate that this CA signed and the former CA, which all programs trust.
+    /// The certificates between a certificate that this CA signed and the former CA, which all
+    /// clients trust.
     pub(super) fn issuers(&self) -> Vec<CertificateDer<'static>> {
         match &self.former {
             Some(Former { root, cross }) => vec![cross.clone(), root.clone()],
@@ -155,31 +161,31 @@ impl Ca {
         std::iter::once(&self.der).chain(self.former.as_ref().map(|former| &former.root))
     }
 
-    /// The CAs that are trusted, for TLS.
+    /// The trusted CAs, for TLS.
     pub(super) fn roots(&self) -> Result<RootCertStore, rustls::Error> {
         let mut roots = RootCertStore::empty();
         self.trusted().try_for_each(|der| roots.add(der.clone()))?;
         Ok(roots)
     }
 
-    /// Certificate and cross certificate of the CA before it, DER; `None` if no other one is trusted.
+    /// Certificate and cross certificate of the former CA, DER; `None` if no former CA is trusted.
     pub fn former(&self) -> Option<(&[u8], &[u8])> {
         self.former.as_ref().map(|former| (former.root.as_ref(), former.cross.as_ref()))
     }
 
-    /// SHA-256 of the SubjectPublicKeyInfo of each CA that is trusted.
+    /// SHA-256 of the SubjectPublicKeyInfo of each trusted CA.
     pub fn pins(&self) -> Vec<[u8; 32]> {
         let other = self.former.as_ref().and_then(|former| Self::read(&former.root).ok());
         std::iter::once(self.spki_sha256).chain(other.map(|other| other.spki_sha256)).collect()
     }
 
-    /// True if a CA of this cluster signed the certificate, DER, also one that is not trusted any more. What proves the
-    /// sender has to be something else.
+    /// Returns true if any CA of this cluster, even a retired one, signed the certificate (DER).
+    /// This alone does not authenticate the sender.
     pub fn ever_signed(&self, certificate: &[u8]) -> bool {
         self.signed(certificate) || self.retired.iter().any(|root| signed_by(root, certificate))
     }
 
-    /// A text that differs for each retired CA; empty for the first CA.
+    /// A string that differs for each retired CA; empty for the first CA.
     pub fn retired_mark(&self) -> &str {
         &self.retired_mark
     }
@@ -228,7 +234,7 @@ mod tests {
         assert_eq!(lengths, [2, 3]);
         assert_eq!(both.pins(), [both.spki_sha256(), old.ca().spki_sha256()]);
 
-        // As a member finds it before it has the log.
+        // As a cluster member loads it before it has the log.
         let kept = Ca::from_pem(&both.files_pem()).unwrap();
         assert!(kept.is_of(&system) && kept.signed(&first));
         assert_eq!(Ca::from_pem(old.ca().pem()).unwrap().former(), None);
@@ -240,7 +246,7 @@ mod tests {
         assert!(alone.is_of(&system) && !both.is_of(&system));
         assert!(!alone.signed(&first) && alone.ever_signed(&first) && alone.signed(&second));
         assert!(alone.is_ahead(&behind) && !alone.is_ahead(&system) && !old.ca().is_ahead(&system));
-        // Kept in files, it does not know those before it until the log tells.
+        // A CA loaded from files learns of its predecessors only from the log.
         assert!(!Ca::from_pem(&alone.files_pem()).unwrap().is_of(&system));
         assert_eq!((both.retired_mark(), alone.chain_pem().len()), ("", 1));
         assert!(alone.retired_mark().contains(&old.ca().fingerprint()));

@@ -1,47 +1,43 @@
-//! The certificates that a controller shows, and until when they are good.
+//! The certificates that a controller presents, and their validity periods.
 
 use crate::security::ca::{Live, LiveCa};
 use std::sync::Arc;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// A certificate that still has not been renewed is told of so long before its end; a shorter one a
-/// quarter of its life before.
+/// How long before expiry an unrenewed certificate is reported. Capped at a quarter of its
+/// lifetime.
 const SOON_MS: u64 = 14 * DAY_MS;
 
-/// A certificate that others are shown.
+/// A certificate that the controller presents.
 pub struct InUse {
-    /// Whom it is for: `browsers`, `machines`, `members`; `ca` signs the others.
+    /// The audience: `browsers`, `machines` or `members`; `ca` signs the others.
     pub purpose: &'static str,
     shown: Shown,
 }
 
 enum Shown {
-    /// It is renewed while it is in use.
+    /// Renewed while in use.
     Live(Arc<Live>),
     Ca(Arc<LiveCa>),
 }
 
-/// From when until when a certificate is good, milliseconds since 1970 (UTC).
+/// A certificate's validity period, in milliseconds since 1970 (UTC).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Its beginning.
     pub from_ms: u64,
-    /// Its end.
     pub to_ms: u64,
 }
 
 impl InUse {
-    /// One that may be renewed.
     pub fn live(purpose: &'static str, live: &Arc<Live>) -> Self {
         Self { purpose, shown: Shown::Live(live.clone()) }
     }
 
-    /// The authority's own.
     pub fn ca(ca: &Arc<LiveCa>) -> Self {
         Self { purpose: "ca", shown: Shown::Ca(ca.clone()) }
     }
 
-    /// When the certificate that browsers are shown now begins and ends.
+    /// Validity period of the certificate currently presented.
     pub fn validity(&self) -> Option<Validity> {
         match &self.shown {
             Shown::Live(live) => Validity::read(live.now().cert.first()?),
@@ -59,7 +55,7 @@ impl Validity {
         Some(Self { from_ms: ms(from), to_ms: ms(to) })
     }
 
-    /// True where it should have been renewed by now.
+    /// Returns true if the certificate's renewal is overdue.
     pub fn ends_soon(&self, now_ms: u64) -> bool {
         let before_ms = SOON_MS.min(self.to_ms.saturating_sub(self.from_ms) / 4);
         now_ms.saturating_add(before_ms) >= self.to_ms

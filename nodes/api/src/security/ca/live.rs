@@ -1,5 +1,4 @@
-//! A certificate that is replaced while it is in use: by doors that show it, and by members that
-//! prove themselves with it.
+//! A certificate that can be replaced while listeners and cluster members use it for TLS.
 
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -7,22 +6,20 @@ use rustls::sign::CertifiedKey;
 use rustls::{SignatureScheme, sign};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The one that is shown from now on.
+/// The certificate presented in new handshakes.
 #[derive(Debug)]
 pub struct Live(RwLock<Arc<CertifiedKey>>);
 
 impl Live {
-    /// With its first one.
     pub fn new(first: Arc<CertifiedKey>) -> Arc<Self> {
         Arc::new(Self(RwLock::new(first)))
     }
 
-    /// Takes the place of the one before; open connections go on.
+    /// Replaces the certificate. Open connections are unaffected.
     pub fn set(&self, next: Arc<CertifiedKey>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = next;
     }
 
-    /// The one in use.
     pub fn now(&self) -> Arc<CertifiedKey> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

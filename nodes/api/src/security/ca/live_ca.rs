@@ -1,4 +1,5 @@
-//! The CA that a member trusts now. TLS asks it at every handshake, so that a new CA is trusted without a restart.
+//! The CA that a cluster member currently trusts. TLS reads it on every handshake, so a new CA
+//! takes effect without a restart.
 
 use crate::base::tls::verify_handshake_signatures;
 use crate::security::ca::{Ca, CaError};
@@ -14,7 +15,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// A CA that can be replaced while TLS uses it.
 pub struct LiveCa {
     now: RwLock<Arc<Trust>>,
-    /// The CA's name, which all CAs of a cluster have.
+    /// The CA's name, which all CAs of a cluster share.
     names: Vec<DistinguishedName>,
 }
 
@@ -39,20 +40,19 @@ impl Trust {
 }
 
 impl LiveCa {
-    /// Trusts this CA.
     pub fn new(ca: Arc<Ca>) -> Result<Arc<Self>, CaError> {
         let (names, trust) = (ca.roots()?.subjects(), Trust::new(ca)?);
         Ok(Arc::new(Self { now: RwLock::new(trust), names }))
     }
 
-    /// Trusts this CA in place of the present CA, from the next handshake on.
+    /// Replaces the trusted CA, starting with the next handshake.
     pub fn set(&self, ca: Arc<Ca>) -> Result<(), CaError> {
         let next = Trust::new(ca)?;
         *self.now.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
 
-    /// The CA that is trusted now.
+    /// The currently trusted CA.
     pub fn now(&self) -> Arc<Ca> {
         self.trust().ca.clone()
     }

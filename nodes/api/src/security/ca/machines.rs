@@ -1,7 +1,8 @@
-//! The CAs whose certificates machines and gateways may show: the cluster's, and that of an outside step-ca.
+//! The CAs trusted for machine and gateway certificates: the cluster's CA and an external step-ca.
 //!
-//! An outside CA signs for others, too. So a certificate of it counts only with the key that the log knows of the machine
-//! (`service::certificate`). Controllers never accept it from each other: their port trusts [`LiveCa`] alone.
+//! An external CA also signs for others, so its certificates count only with the machine's key
+//! registered in the log (`service::certificate`). Controllers never accept it from each other: the
+//! peer listener trusts only [`LiveCa`].
 
 use crate::base::pem;
 use crate::base::tls::verify_handshake_signatures;
@@ -16,20 +17,20 @@ use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Formatter};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The file in keys/ with the outside CAs. They stay trusted when an operator takes the setting away: machines have
-/// certificates of them.
+/// The file in keys/ that lists external CAs. They stay trusted after the setting is removed,
+/// because machines still hold their certificates.
 const FILE: &str = "outside-ca";
-/// Roots and intermediate CAs that are kept, each.
+/// Maximum number of stored roots, and of stored intermediates.
 const KEPT_MAX: usize = 16;
 
-/// Certificates of outside CAs, PEM, newest last.
+/// Certificates of external CAs, PEM, newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Outside {
     roots: Vec<String>,
     intermediates: Vec<String>,
 }
 
-/// What is trusted beside the cluster's CA.
+/// The CAs trusted in addition to the cluster's CA.
 #[derive(Default)]
 struct Trust {
     outside: Outside,
@@ -38,7 +39,7 @@ struct Trust {
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-/// The CAs of machines and gateways. TLS asks them at every handshake.
+/// The CAs trusted for machines and gateways. TLS reads them on every handshake.
 pub struct MachineCas {
     own: Arc<LiveCa>,
     trust: RwLock<Arc<Trust>>,
@@ -68,7 +69,7 @@ impl Trust {
 }
 
 impl MachineCas {
-    /// With the outside CAs in keys/.
+    /// Loads the external CAs from keys/.
     pub fn open(own: Arc<LiveCa>, keys: &Keys) -> Result<Arc<Self>, CaError> {
         let kept = keys.json_read::<Outside>(FILE);
         let kept = kept.map_err(|e: KeysError| CaError::Broken(e.to_string()))?;
@@ -77,7 +78,7 @@ impl MachineCas {
         Ok(Arc::new(Self { own, trust: RwLock::new(Arc::new(trust)), restored_ms }))
     }
 
-    /// Copies the outside CAs, so that a restored controller accepts their certificates.
+    /// Copies the external CAs, so that a restored controller accepts their certificates.
     pub fn copy_outside(from: &Keys, to: &Keys) -> Result<(), KeysError> {
         from.json_read::<Outside>(FILE)?.map_or(Ok(()), |outside| to.json_write(FILE, &outside))
     }
@@ -87,8 +88,9 @@ impl MachineCas {
         self.restored_ms
     }
 
-    /// Returns true if the issuer alone does not prove that this certificate, DER, belongs to its subject. An outside
-    /// CA also signs for others. A CA that a restore lost still has a valid cross certificate.
+    /// Returns true if the issuer alone does not prove that this certificate, DER, belongs to its
+    /// subject. An external CA also signs for others. A CA that a restore lost still has a valid
+    /// cross certificate.
     pub fn needs_registered_key(&self, certificate: &[u8]) -> bool {
         self.has_outside() || !self.own.now().ever_signed(certificate)
     }
@@ -97,7 +99,7 @@ impl MachineCas {
         self.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Trusts the root of an outside CA from the next handshake on, and knows these intermediate CAs of it.
+    /// Trusts the root of an external CA from the next handshake on, and stores its intermediates.
     pub fn learn(
         &self,
         keys: &Keys,
@@ -124,17 +126,18 @@ impl MachineCas {
         Ok(())
     }
 
-    /// True if a CA of this cluster, or an outside one, signed the certificate, DER, also if it is over.
+    /// Returns true if a CA of this cluster or an external CA signed the certificate (DER), even if
+    /// it has expired.
     pub fn ever_signed(&self, certificate: &[u8]) -> bool {
         self.own.now().ever_signed(certificate) || self.is_outside(certificate)
     }
 
-    /// True if an outside CA signed the certificate, DER.
+    /// Returns true if an external CA signed the certificate (DER).
     pub fn is_outside(&self, certificate: &[u8]) -> bool {
         self.trust().issuers.iter().any(|issuer| signed_by(issuer, certificate))
     }
 
-    /// True if certificates of outside CAs are accepted.
+    /// Returns true if certificates of external CAs are accepted.
     pub fn has_outside(&self) -> bool {
         !self.trust().issuers.is_empty()
     }
@@ -142,7 +145,7 @@ impl MachineCas {
 
 impl Debug for MachineCas {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        write!(f, "MachineCas({:?}, {} outside)", self.own, self.trust().issuers.len())
+        write!(f, "MachineCas({:?}, {} external)", self.own, self.trust().issuers.len())
     }
 }
 
@@ -151,7 +154,7 @@ impl ClientCertVerifier for MachineCas {
         false
     }
 
-    /// Machines show the certificate that they have, whatever is named here.
+    /// Machines present their certificate regardless of these hints.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.own.root_hint_subjects()
     }

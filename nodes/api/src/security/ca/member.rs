@@ -1,4 +1,4 @@
-//! Members' certificates: what a controller proves itself to the others with, as client and as
+//! Cluster member certificates, with which controllers authenticate to each other as client and
 //! server.
 
 use crate::security::ca::{CaError, DAY_MS, SKEW_MS, Signer, params};
@@ -7,41 +7,40 @@ use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::extensions::GeneralName;
 
-/// Life of a member's certificate; it gets a new one at two thirds of it.
+/// Lifetime of a cluster member's certificate. It is renewed after two thirds of that.
 pub const MEMBER_MS: u64 = 90 * DAY_MS;
-/// What every member answers to: a joiner knows no id yet.
+/// The server name shared by all cluster members. A joining controller does not know any id yet.
 pub const ANY_MEMBER: &str = "member.cvlan.internal";
-/// A voter's own begins so long before it was made: one whose clock is ahead is not shut out by it,
-/// and nobody judges a member by when its certificate begins.
+/// How far a voter's certificate is backdated, so that a voter whose clock is ahead is not locked
+/// out. No check depends on the start of a member's certificate.
 const VOTER_BACK_MS: u64 = 30 * DAY_MS;
-/// A name more, in the certificate of who has the CA's key, as everybody who votes: nobody else is
-/// given one with it.
+/// An extra name, present only in certificates of cluster members that hold the CA key, as all
+/// voters do.
 const VOTES: &str = "votes.member.cvlan.internal";
-/// Before the id, in the one URI of the certificate.
+/// Prefix of the id in the certificate's only URI.
 const URI: &str = "cvlan:member:";
 
-/// The name that member `id` alone answers to.
+/// The server name unique to cluster member `id`.
 pub fn member_name(id: u64) -> String {
     format!("m{id}.{ANY_MEMBER}")
 }
 
-/// The subject of a member's certificate, once TLS has proven it.
+/// The subject of a cluster member's certificate, once TLS has verified it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberPeer {
-    /// Which member.
     pub member: u64,
     /// SHA-256 of its SubjectPublicKeyInfo.
     pub key_sha256: [u8; 32],
-    /// It has the CA's key, and so may vote and lead.
+    /// The member holds the CA key, so it may vote and become leader.
     pub votes: bool,
-    /// Good from, milliseconds since 1970.
+    /// Start of validity, in milliseconds since 1970.
     pub not_before_ms: u64,
-    /// Good until, milliseconds since 1970.
+    /// End of validity, in milliseconds since 1970.
     pub not_after_ms: u64,
 }
 
 impl Signer {
-    /// The certificate of member `id` for this key: of any other than the one that signs it.
+    /// Signs a certificate for another cluster member's key.
     pub fn member(
         &self,
         id: u64,
@@ -51,7 +50,7 @@ impl Signer {
         self.member_with(&[], id, key, (now_ms.saturating_sub(SKEW_MS), now_ms + MEMBER_MS))
     }
 
-    /// The certificate of member `id`, which has this very signer, for its own key.
+    /// Signs a certificate for the voter that owns this signer.
     pub fn voter(
         &self,
         id: u64,
@@ -89,7 +88,7 @@ impl Signer {
     }
 }
 
-/// Reads a certificate; `None` unless its one URI is `cvlan:member:ID`.
+/// Parses a certificate; `None` unless its only URI is `cvlan:member:ID`.
 pub fn member_read(der: &[u8]) -> Option<MemberPeer> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
     let san = cert.subject_alternative_name().ok()??;
@@ -152,7 +151,7 @@ mod tests {
         let usage = cert.extended_key_usage().unwrap().unwrap().value;
         assert!(usage.client_auth && usage.server_auth && !usage.any);
 
-        // Whatever a machine asks for.
+        // Regardless of the name that a machine requests.
         let mut params = CertificateParams::new(vec![member_name(7), VOTES.to_owned()]).unwrap();
         params.subject_alt_names.push(SanType::URI("cvlan:member:7".try_into().unwrap()));
         let csr = Csr::read(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();

@@ -1,5 +1,5 @@
-//! The embedded certificate authority: one key, one self-signed certificate, whose key everyone
-//! pins.
+//! The embedded certificate authority: one key, which all clients pin, and one self-signed
+//! certificate.
 //!
 //! ```text
 //!  bootstrap ─► CA key (keys/ca.key, on voters) + CA certificate (in the log, DATA/ca.pem, everywhere)
@@ -8,8 +8,8 @@
 //!                   ├─► vrouters' certificates: from their CSR; SAN URI vrouter:UUID, client authentication, 8 hours
 //!                   └─► members' certificates: SAN URI cvlan:member:ID, client and server authentication, 90 days
 //! ```
-//! Invariants: a private key never travels; of a CSR only its public key is taken, never a name or
-//! an extension that it asks for; every serial number is random.
+//! Invariants: a private key is never transmitted. Only the public key of a CSR is used, never a
+//! requested name or extension. Every serial number is random.
 
 mod csr;
 mod files;
@@ -60,22 +60,21 @@ pub const DEVICE_BINDING_OID: [u64; 14] = [
 ];
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Life of the CA's certificate.
+/// Lifetime of the CA's certificate.
 const CA_MS: u64 = 20 * 365 * DAY_MS;
-/// Life of a server certificate.
+/// Lifetime of a server certificate.
 pub const SERVER_MS: u64 = 90 * DAY_MS;
-/// Life of a node's certificate.
+/// Lifetime of a node's certificate.
 pub const NODE_MS: u64 = 365 * DAY_MS;
-/// Clocks of others may be behind by this much.
+/// Tolerance for other clocks running behind.
 const SKEW_MS: u64 = 5 * 60_000;
 
-/// Why the CA does not work.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// The key in keys/ is another one than that of the certificate in the log.
-    #[error("the CA key in keys/ does not belong to the CA certificate in the log")]
+    /// The key in keys/ does not match the certificate in the log.
+    #[error("the CA key in keys/ does not match the CA certificate in the log")]
     OtherKey,
-    /// A key or certificate could not be made or read.
+    /// A key or certificate could not be generated or parsed.
     #[error("certificate authority: {0}")]
     Broken(String),
 }
@@ -92,7 +91,7 @@ impl From<rustls::Error> for CaError {
     }
 }
 
-/// The certificate authority, as everybody knows it: its certificate.
+/// The public part of the certificate authority: its certificate.
 pub struct Ca {
     der: CertificateDer<'static>,
     pem: String,
@@ -101,17 +100,17 @@ pub struct Ca {
     former: Option<Former>,
     /// Retired CAs, newest last.
     retired: Vec<CertificateDer<'static>>,
-    /// Names the last of them.
+    /// Identifies the most recently retired CA.
     retired_mark: String,
 }
 
-/// The certificate authority with its key: what voters have.
+/// The certificate authority with its private key. Held by voters.
 pub struct Signer {
     ca: Arc<Ca>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A new CA: its key as PEM, its certificate as DER.
+/// Generates a CA and returns its key (PEM) and certificate (DER).
 pub fn ca_make(now_ms: u64) -> Result<(String, Vec<u8>), CaError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = ca_params(now_ms)?.self_signed(&key)?;
@@ -125,13 +124,13 @@ fn ca_params(now_ms: u64) -> Result<CertificateParams, CaError> {
     Ok(params)
 }
 
-/// SHA-256 of a certificate's SubjectPublicKeyInfo; `None` if it is no certificate.
+/// SHA-256 of a certificate's SubjectPublicKeyInfo; `None` if it cannot be parsed.
 pub fn key_sha256_of(der: &[u8]) -> Option<[u8; 32]> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     Some(Sha256::digest(parsed.public_key().raw).into())
 }
 
-/// Did the key of this CA certificate sign that certificate? DER both.
+/// Returns true if the key of `ca` signed `certificate`. Both are DER.
 fn signed_by(ca: &[u8], certificate: &[u8]) -> bool {
     let ca = x509_parser::parse_x509_certificate(ca).ok();
     let cert = x509_parser::parse_x509_certificate(certificate).ok();
@@ -140,7 +139,7 @@ fn signed_by(ca: &[u8], certificate: &[u8]) -> bool {
 }
 
 impl Ca {
-    /// Takes up a CA by its certificate, DER.
+    /// Loads a CA from its certificate (DER).
     pub fn read(der: &[u8]) -> Result<Self, CaError> {
         let der = CertificateDer::from(der.to_vec());
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)
@@ -151,28 +150,27 @@ impl Ca {
         Ok(Self { der, pem, spki_sha256, former: None, retired, retired_mark })
     }
 
-    /// Its certificate.
     pub fn der(&self) -> &CertificateDer<'static> {
         &self.der
     }
 
-    /// Its certificate, PEM.
+    /// The certificate as PEM.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// SHA-256 of its SubjectPublicKeyInfo: what tokens and contexts pin.
+    /// SHA-256 of the SubjectPublicKeyInfo, which tokens and contexts pin.
     pub fn spki_sha256(&self) -> [u8; 32] {
         self.spki_sha256
     }
 
-    /// The same as people write it: `sha256:HEX`.
+    /// The pin in human-readable form: `sha256:HEX`.
     pub fn fingerprint(&self) -> String {
         format!("sha256:{}", hex::encode(self.spki_sha256))
     }
 
-    /// A certificate that it signed, or the CA before it, with its key, as it is shown. The chain has a certificate of
-    /// every key that is pinned.
+    /// Builds the TLS chain for a leaf signed by this CA or the former one. The chain includes a
+    /// certificate for every pinned key.
     pub fn chain(
         &self,
         leaf: CertificateDer<'static>,
@@ -186,20 +184,20 @@ impl Ca {
         Ok(Arc::new(CertifiedKey::new(chain, key)))
     }
 
-    /// Did it sign this certificate, DER, or the CA before it, which is trusted, too?
+    /// Returns true if this CA or the still trusted former CA signed the certificate (DER).
     pub fn signed(&self, certificate: &[u8]) -> bool {
         self.signs(certificate)
             || self.former.as_ref().is_some_and(|former| signed_by(&former.root, certificate))
     }
 
-    /// Did it sign this certificate itself?
+    /// Returns true if this CA itself signed the certificate.
     pub fn signs(&self, certificate: &[u8]) -> bool {
         signed_by(&self.der, certificate)
     }
 }
 
 impl Signer {
-    /// Takes up a CA with its key, PEM.
+    /// Loads a CA with its key (PEM).
     pub fn open(key_pem: &str, ca: Arc<Ca>) -> Result<Self, CaError> {
         let key = KeyPair::from_pem(key_pem)?;
         let (_, parsed) = x509_parser::parse_x509_certificate(ca.der())
@@ -211,17 +209,17 @@ impl Signer {
         Ok(Self { ca, issuer })
     }
 
-    /// Its certificate.
     pub fn ca(&self) -> &Arc<Ca> {
         &self.ca
     }
 
-    /// Its private key, PEM: for voters alone.
+    /// The private key as PEM. For voters only.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for the doors of one process, under these host names and addresses.
+    /// Signs a certificate for the listeners of one process, valid for these host names and
+    /// addresses.
     pub fn server(
         &self,
         names: &[String],
@@ -240,8 +238,8 @@ impl Signer {
         Ok(params.signed_by(key, &self.issuer)?.der().clone())
     }
 
-    /// A node's certificate, PEM. `from_ms` is the earliest time it may start at: certificates from
-    /// before are refused.
+    /// Signs a node's certificate and returns it as PEM. `from_ms` is its earliest allowed start:
+    /// older certificates are rejected.
     pub fn node(
         &self,
         node: NodeId,
@@ -250,7 +248,8 @@ impl Signer {
         now_ms: u64,
         from_ms: u64,
     ) -> Result<String, CaError> {
-        // Certificates count seconds: rounded up, it never starts before `from_ms`.
+        // Certificates have a resolution of one second. Round up so that validity never starts
+        // before `from_ms`.
         let start_ms = now_ms.saturating_sub(SKEW_MS).max(from_ms.next_multiple_of(1000));
         let mut params = params(&node.to_string(), start_ms, now_ms + NODE_MS)?;
         let uri = format!("node:{node}");

@@ -1,4 +1,4 @@
-//! What a machine's certificate says, once TLS has proven it.
+//! Parses the identity in a certificate that TLS has verified.
 
 use cvlan_core::id::{NodeId, VRouterId};
 use std::net::IpAddr;
@@ -8,37 +8,35 @@ use x509_parser::extensions::GeneralName;
 /// The subject of a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Which node.
     pub node: NodeId,
-    /// Good from, milliseconds since 1970.
+    /// Start of validity, in milliseconds since 1970.
     pub not_before_ms: u64,
-    /// Good until, milliseconds since 1970.
+    /// End of validity, in milliseconds since 1970.
     pub not_after_ms: u64,
 }
 
-/// What a door's certificate says.
+/// The contents of a listener's certificate.
 pub struct Server {
-    /// Host names and addresses, in its order.
+    /// Host names and addresses, in certificate order.
     pub names: Vec<String>,
-    /// The public key.
     pub key: Vec<u8>,
-    /// Good from, milliseconds since 1970.
+    /// Start of validity, in milliseconds since 1970.
     pub not_before_ms: u64,
-    /// Good until, milliseconds since 1970.
+    /// End of validity, in milliseconds since 1970.
     pub not_after_ms: u64,
 }
 
-/// A host as it is compared: there are many ways to write one.
+/// A host in canonical form, for comparison.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// An address; one of IPv4 in IPv6 is that of IPv4.
+    /// An IP address. IPv4-mapped IPv6 addresses are converted to IPv4.
     Address(IpAddr),
     /// A DNS name in lower case, without its final dot.
     Name(String),
 }
 
 impl Host {
-    /// As it is written: with brackets or not, with a final dot or not.
+    /// Parses a host, with or without brackets and a trailing dot.
     pub fn of(text: &str) -> Self {
         let text = text.strip_suffix('.').unwrap_or(text);
         let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
@@ -49,7 +47,7 @@ impl Host {
     }
 }
 
-/// Reads a door's certificate.
+/// Parses a listener's certificate.
 pub fn server_read(der: &[u8]) -> Option<Server> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
     let san = cert.subject_alternative_name().ok()??;
@@ -76,25 +74,24 @@ pub fn server_read(der: &[u8]) -> Option<Server> {
 /// The subject of a vrouter's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VRouterPeer {
-    /// Which vrouter.
     pub vrouter: VRouterId,
-    /// Good until, milliseconds since 1970.
+    /// End of validity, in milliseconds since 1970.
     pub not_after_ms: u64,
 }
 
-/// Reads a certificate; `None` unless its one subject alternative name is `node:UUID`.
+/// Parses a certificate; `None` unless its only subject alternative name is `node:UUID`.
 pub fn peer_read(der: &[u8]) -> Option<Peer> {
     let (id, not_before_ms, not_after_ms) = subject(der, "node:")?;
     Some(Peer { node: NodeId(id), not_before_ms, not_after_ms })
 }
 
-/// Reads a certificate; `None` unless its one subject alternative name is `vrouter:UUID`.
+/// Parses a certificate; `None` unless its only subject alternative name is `vrouter:UUID`.
 pub fn vrouter_read(der: &[u8]) -> Option<VRouterPeer> {
     let (id, _, not_after_ms) = subject(der, super::vrouter::URI)?;
     Some(VRouterPeer { vrouter: VRouterId(id), not_after_ms })
 }
 
-/// The id in the one subject alternative name, and from when until when the certificate is good.
+/// Returns the id in the only subject alternative name, and the start and end of validity.
 fn subject(der: &[u8], scheme: &str) -> Option<(Uuid, u64, u64)> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
     let san = cert.subject_alternative_name().ok()??;

@@ -1,12 +1,13 @@
-//! The REST door's second certificate: of a CA that browsers know, for the name under which people
-//! open the page.
+//! The admin listener's second certificate, issued by a CA that browsers trust for the web UI's
+//! host name.
 //!
 //! ```text
 //!  ClientHello ─┬ names the cluster's CA, as cvlanctl does (RFC 8446, section 4.2.4) ─► the cluster's own
 //!               ├ asks for a name that is in the second one                          ─► the second one
 //!               └ else                                                               ─► the cluster's own
 //! ```
-//! Invariant: whoever pins the cluster's CA is shown a certificate of it, whatever is set here.
+//! Invariant: a client that pins the cluster's CA always gets a certificate from that CA,
+//! regardless of this setting.
 
 use crate::security::ca::{Ca, CaError, CertificateFiles, Live, Loaded, server_read};
 use rustls::client::verify_server_name;
@@ -17,11 +18,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether the files have changed.
+/// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_secs(60);
 
 impl CertificateFiles {
-    /// Takes up what the files have got, after a renewal say. What is wrong with them is said once.
+    /// Reloads the files when they change, for example after a renewal. Each error is logged once.
     pub async fn keep(self, shown: Arc<Live>) {
         self.tell(&shown);
         let mut said = String::new();
@@ -35,7 +36,7 @@ impl CertificateFiles {
         }
     }
 
-    /// For which names it is.
+    /// Logs the names that the certificate covers.
     fn tell(&self, shown: &Live) {
         if shown.now().cert.is_empty() {
             return;
@@ -43,17 +44,17 @@ impl CertificateFiles {
         let (file, names) = (self.certificate.display(), names(&shown.now()));
         match names.is_empty() {
             true => tracing::warn!(
-                "{file}: this certificate has no DNS name, so that no browser is shown it"
+                "{file}: this certificate has no DNS name, so it is never served to browsers"
             ),
-            false => tracing::info!("browsers are shown {file} for {}", names.join(", ")),
+            false => tracing::info!("serving {file} to browsers for {}", names.join(", ")),
         }
     }
 
-    /// What is wrong; empty where all is well.
+    /// Reloads the files if they changed. Returns the error message, or an empty string on success.
     fn look(&self, shown: &Live) -> String {
         match self.read() {
             Err(error) => {
-                return format!("the door goes on with the certificate that it has: {error}");
+                return format!("the listener keeps its current certificate: {error}");
             }
             Ok(Loaded { certified, warnings }) if certified.cert != shown.now().cert => {
                 warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -66,7 +67,7 @@ impl CertificateFiles {
     }
 }
 
-/// Browsers say which name they want, and no address (RFC 6066, section 3).
+/// Returns the DNS names only: browsers send no IP address in SNI (RFC 6066, section 3).
 fn names(shown: &CertifiedKey) -> Vec<String> {
     let read = shown.cert.first().and_then(|leaf| server_read(leaf));
     let mut names = read.map(|read| read.names).unwrap_or_default();
@@ -74,7 +75,7 @@ fn names(shown: &CertifiedKey) -> Vec<String> {
     names
 }
 
-/// Which one a caller is shown.
+/// Selects the certificate to present to a client.
 #[derive(Debug)]
 pub struct Shown {
     own: Arc<Live>,
@@ -84,7 +85,7 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// The cluster's `own`, and the one that browsers know.
+    /// `own` is issued by the cluster's CA, `public` by a CA that browsers trust.
     pub fn new(ca: &Ca, own: Arc<Live>, public: Arc<Live>) -> Result<Self, CaError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(ca.der())
             .map_err(|e| CaError::Broken(e.to_string()))?;
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(files.look(&shown), "");
         assert_eq!(shown.now().cert, first.cert);
 
-        // Renewed: one file after the other.
+        // A renewal replaces one file after the other.
         make(true, false);
         refused("page.key");
         assert!(files.look(&shown).contains("page.key"));
@@ -154,7 +155,7 @@ mod tests {
         assert_ne!(shown.now().cert, first.cert);
 
         std::fs::write(&files.certificate, "").unwrap();
-        refused("no certificate is in it");
+        refused("no certificate found");
         std::fs::write(
             &files.certificate,
             "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",

@@ -1,16 +1,16 @@
-//! Vrouters' certificates: short-lived, because a vrouter has the keys of many networks.
+//! Vrouter certificates. They are short-lived because a vrouter holds the keys of many networks.
 
 use crate::security::ca::{CaError, Csr, SKEW_MS, Signer, params};
 use cvlan_core::id::VRouterId;
 use rcgen::{ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType};
 
-/// Life of a vrouter's certificate.
+/// Lifetime of a vrouter's certificate.
 pub const VROUTER_MS: u64 = 8 * 3_600_000;
-/// Before the id, in the one URI of the certificate.
+/// Prefix of the id in the certificate's only URI.
 pub(super) const URI: &str = "vrouter:";
 
 impl Signer {
-    /// A vrouter's certificate, PEM.
+    /// Signs a vrouter's certificate and returns it as PEM.
     pub fn vrouter(&self, vrouter: VRouterId, csr: &Csr, now_ms: u64) -> Result<String, CaError> {
         let from_ms = now_ms.saturating_sub(SKEW_MS);
         let mut params = params(&format!("vrouter {vrouter}"), from_ms, now_ms + VROUTER_MS)?;

@@ -7,8 +7,8 @@
 //!
 //!  a failure, or a restart of the controller ─► all after `taken` is sent again, after 1 s to 60 s
 //! ```
-//! Files and URLs take each batch at once, collectors of syslog a whole connection. One batch is on
-//! its way at a time: a file's job is waited for, however long its disk takes.
+//! Files and URLs acknowledge each batch; syslog collectors acknowledge a whole connection. Only
+//! one batch is in flight: a file write is awaited however long its disk takes.
 
 use super::file::LineFile;
 use super::syslog::Syslog;
@@ -31,13 +31,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Events read at once.
+/// Number of events per read.
 const PAGE: usize = 512;
-/// Bytes sent at once; a single event may be more.
+/// Maximum batch size in bytes; a single event may exceed it.
 const BATCH: usize = 1 << 20;
-/// A batch must be sent within this; a disk may take longer, and is waited for.
+/// Timeout for sending a batch. A slower disk is still awaited.
 const SEND_TIME: Duration = Duration::from_secs(30);
-/// Between two attempts: from … to.
+/// Minimum and maximum backoff between attempts.
 const AGAIN: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
 
 /// Feeds a sink for as long as the controller runs.
@@ -64,19 +64,19 @@ struct Feed {
     place: Arc<Place>,
     tls: TlsFiles,
     out: Option<Out>,
-    /// The sink has all events up to here.
+    /// The sink has acknowledged all events up to here.
     taken: Checkpoint,
-    /// And these were sent, over `out`.
+    /// Events up to here were sent over `out`.
     sent: Checkpoint,
-    /// Before the next attempt.
+    /// Delay before the next attempt.
     rest: Duration,
-    /// Why `taken` could not be stored.
+    /// The error from the last attempt to store the acknowledged position.
     unkept: Option<String>,
 }
 
 impl Feed {
-    /// Does the next thing: sends events, waits for some, or learns whether those that were sent are
-    /// taken. False where the controller ends.
+    /// Runs one step: sends events, waits for new ones, or waits for an acknowledgement. Returns
+    /// false when the controller shuts down.
     async fn step(&mut self, applied: &mut watch::Receiver<u64>) -> Result<bool, String> {
         applied.mark_unchanged();
         let head = self.app.log.head().checkpoint();
@@ -122,7 +122,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Ends a connection whose events count once all of it was read.
+    /// Closes a connection whose events are acknowledged only once the collector has read all of
+    /// it.
     async fn close(&mut self) -> Result<(), String> {
         if let Some(Out::Syslog(syslog)) = self.out.take() {
             syslog.close().await?;
@@ -131,27 +132,27 @@ impl Feed {
         Ok(())
     }
 
-    /// The sink has all that was sent.
+    /// Marks all sent events as acknowledged.
     async fn took(&mut self) {
         self.keep(self.sent).await;
         self.sink.took(self.sent.seq);
         self.rest = *AGAIN.start();
     }
 
-    /// Goes on from here after a restart.
+    /// Stores the position from which to resume after a restart.
     async fn keep(&mut self, at: Checkpoint) {
         (self.taken, self.sent) = (at, at);
         let writes = self.place.clone();
         let error = blocking(move || writes.write(at)).await.err();
         if error.is_some() && error != self.unkept {
-            // What it has is sent again after a restart.
+            // Events that the sink already has will be resent after a restart.
             let (sink, number) = (self.sink.name(), self.sink.number());
-            tracing::warn!(sink, number, error, "where the sink is was not kept");
+            tracing::warn!(sink, number, error, "cannot store the sink's position");
         }
         self.unkept = error;
     }
 
-    /// Waits, and goes back to what the sink surely has.
+    /// Rewinds to the acknowledged position and backs off.
     async fn again(&mut self, why: &str) {
         (self.out, self.sent) = (None, self.taken);
         self.sink.failed(why);
@@ -159,24 +160,24 @@ impl Feed {
         self.rest = (self.rest * 2).min(*AGAIN.end());
     }
 
-    /// The events after those that were sent, as the sink gets them.
+    /// Reads and encodes the events that follow those already sent.
     async fn read(&self) -> Result<Next, String> {
         let at = self.sent;
         let page = match self.app.log.history(Seq(at.seq.0 + 1), PAGE).await {
             Ok(page) => page,
-            // What a snapshot took the place of is fetched from the others; what need not be kept is
-            // not. A new sink begins with what is here.
+            // Retained history that a snapshot replaced is fetched from other cluster members;
+            // expired history is not. A new sink starts with the local history.
             Err(HistoryError::Gone { first })
                 if at.seq.0 > 0
                     && first > Rules::history_from(&self.app.log.head().machine)
                     && !self.app.log.history_sought() =>
             {
                 let (from, to) = (at.seq.0 + 1, first.0 - 1);
-                return Err(format!("events {from} to {to} are being fetched from other members"));
+                return Err(format!("events {from} to {to} are being fetched from other cluster members"));
             }
-            // First it must be known what the sink has.
+            // Unacknowledged events must be settled before any are skipped.
             Err(HistoryError::Gone { first }) if at != self.taken => {
-                return Err(format!("events before {first} are gone from this member"));
+                return Err(format!("events before {first} are no longer on this controller"));
             }
             Err(HistoryError::Gone { first }) => return Ok(Next::Gone(self.sink.gone(at, first))),
             Err(error) => return Err(error.to_string()),
@@ -200,17 +201,17 @@ impl Feed {
             next.seq = seq;
         }
         if bytes.is_empty() {
-            return Err(format!("event {} is not here", at.seq.0 + 1));
+            return Err(format!("event {} not found on this controller", at.seq.0 + 1));
         }
         Ok(Next::Events(bytes, next))
     }
 }
 
-/// What comes after the events that were sent.
+/// What follows the events already sent.
 enum Next {
-    /// These, up to there.
+    /// Encoded events, and the checkpoint of the last one.
     Events(Vec<u8>, Checkpoint),
-    /// Nothing before the event after this one: it is gone.
+    /// The events up to this checkpoint were trimmed.
     Gone(Checkpoint),
 }
 
@@ -233,12 +234,12 @@ impl Out {
             Target::Syslog { host, port, tls: is_encrypted } => {
                 let config = if *is_encrypted { Some(tls.config()?) } else { None };
                 let open = timeout(SEND_TIME, Syslog::open(host, *port, config)).await;
-                open.map_err(|_| "no connection in 30 s")?.map(Self::Syslog)
+                open.map_err(|_| "connection timed out after 30 s")?.map(Self::Syslog)
             }
         }
     }
 
-    /// It is open still where this succeeds.
+    /// Sends a batch. On success, returns the output, which is still open.
     async fn send(
         self,
         sink: &Sink,
@@ -246,7 +247,7 @@ impl Out {
         to: Seq,
         bytes: Vec<u8>,
     ) -> Result<Self, String> {
-        let slow = |_| "it took no events in 30 s";
+        let slow = |_| "the sink accepted no events for 30 s";
         match self {
             Self::File(lines) => {
                 waited(sink, SEND_TIME, move || lines.write(&bytes)).await.map(Self::File)
@@ -263,8 +264,8 @@ impl Out {
     }
 }
 
-/// A job on a file is not left alone, for the next one would write beside it; one that takes longer
-/// than `limit` is told of.
+/// Awaits a file job to completion, because the next job would otherwise write concurrently. A job
+/// that exceeds `limit` is reported.
 async fn waited<T: Send + 'static>(
     sink: &Sink,
     limit: Duration,
@@ -275,7 +276,7 @@ async fn waited<T: Send + 'static>(
         Ok(done) => done,
         Err(_) => {
             sink.failed(&format!(
-                "its disk has not answered in {} s: it is waited for",
+                "the sink's disk has not responded for {} s; still waiting",
                 limit.as_secs()
             ));
             job.await

@@ -1,11 +1,12 @@
-//! A file that lines are appended to, by one writer, wherever others move it.
+//! An append-only file of lines with a single writer. It survives being moved or rotated by other
+//! programs.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// What a line that was cut off is looked for in, bytes.
+/// How far from the end a torn line is searched for, in bytes.
 const TORN: u64 = 4 << 20;
 
 /// A file of lines, open and locked.
@@ -17,13 +18,13 @@ pub(super) struct LineFile {
 }
 
 impl LineFile {
-    /// Without a line that was cut off at the end: it comes again. An error where another process
-    /// has it.
+    /// Opens the file and truncates a torn last line, which will be resent. Fails if another
+    /// process holds the lock.
     pub(super) fn open(path: PathBuf, rotate: u64, keep: usize) -> io::Result<Self> {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
         }
-        // What is no file is not waited for.
+        // Do not block if the path is not a regular file.
         let flags = rustix::fs::OFlags::NONBLOCK.bits() as i32;
         let mut file = OpenOptions::new()
             .create(true)
@@ -35,12 +36,12 @@ impl LineFile {
         if !found.is_file() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "there is something that is no file",
+                "the path is not a regular file",
             ));
         }
-        // A file system without locks has one writer of ours all the same.
+        // On a file system without locks, this process still has only one writer.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process writes it"));
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process is writing to the file"));
         }
         let from = found.len().saturating_sub(TORN);
         let mut end = Vec::new();
@@ -56,13 +57,13 @@ impl LineFile {
         Ok(lines)
     }
 
-    /// Durable once it returns, in the file that has the name now: one that was moved away is left
-    /// as it is.
+    /// Durably appends to the file currently at the path. A file that was moved away is left
+    /// untouched.
     pub(super) fn write(mut self, text: &[u8]) -> io::Result<Self> {
         if !self.named()? {
             self = Self::open(self.path, self.rotate, self.keep)?;
         }
-        // Others may have cut it.
+        // Another program may have truncated it.
         let length = self.file.metadata()?.len();
         if length > 0 && length + text.len() as u64 > self.rotate {
             self = self.turn()?;
@@ -71,13 +72,13 @@ impl LineFile {
         self.file.sync_data()?;
         match self.file.metadata()?.nlink() {
             0 => {
-                Err(io::Error::new(io::ErrorKind::NotFound, "it was removed while it was written"))
+                Err(io::Error::new(io::ErrorKind::NotFound, "the file was removed during the write"))
             }
             _ => Ok(self),
         }
     }
 
-    /// Is it still the one that has the name?
+    /// Returns true if the open file is still the one at the path.
     fn named(&self) -> io::Result<bool> {
         let own = self.file.metadata()?;
         match std::fs::metadata(&self.path) {
@@ -87,7 +88,7 @@ impl LineFile {
         }
     }
 
-    /// Gives it another name, and those before it too; the oldest goes.
+    /// Rotates the file and its predecessors, deleting the oldest.
     fn turn(self) -> io::Result<Self> {
         let numbered = |n: usize| self.path.with_added_extension(n.to_string());
         for n in (1..self.keep).rev() {
@@ -156,7 +157,7 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         let lines = written(lines, 4..5);
         assert_eq!(read(&path), text(4..5));
-        // As `copytruncate` does: no hole where its text was.
+        // As `copytruncate` does: no hole may remain in place of the old content.
         std::fs::write(&path, "").unwrap();
         written(lines, 5..6);
         assert_eq!(read(&path), text(5..6));
@@ -178,7 +179,7 @@ mod tests {
         drop(lines);
         assert_eq!(why(&path), "");
         let pipe = dir.path().join("pipe");
-        // By no other process: one that begins holds every lock for a moment.
+        // Not through another process: a starting process briefly holds every lock.
         rustix::fs::mkfifoat(
             rustix::fs::CWD,
             &pipe,

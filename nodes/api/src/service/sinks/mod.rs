@@ -1,14 +1,15 @@
-//! Sinks: the record streamed out of this member, each from a checkpoint of its own, at least once,
-//! in order.
+//! Sinks stream the event log out of this controller, in order and at least once. Each sink has its
+//! own checkpoint.
 //!
-//! | `--sink` | has events when |
+//! | `--sink` | events are acknowledged when |
 //! |---|---|
-//! | `file:PATH[?rotate=BYTES&keep=N]` | NDJSON is synced; PATH.1 is the one before |
-//! | `https://…`, `http://…` | POST of NDJSON is answered 2xx; `Idempotency-Key` names log and events |
+//! | `file:PATH[?rotate=BYTES&keep=N]` | NDJSON is synced; PATH.1 is the previous file |
+//! | `https://…`, `http://…` | POST of NDJSON returns 2xx; `Idempotency-Key` identifies the log and the events |
 //! | `syslog+tls://HOST:PORT`, `syslog+tcp://HOST:PORT` | the collector has read the whole connection |
 //!
-//! A sink is this member's: with one on each of several members, each event comes from each. An
-//! event's number says what is doubled. Another epoch starts over. Start reading at `feed.rs`.
+//! A sink belongs to one controller: with a sink on several cluster members, each of them delivers
+//! every event. Sequence numbers identify duplicates. A new epoch starts from the beginning. Start
+//! reading at `feed.rs`.
 
 mod feed;
 mod file;
@@ -31,49 +32,48 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
-/// Sinks that a member may have.
+/// Maximum number of sinks per controller.
 pub const SINKS_MAX: usize = 16;
-/// Folder of where the sinks are, in the data folder.
+/// The subdirectory of the data directory that holds the sinks' positions.
 const FOLDER: &str = "sinks";
 
-/// What is known of a sink while it runs.
+/// The runtime status of a sink.
 pub struct Sink {
     target: Target,
     shown: String,
     number: usize,
-    /// The last event that it has.
+    /// The last acknowledged event.
     seq: AtomicU64,
-    /// Events that were gone before it had them.
+    /// Number of events trimmed before the sink received them.
     skipped: AtomicU64,
     /// Why the last attempt failed, if it did.
     why: Mutex<Option<String>>,
 }
 
 impl Sink {
-    /// One that has nothing yet. `number`: which of this member's it is, from 1; two may show the
-    /// same name.
+    /// `number` is the sink's position on this controller, from 1; two sinks may have the same
+    /// display name.
     pub fn new(number: usize, target: Target) -> Self {
         let (seq, skipped, why) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::new(None));
         Self { shown: target.shown(), target, number, seq, skipped, why }
     }
 
-    /// As people may see it: without secrets.
+    /// The display name, with secrets redacted.
     pub fn name(&self) -> &str {
         &self.shown
     }
 
-    /// Which of this member's it is, from 1.
+    /// The sink's position on this controller, from 1.
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// The last event that it has.
+    /// The last acknowledged event.
     pub fn seq(&self) -> u64 {
         self.seq.load(Relaxed)
     }
 
-    /// Events that it never gets: they were gone before it had them. Since the start of this
-    /// process.
+    /// Number of events trimmed before the sink received them, since this process started.
     pub fn skipped(&self) -> u64 {
         self.skipped.load(Relaxed)
     }
@@ -83,12 +83,12 @@ impl Sink {
         self.why.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Said once for each reason, not for each attempt.
+    /// Records a failure. Logs once per distinct error, not once per attempt.
     fn failed(&self, why: &str) {
         let mut last = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_deref() != Some(why) {
             let (sink, number) = (self.name(), self.number);
-            tracing::warn!(sink, number, why, "the sink takes no events: they wait in the log");
+            tracing::warn!(sink, number, why, "the sink is not accepting events; they stay queued in the log");
             *last = Some(why.to_owned());
         }
     }
@@ -96,11 +96,11 @@ impl Sink {
     fn took(&self, seq: Seq) {
         self.seq.store(seq.0, Relaxed);
         if self.why.lock().unwrap_or_else(PoisonError::into_inner).take().is_some() {
-            tracing::info!(sink = self.name(), number = self.number, "the sink takes events again");
+            tracing::info!(sink = self.name(), number = self.number, "the sink is accepting events again");
         }
     }
 
-    /// What it still needed is gone: where it goes on, before the first event that is here.
+    /// Skips trimmed events and returns the checkpoint just before the first available one.
     fn gone(&self, at: Checkpoint, first: Seq) -> Checkpoint {
         let next = Checkpoint { seq: Seq(first.0.saturating_sub(1)).max(at.seq), ..at };
         let (from, to, events) = (at.seq.0 + 1, next.seq.0, next.seq.0 - at.seq.0);
@@ -112,20 +112,21 @@ impl Sink {
             from,
             to,
             events,
-            "the sink never gets these: history that it still needed is gone from this member"
+            "the sink will never receive these events; they were already trimmed from this \
+             controller's log"
         );
         next
     }
 }
 
-/// Where a sink is, on disk.
+/// A sink's position, as stored on disk.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     sink: String,
     checkpoint: String,
 }
 
-/// Keeps where a sink is, in a file that its target names.
+/// Stores a sink's position in a file named after its target.
 struct Place {
     data: PathBuf,
     name: String,
@@ -138,7 +139,8 @@ impl Place {
         Self { data: data.to_owned(), name, sink: target.shown() }
     }
 
-    /// What cannot be read is begun anew: at least once.
+    /// An unreadable position restarts the sink from the beginning, which keeps delivery at least
+    /// once.
     fn read(&self) -> Option<Checkpoint> {
         kept(&self.data.join(FOLDER).join(&self.name)).map(|(_, at)| at)
     }
@@ -146,7 +148,7 @@ impl Place {
     fn write(&self, at: Checkpoint) -> io::Result<()> {
         let folder = self.data.join(FOLDER);
         if !folder.is_dir() {
-            // Another sink may do the same just now.
+            // Another sink may be doing the same concurrently.
             std::fs::create_dir_all(&folder)?;
             File::open(&self.data)?.sync_all()?;
         }
@@ -155,7 +157,7 @@ impl Place {
     }
 }
 
-/// Where the sinks of a data folder are, by what may be shown of each.
+/// Returns the stored positions of a data directory's sinks, by display name.
 pub fn places(data: &Path) -> io::Result<Vec<(String, Checkpoint)>> {
     let found = match std::fs::read_dir(data.join(FOLDER)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,13 +1,13 @@
-//! A connection to a collector of syslog: TCP (RFC 6587 §3.4.1) or TLS (RFC 5425).
+//! A connection to a syslog collector over TCP (RFC 6587 §3.4.1) or TLS (RFC 5425).
 //!
-//! Syslog has no answers, and a write succeeds as soon as this system has the bytes. So the
-//! collector has taken events only once it has read all of the connection:
+//! Syslog has no acknowledgements, and a write succeeds as soon as the local kernel has the bytes.
+//! Events therefore count as delivered only once the collector has read the whole connection:
 //!
 //! ```text
 //!  events ─► … ─► 5 s without an event ─► this side closes ─► the collector closes, too ─► taken
 //!                           └ it broke ─► all events of this connection are sent again ◄─┘ else
 //! ```
-//! A system whose program has not read everything answers a close with a reset.
+//! If the collector has not read everything, its kernel responds to a close with a reset.
 
 use futures_util::FutureExt;
 use rustls::pki_types::ServerName;
@@ -20,18 +20,18 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
-/// So long after the last event the connection is closed. A collector that refuses the certificate,
-/// and a load balancer that finds no collector, have ended it by then.
+/// Idle time after which the connection is closed. By then, a collector that rejects the
+/// certificate or a load balancer without a backend has closed it.
 const QUIET: Duration = Duration::from_secs(5);
-/// While events come without a pause, the controller stops sending after this, until [`QUIET`].
+/// Under a continuous stream of events, the controller pauses for [`QUIET`] after this time.
 const OPEN_MAX: Duration = Duration::from_secs(60);
-/// The collector must have read everything so long after this side has closed.
+/// Time for the collector to read everything after this side has closed.
 const CLOSE_TIME: Duration = Duration::from_secs(30);
 
 trait Wire: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Wire for T {}
 
-/// Send, and then wait until it is [`Syslog::quiet`], and [`Syslog::close`] it.
+/// Call order: send, wait for [`Syslog::quiet`], then [`Syslog::close`].
 pub(super) struct Syslog {
     wire: Box<dyn Wire>,
     opened: Instant,
@@ -39,7 +39,7 @@ pub(super) struct Syslog {
 }
 
 impl Syslog {
-    /// With TLS where there is a configuration for it.
+    /// Connects, with TLS if a configuration is given.
     pub(super) async fn open(
         host: &str,
         port: u16,
@@ -67,20 +67,19 @@ impl Syslog {
             self.wire.flush().await
         };
         if let Err(error) = written.await {
-            // What the collector said before tells more.
+            // An earlier error from the collector is more informative.
             return Err(broken(self.end().now_or_never().unwrap_or(Err(error))));
         }
         self.last_event = Instant::now();
         Ok(())
     }
 
-    /// True where no more events should be sent before it is closed.
+    /// Returns true if the connection should be closed before more events are sent.
     pub(super) fn is_over(&self) -> bool {
         self.opened.elapsed() >= OPEN_MAX
     }
 
-    /// Returns some time after the last event, or with an error as soon as the connection breaks. It
-    /// may be dropped and called again.
+    /// Returns once the connection is idle, or with an error as soon as it breaks. Cancel-safe.
     pub(super) async fn quiet(&mut self) -> Result<(), String> {
         match timeout_at(self.last_event + QUIET, self.end()).await {
             Ok(ended) => Err(broken(ended)),
@@ -88,27 +87,28 @@ impl Syslog {
         }
     }
 
-    /// An error where the collector may not have read everything.
+    /// Closes the connection. Fails if the collector may not have read everything.
     pub(super) async fn close(mut self) -> Result<(), String> {
         self.wire.shutdown().await.map_err(|e| e.to_string())?;
         match timeout(CLOSE_TIME, self.end()).await {
             Ok(Ok(())) => Ok(()),
             Ok(ended) => Err(broken(ended)),
             Err(_) => Err(format!(
-                "it did not close the connection in {} s, as a collector does that has read everything",
+                "the collector did not close the connection within {} s, so it may not have read \
+                 all events",
                 CLOSE_TIME.as_secs()
             )),
         }
     }
 
-    /// Returns when the other side has closed; nothing that it says before has a meaning.
+    /// Returns when the collector has closed the connection. Discards anything that it sends.
     async fn end(&mut self) -> io::Result<()> {
         let mut bytes = [0; 512];
         loop {
             match self.wire.read(&mut bytes).await {
                 Ok(0) => return Ok(()),
                 Ok(_) => {}
-                // Many collectors close TCP without a last word of TLS.
+                // Many collectors close TCP without a TLS close_notify.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -116,15 +116,16 @@ impl Syslog {
     }
 }
 
-/// Why a connection counts for nothing.
+/// Explains why a connection's events do not count as delivered.
 fn broken(ended: io::Result<()>) -> String {
     let Err(error) = ended else {
-        return "it hung up before it had confirmed the events".to_owned();
+        return "the collector closed the connection before confirming the events".to_owned();
     };
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     match cause {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            "it wants a client certificate: give one with --sink-cert and --sink-key".to_owned()
+            "the collector requires a client certificate; provide one with --sink-cert and \
+             --sink-key".to_owned()
         }
         _ => error.to_string(),
     }
@@ -176,7 +177,7 @@ mod tests {
             stream.peek(&mut [0]).await.unwrap();
         };
         assert!(outcome(hangs_up).await.is_err());
-        // The system takes connections for a program that never does.
+        // The kernel accepts connections even if the program never does.
         let accepts_nothing = |listener: TcpListener, all_sent: oneshot::Receiver<()>| async move {
             let _ = all_sent.await;
             drop(listener);

@@ -1,23 +1,23 @@
-//! Events as messages of syslog (RFC 5424), each framed by its length.
+//! Encodes events as syslog messages (RFC 5424) with octet-counting framing.
 //!
-//! Collectors cut or break messages that are too long for them. So a long event comes in several
-//! messages. Each has a whole event in JSON, with a part of the items of the event's lists; each
-//! item is in one of them. They have the same `log`, and `part="2/3"` tells them apart.
+//! Collectors truncate or split oversized messages, so a long event is sent as several. Each
+//! contains a complete JSON event with a subset of its list items, and each item appears exactly
+//! once. The messages share the same `log`, and `part="2/3"` distinguishes them.
 
 use crate::base::clock::rfc3339;
 use cvlan_core::id::Checkpoint;
 use cvlan_proto::v1::Event;
 use serde_json::Value;
 
-/// The longest message, bytes. Collectors should take 8,192 (RFC 5425 §4.3.1); rsyslog takes 8,096
-/// unless it is told otherwise.
+/// Maximum message size in bytes. Collectors should accept 8,192 (RFC 5425 §4.3.1); rsyslog accepts
+/// 8,096 by default.
 const MESSAGE_MAX: usize = 8_000;
-/// Bytes that ` part="999/999"` takes.
+/// Length of ` part="999/999"` in bytes.
 const PART_MAX: usize = 15;
 /// Facility 13 (log audit), severity 6 (informational): RFC 5424 §6.2.1.
 const PRIORITY: u8 = 13 * 8 + 6;
 
-/// The messages of an event, which is also given as JSON.
+/// Encodes an event, also given as JSON, as one or more framed messages.
 pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> String {
     let time = event
         .time
@@ -29,7 +29,7 @@ pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> S
         "" => String::new(),
         id => format!(" tenant=\"{id}\""),
     };
-    // 32473 is the enterprise number for examples (RFC 5612): we have none.
+    // 32473 is the enterprise number for examples (RFC 5612); CVLAN has none of its own.
     let head =
         format!("<{PRIORITY}>1 {time} {host} cvlan {pid} event [cvlan@32473 log=\"{at}\"{tenant}");
     let message = |part: &str, json: &str| {
@@ -46,8 +46,8 @@ pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> S
     numbered.map(|(n, json)| message(&format!(" part=\"{n}/{count}\""), json)).collect()
 }
 
-/// An event in JSON as several of at most `room` bytes. Texts are bounded, so that an event without
-/// the items of its lists always has room.
+/// Splits a JSON event into several that each fit the given size in bytes. Strings are bounded, so
+/// an event without its list items always fits.
 fn split(json: &str, room: usize) -> Vec<String> {
     let Ok(mut bare) = serde_json::from_str::<Value>(json) else { return vec![json.to_owned()] };
     let mut items = Vec::new();
@@ -55,7 +55,7 @@ fn split(json: &str, room: usize) -> Vec<String> {
     let bare_bytes = bare.to_string().len();
     let (mut parts, mut part, mut bytes) = (Vec::new(), bare.clone(), bare_bytes);
     for (list, item) in items {
-        // With its comma.
+        // Including its comma.
         let item_bytes = item.to_string().len() + 1;
         if bytes + item_bytes > room && bytes > bare_bytes {
             parts.push(std::mem::replace(&mut part, bare.clone()).to_string());
@@ -70,7 +70,7 @@ fn split(json: &str, room: usize) -> Vec<String> {
     parts
 }
 
-/// Empties every list in `value`. Gives its items, each with the JSON pointer of its list.
+/// Empties every list in `value` and collects the items, each with the JSON pointer of its list.
 fn take_items(value: &mut Value, path: &str, items: &mut Vec<(String, Value)>) {
     match value {
         Value::Array(list) => items.extend(list.drain(..).map(|item| (path.to_owned(), item))),
@@ -83,7 +83,7 @@ fn take_items(value: &mut Value, path: &str, items: &mut Vec<(String, Value)>) {
     }
 }
 
-/// This machine, as messages name it.
+/// The host name used in messages.
 pub(super) fn host() -> String {
     let host = rustix::system::uname().nodename().to_str().unwrap_or_default().to_owned();
     if host.is_empty() { "-".to_owned() } else { host }
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(frames(&event, "{}", at, "host"), format!("{} {message}", message.len()));
     }
 
-    /// The events in the messages of one event; each message is short enough and says its part.
+    /// Decodes the messages of one event, checking each message's size and part number.
     fn parts(event: &Event) -> Vec<Event> {
         let text = frames(event, &serde_json::to_string(event).unwrap(), at(event.seq), "host");
         let (mut rest, mut found) = (text.as_str(), Vec::new());

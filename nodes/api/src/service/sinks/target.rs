@@ -1,46 +1,45 @@
-//! What a `--sink` says: where to, what of that may be shown, and which two come to the same place.
+//! Parses `--sink` targets, redacts them for display, and detects two that share a destination.
 
 use cvlan_core::name::path_fault;
 use reqwest::Url;
 use std::fmt::{Debug, Formatter};
 use std::path::{Component, Path, PathBuf};
 
-/// A file is rotated beyond this many bytes, where nothing else is said, and so many older ones
-/// stay.
+/// Default rotation size in bytes, and default number of rotated files to keep.
 const ROTATE: u64 = 64 << 20;
 const KEEP: usize = 8;
-/// A piece of a URL's path that is longer, or has more digits, may be a token.
+/// A URL path segment that is longer, or has more digits, may be a token.
 const WORD_MAX: usize = 20;
 const DIGITS_MAX: usize = 3;
-/// In place of what is not shown.
+/// Replaces redacted text.
 const HIDDEN: &str = "…";
 
-/// Where to.
+/// The destination of a sink.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Lines of a file.
+    /// An NDJSON file.
     File {
-        /// Its path: absolute, without `..`.
+        /// Absolute, without `..`.
         path: PathBuf,
-        /// Bytes.
+        /// Rotation size in bytes.
         rotate: u64,
-        /// Older ones.
+        /// Number of rotated files to keep.
         keep: usize,
     },
-    /// A URL that takes POST, without a fragment. User, password, query and path may hold secrets.
+    /// A URL that accepts POST, without a fragment. User, password, query and path may hold
+    /// secrets.
     Http(Url),
-    /// A collector of syslog.
+    /// A syslog collector.
     Syslog {
-        /// Name or address, the latter without brackets; lower case.
+        /// Host name or address without brackets, in lower case.
         host: String,
-        /// Its port.
         port: u16,
         /// RFC 5425.
         tls: bool,
     },
 }
 
-/// What is wrong with a `--sink`.
+/// An invalid `--sink`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--sink {shown}: {what}")]
 pub struct SinkError {
@@ -49,32 +48,32 @@ pub struct SinkError {
 }
 
 impl Target {
-    /// Reads one.
     pub fn parse(text: &str) -> Result<Self, SinkError> {
         let wrong = |what| SinkError { shown: begin(text), what };
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
             "file" => file(rest).map_err(wrong),
             "http" | "https" => {
-                let mut url = Url::parse(text).map_err(|_| wrong("this is no URL"))?;
+                let mut url = Url::parse(text).map_err(|_| wrong("not a valid URL"))?;
                 if !rest.starts_with("//") || url.host_str().is_none_or(str::is_empty) {
-                    return Err(wrong("this is no URL"));
+                    return Err(wrong("not a valid URL"));
                 }
                 url.set_fragment(None);
                 Ok(Self::Http(url))
             }
             scheme @ ("syslog+tcp" | "syslog+tls") => {
                 let (host, port) =
-                    host_port(rest).ok_or_else(|| wrong("syslog is followed by ://HOST:PORT"))?;
+                    host_port(rest).ok_or_else(|| wrong("the syslog scheme must be followed by ://HOST:PORT"))?;
                 Ok(Self::Syslog { host, port, tls: scheme == "syslog+tls" })
             }
             _ => Err(wrong(
-                "a sink is file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT or syslog+tcp://HOST:PORT",
+                "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT or \
+                 syslog+tcp://HOST:PORT",
             )),
         }
     }
 
-    /// Someone must vouch for the other end.
+    /// Returns true if the target needs a CA to verify its certificate.
     pub fn is_tls(&self) -> bool {
         match self {
             Self::File { .. } => false,
@@ -83,7 +82,8 @@ impl Target {
         }
     }
 
-    /// As people may see it: of a URL, scheme, host, and what of its path is a word.
+    /// The display form. Of a URL, it shows only the scheme, the host and path segments that are
+    /// plain words.
     pub fn shown(&self) -> String {
         match self {
             Self::File { path, rotate, keep } => {
@@ -114,8 +114,8 @@ impl Target {
         }
     }
 
-    /// Names the place in DATA/sinks: how a file is rotated, or whether a line is encrypted, may
-    /// change.
+    /// Identifies the destination in DATA/sinks. It ignores rotation and TLS settings, so that they
+    /// may change.
     pub(super) fn place(&self) -> String {
         match self {
             Self::File { path, .. } => format!("file:{}", path.display()),
@@ -124,7 +124,7 @@ impl Target {
         }
     }
 
-    /// HOST:PORT, of syslog.
+    /// HOST:PORT of a syslog target.
     fn address(&self) -> String {
         match self {
             Self::Syslog { host, port, .. } if host.contains(':') => format!("[{host}]:{port}"),
@@ -133,8 +133,8 @@ impl Target {
         }
     }
 
-    /// Would one write over the other? Files are the same by whatever path they are reached, and
-    /// where one is what another is called once it is older.
+    /// Returns true if two targets would overwrite each other. Files clash if their paths resolve
+    /// to the same file, or if one is a rotated name of the other.
     pub fn clashes(&self, other: &Self) -> bool {
         match (self, other) {
             (
@@ -149,14 +149,14 @@ impl Target {
     }
 }
 
-/// So that it may be part of what is logged.
+/// Redacts secrets, so that a target can be logged.
 impl Debug for Target {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.shown())
     }
 }
 
-/// What of a text that is no sink may be shown: it may be a URL with a slip in it.
+/// Redacts an invalid target, which may be a mistyped URL with secrets.
 fn begin(text: &str) -> String {
     match text.split_once(':') {
         Some(("file", _)) | None => format!("{text:?}"),
@@ -171,17 +171,17 @@ fn file(rest: &str) -> Result<Target, &'static str> {
         match (name.as_ref(), value.parse::<u64>()) {
             ("rotate", Ok(bytes)) if bytes > 0 => rotate = bytes,
             ("keep", Ok(files)) if files <= 1000 => keep = files as usize,
-            _ => return Err("a file takes rotate=BYTES and keep=N"),
+            _ => return Err("a file sink accepts only rotate=BYTES and keep=N"),
         }
     }
     let goes_up = Path::new(path).components().any(|part| part == Component::ParentDir);
     if !path.starts_with('/') || path.ends_with('/') || path.contains('\0') || goes_up {
-        return Err("file: is followed by the absolute path of a file, without ..");
+        return Err("file: must be followed by an absolute file path without ..");
     }
     if let Some(fault) = path_fault(path).filter(|_| !Path::new(path).exists()) {
         return Err(fault);
     }
-    // Without doubled slashes and single dots.
+    // Removes repeated slashes and single dots.
     Ok(Target::File { path: Path::new(path).components().collect(), rotate, keep })
 }
 
@@ -197,14 +197,14 @@ fn host_port(rest: &str) -> Option<(String, u16)> {
     good.then(|| (bare.unwrap_or(host).to_ascii_lowercase(), port))
 }
 
-/// Short, lower case, few digits.
+/// Returns true for a short, lower-case segment with few digits.
 fn word(part: &str) -> bool {
     let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.~".contains(&b);
     let digits = part.bytes().filter(u8::is_ascii_digit).count();
     part.len() <= WORD_MAX && digits <= DIGITS_MAX && part.bytes().all(fits)
 }
 
-/// As it is reached without symbolic links, as far as it is there.
+/// Resolves symbolic links as far as the path exists.
 fn real(path: &Path) -> PathBuf {
     let folder = || path.parent()?.canonicalize().ok().zip(path.file_name());
     path.canonicalize()
@@ -213,7 +213,7 @@ fn real(path: &Path) -> PathBuf {
         .unwrap_or(path.to_owned())
 }
 
-/// Is `other` what `path` is called once it is one of the `keep` older ones?
+/// Returns true if `other` is one of the `keep` rotated names of `path`.
 fn older(path: &Path, keep: usize, other: &Path) -> bool {
     let number = |name: &str| name.parse::<usize>().ok().filter(|n| n.to_string() == name);
     let beside = other

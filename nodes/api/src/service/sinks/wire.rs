@@ -1,4 +1,4 @@
-//! Sinks that are reached by HTTP, which take a POST of NDJSON; and TLS for all sinks.
+//! HTTP sinks, which accept a POST of NDJSON, and the TLS configuration of all sinks.
 
 use crate::base::causes::request_causes;
 use crate::base::proxy;
@@ -9,13 +9,12 @@ use rustls::ClientConfig;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The files of TLS with sinks. They are read again for each connection.
+/// TLS files for sinks. They are reread for each connection.
 #[derive(Clone, Debug, Default)]
 pub struct TlsFiles {
-    /// The certificate authorities that sinks must have theirs from, PEM. Without it no sink is
-    /// trusted.
+    /// The CAs that verify sinks' certificates, PEM. Without it no sink is trusted.
     pub ca: Option<PathBuf>,
-    /// What is shown to sinks that ask for a certificate.
+    /// The client certificate, for sinks that request one.
     pub certificate: Option<CertificateFiles>,
 }
 
@@ -42,7 +41,7 @@ impl TlsFiles {
     }
 }
 
-/// A URL that takes NDJSON.
+/// A URL that accepts NDJSON.
 pub(super) struct Http {
     client: Client,
     url: Url,
@@ -55,7 +54,7 @@ impl Http {
         Ok(Self { client: client.map_err(request_causes)?, url: url.clone() })
     }
 
-    /// Events behind `after` and up to `to`.
+    /// Sends the events in the range (`after`, `to`].
     pub(super) async fn send(
         &self,
         after: Checkpoint,
@@ -73,7 +72,7 @@ impl Http {
             .map_err(request_causes)?;
         match answer.status().is_success() {
             true => Ok(()),
-            false => Err(format!("it answered {}", answer.status())),
+            false => Err(format!("the sink returned {}", answer.status())),
         }
     }
 }

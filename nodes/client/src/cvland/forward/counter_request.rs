@@ -1,15 +1,16 @@
-//! Lets a status wait until the [`Forwarder`](super::Forwarder) has read its counters: the answer then names a packet
-//! that was dropped a moment ago.
+//! Lets a status request wait until the [`Forwarder`](super::Forwarder) has read its counters, so
+//! that the response reflects packets dropped just before.
 
 use super::Forwarding;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a status waits. The forwarder may be setting its rules, and reads twice where packets are missing.
+/// Maximum wait of a status request. The forwarder may be applying its rules, and reads twice if
+/// packets are missing.
 const READING_MAX: Duration = Duration::from_secs(2);
 
-/// The side of those who answer a status.
+/// The requesting side, used by the status handler.
 #[derive(Clone)]
 pub(crate) struct CounterRequests {
     requested: watch::Sender<u64>,
@@ -18,7 +19,8 @@ pub(crate) struct CounterRequests {
 }
 
 impl CounterRequests {
-    /// Returns once the forwarder has read its counters after this call. Without networks it has none.
+    /// Returns once the forwarder has read its counters after this call, or at once if it forwards
+    /// no subnets.
     pub async fn wait_for_reading(&self) {
         if self.forwarding.borrow().networks.is_empty() {
             return;
@@ -33,7 +35,7 @@ impl CounterRequests {
     }
 }
 
-/// The side of the forwarder. Requests have numbers: one reading is enough for all that came before it.
+/// The forwarder's side. Requests are numbered, so one reading satisfies all earlier requests.
 #[derive(Default)]
 pub(super) struct CounterReadings {
     requested: watch::Sender<u64>,
@@ -41,7 +43,7 @@ pub(super) struct CounterReadings {
 }
 
 impl CounterReadings {
-    /// The other side, for a forwarder of these networks.
+    /// Creates the requesting side.
     pub fn requests(&self, forwarding: watch::Receiver<Forwarding>) -> CounterRequests {
         let (requested, finished) = (self.requested.clone(), self.finished.subscribe());
         CounterRequests { requested, finished, forwarding }
@@ -53,13 +55,13 @@ impl CounterReadings {
         let _ = timeout(longest, requested.wait_for(|requested| *requested > finished)).await;
     }
 
-    /// The number of the last request, if it waits.
+    /// Returns the number of the latest request, if it is still pending.
     pub fn pending(&self) -> Option<u64> {
         let (requested, finished) = (*self.requested.borrow(), *self.finished.borrow());
         (requested > finished).then_some(requested)
     }
 
-    /// Those up to this one wait no longer.
+    /// Completes all requests up to this one.
     pub fn finish(&self, request: u64) {
         self.finished.send_replace(request);
     }
@@ -87,7 +89,7 @@ mod tests {
         assert!(timeout(soon, &mut status).await.is_err());
         let request = readings.pending().unwrap();
         readings.wait_for_request(Duration::from_secs(60)).await;
-        // Another one asks after the reading began.
+        // Another request arrives after the reading began.
         let mut later = Box::pin(requests.wait_for_reading());
         assert!(timeout(soon, &mut later).await.is_err());
         readings.finish(request);
@@ -95,7 +97,7 @@ mod tests {
         assert!(timeout(soon, &mut later).await.is_err());
         readings.finish(readings.pending().unwrap());
         later.await;
-        // The forwarder has ended.
+        // The forwarder has exited.
         drop(readings);
         requests.wait_for_reading().await;
     }

@@ -1,43 +1,44 @@
-//! Finds out whether this machine's firewall drops what it forwards, whatever its rules look like. No I/O.
+//! Detects whether this machine's firewall drops forwarded packets, regardless of how its rules are
+//! written. No I/O.
 //!
 //! ```text
 //!  forwarded ─► counted ─► chains of other programs ─► counted ─► sent
 //! ```
-//! Packets that are counted before the other chains and never after them were dropped in between. A host that
-//! does not answer makes no difference, so no host is ever probed.
+//! Packets counted before the other chains but not after them were dropped in between. Unresponsive
+//! hosts do not affect this, so no host is ever probed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Packets that passed so lately show that the firewall drops some kinds of packets alone.
+/// If packets passed this recently, the firewall is dropping only some kinds of traffic.
 const PASSED: Duration = Duration::from_secs(5);
-/// Packets go another way as long as they are dropped here, so their passing cannot end a finding. Its age does,
-/// if no rule changes before.
+/// While packets are dropped here, traffic uses another router, so passing packets cannot clear a
+/// finding. It expires after this time, or when a rule changes.
 const FORGET: Duration = Duration::from_secs(3600);
 
-/// Names of a network's two counters for packets into the CVLAN or out of it, by the number of the network.
+/// Returns the names of a subnet's two counters for one direction. `number` is the subnet's index.
 pub(super) fn counters(number: usize, is_answer: bool) -> [String; 2] {
     let kind = if is_answer { "answers" } else { "packets" };
     ["before", "after"].map(|place| format!("{kind}-{number}-{place}"))
 }
 
-/// What was found out about the packets of all networks.
+/// Drop detection state for all subnets.
 #[derive(Default)]
 pub(super) struct FirewallDrops(BTreeMap<(usize, bool), Flow>);
 
-/// The packets of one network in one direction.
+/// The packets of one subnet in one direction.
 #[derive(Default)]
 struct Flow {
     before: u64,
     after: u64,
     passed: Option<Instant>,
-    /// Packets were missing at the last look. They may have been on their way.
+    /// Packets were missing at the last check, but may have been in flight.
     is_suspect: bool,
     dropped: Option<Instant>,
 }
 
 impl FirewallDrops {
-    /// Takes the counters of so many networks.
+    /// Updates the state from the counters of `networks` subnets.
     pub fn count_packets(
         &mut self,
         networks: usize,
@@ -52,20 +53,20 @@ impl FirewallDrops {
         }
     }
 
-    /// The numbers of the networks whose packets are dropped.
+    /// Returns the indexes of the subnets whose packets are dropped.
     pub fn dropped(&self) -> impl Iterator<Item = usize> {
         (self.0.iter()).filter(|(_, flow)| flow.dropped.is_some()).map(|((number, _), _)| *number)
     }
 
-    /// True while another look has to tell whether packets were dropped.
+    /// Returns true if another check is needed to confirm a drop.
     pub fn is_unsure(&self) -> bool {
         self.0.values().any(|flow| flow.is_suspect)
     }
 
-    /// The firewall has other rules than before.
+    /// Clears the findings, after the firewall's rules have changed.
     pub fn forget(&mut self) {
         for flow in self.0.values_mut() {
-            // What was counted until now is not new.
+            // Keep the counts as the baseline.
             *flow = Flow { before: flow.before, after: flow.after, ..Flow::default() };
         }
     }
@@ -75,7 +76,7 @@ impl Flow {
     fn count_packets(&mut self, before: u64, after: u64, now: Instant) {
         let is_new = before < self.before || after < self.after;
         if is_new || after > self.after {
-            // Counters begin at 0 with each change of the rules.
+            // Counters restart at 0 whenever the rules change.
             let passed = if is_new { self.passed } else { Some(now) };
             *self = Self { before, after, passed, ..Self::default() };
             return;
@@ -99,7 +100,8 @@ impl Flow {
 mod tests {
     use super::*;
 
-    /// Looks at one network each second. `counts`: packets before and after the other chains.
+    /// Checks one subnet every second. `counts` holds the packets before and after the other
+    /// chains.
     fn check(counts: &[(u64, u64)], dropped: &[bool]) {
         for is_answer in [false, true] {
             let (mut drops, start) = (FirewallDrops::default(), Instant::now());
@@ -116,15 +118,15 @@ mod tests {
     #[test]
     fn packets_that_never_come_out_were_dropped() {
         check(&[(0, 0), (0, 0), (0, 0)], &[false; 3]);
-        // One ping; then nothing more.
+        // One ping, then no more traffic.
         check(&[(0, 0), (1, 0), (1, 0), (1, 0)], &[false, false, true, true]);
-        // It was on its way.
+        // The packet was in flight.
         check(&[(0, 0), (1, 0), (1, 1), (1, 1)], &[false; 4]);
-        // The firewall lets packets pass again.
+        // The firewall accepts packets again.
         check(&[(0, 0), (1, 0), (2, 0), (3, 1), (3, 1)], &[false, false, true, false, false]);
-        // It drops some kinds of packets alone.
+        // It drops only some kinds of packets.
         check(&[(0, 0), (1, 1), (2, 1), (3, 1), (4, 2), (5, 2)], &[false; 6]);
-        // New rules count from 0.
+        // New rules restart the counters at 0.
         check(&[(9, 9), (0, 0), (0, 0)], &[false; 3]);
     }
 

@@ -1,16 +1,17 @@
-//! Networks that another machine forwards packets into because this one cannot. The reason is told as long as it
-//! holds: else the controller would send packets back to where they were lost.
+//! Tracks subnets that failed over to another router because this machine cannot forward to them.
+//! The warning is reported as long as it applies; otherwise the controller would fail back to a
+//! broken router.
 
 use super::{Forwarded, Forwarder, Forwarding};
 use cvlan_link::local::Warning;
 use cvlan_system::packet_filter::PacketFilter;
 use std::time::{Duration, Instant};
 
-/// A firewall of an older kind shows no change of its rules, and one behind this machine none at all. After this time
-/// packets are tried again.
+/// Time after which forwarding is retried. Rule changes are not visible for legacy firewalls or for
+/// firewalls on other hosts.
 const TRY_AGAIN: Duration = Duration::from_secs(3600);
 
-/// One of these networks.
+/// A subnet that has failed over.
 pub(super) struct LostNetwork {
     forwarded: Forwarded,
     pub warning: Warning,
@@ -20,7 +21,8 @@ pub(super) struct LostNetwork {
 }
 
 impl Forwarder {
-    /// The machine has other networks now. Those that it lost with a problem are remembered.
+    /// Handles a change of the forwarded subnets, remembering those that were lost while they had a
+    /// warning.
     pub(super) fn remember_lost_networks(&mut self, wanted: &Forwarding, now: Instant) {
         let has = |networks: &[Forwarded], one: &Forwarded| {
             networks.iter().any(|other| other.network == one.network)
@@ -47,7 +49,7 @@ impl Forwarder {
         self.before = wanted.clone();
     }
 
-    /// Forgets the networks that packets would reach again.
+    /// Forgets the subnets that are reachable again.
     pub(super) async fn check_lost_networks(&mut self, now: Instant) {
         if self.lost_networks.is_empty() {
             return;
@@ -73,7 +75,8 @@ impl Forwarder {
     }
 }
 
-/// Only packets can show whether such a problem is over, and there are none.
+/// Returns true if only traffic can show that the problem is resolved. A lost subnet has no traffic
+/// here.
 fn is_about_packets(warning: &Warning) -> bool {
     ["firewall_drops", "forwarding_failed", "network_silent"].contains(&warning.code.as_str())
 }

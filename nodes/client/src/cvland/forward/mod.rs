@@ -1,5 +1,5 @@
-//! Forwards packets of the CVLAN's machines into networks behind this one. The kernel forwards them. The
-//! [`Forwarder`] tells the kernel how, and checks from time to time that its rules are still there.
+//! Subnet router and exit node forwarding. The kernel forwards the packets; the [`Forwarder`]
+//! configures it, and periodically checks that its rules are still in place.
 //!
 //! ```text
 //!  Forwarding ─► interfaces ─► rules.rs ─► PacketFilter: a table of its own ─► forwarding_set
@@ -7,9 +7,10 @@
 //!                    └─────────────────── again after a while ◄─────────────────────┘
 //! ```
 //! Invariants:
-//! - All rules are in one table. The undo deletes it, and switches off what was switched on here.
-//! - `net.ipv4.ip_forward` is the operator's. Each interface has a switch of its own, which is enough.
-//! - Rules come before switches, and go after them.
+//! - All rules are in one table. Teardown deletes it, and disables the forwarding that was enabled
+//!   here.
+//! - `net.ipv4.ip_forward` belongs to the operator. The per-interface sysctls are sufficient.
+//! - Rules are installed before forwarding is enabled, and removed after it is disabled.
 
 mod counter_request;
 mod firewall_drops;
@@ -45,11 +46,12 @@ use tokio::time::sleep;
 pub(super) use counter_request::CounterRequests;
 pub use refusal::ForwardingRefusal;
 
-/// Time between two checks. A firewall that restarts removes the rules of other programs.
+/// Interval between rule checks. A firewall restart removes the rules of other programs.
 const LOOK: Duration = Duration::from_secs(10);
-/// Time between two looks at whether packets pass. They cost nothing while there are none.
+/// Interval between counter checks, which cost nothing while there is no traffic.
 const LOOK_PACKETS: Duration = Duration::from_millis(400);
-/// The same after packets were missing, which may have been on their way, and when people ask for the status.
+/// Shorter interval, used after packets were missing (they may have been in flight) and for status
+/// requests.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// The packets that this machine forwards.
@@ -57,14 +59,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub(super) struct Forwarding {
     /// This machine's addresses in the CVLAN, with the ranges that the packets come from.
     pub addresses: Vec<IpNet>,
-    /// Into these networks.
+    /// The subnets to forward to.
     pub networks: Vec<Forwarded>,
-    /// Except for these longer prefixes, which belong to other routers.
+    /// Longer prefixes to exclude, because they belong to other routers.
     pub excluded: Vec<IpNet>,
-    /// Networks of the machine's other tunnels: the internet is all but these.
+    /// Networks of the machine's other tunnels, which an exit node excludes from the internet.
     pub tunnels: Vec<IpNet>,
-    /// Hosts of these networks that are in the CVLAN themselves. They answer a machine's own address through
-    /// their own tunnel, which the machine expects from the router.
+    /// Hosts in these subnets that are also CVLAN nodes. They would reply to a machine's CVLAN
+    /// address through their own tunnel, but the machine expects the reply from the router.
     pub members: BTreeSet<IpAddr>,
 }
 
@@ -75,41 +77,41 @@ impl Forwarding {
     }
 }
 
-/// Keeps the kernel's side of it.
+/// Maintains the kernel's forwarding configuration.
 pub struct Forwarder {
     ifname: String,
-    /// The table of this tunnel: two tunnels of one machine have tables of their own.
+    /// This tunnel's nft table. Each tunnel on a machine has its own.
     filter: FilterTable,
     wanted: watch::Receiver<Forwarding>,
     troubles: watch::Sender<Vec<Warning>>,
-    /// Interfaces for which forwarding was switched on here.
+    /// Interfaces on which this daemon enabled forwarding.
     switched_on: BTreeSet<String>,
     rules: Option<Rules>,
-    /// Problems of the last check, without those of packets that do not pass.
+    /// Problems found by the last check, excluding those detected from traffic.
     found: Vec<Warning>,
     firewall_drops: FirewallDrops,
     silent_networks: SilentNetworks,
     readings: CounterReadings,
-    /// The rules of other programs, as they were when packets did not pass.
+    /// The rules of other programs at the time when packets were dropped.
     ruleset: Option<String>,
-    /// Packets of the tunnel's device at the last look.
+    /// Packet count of the tunnel device at the last check.
     packets: u64,
-    /// What was wanted until now.
+    /// The previous desired state.
     before: Forwarding,
     lost_networks: Vec<LostNetwork>,
-    /// Networks that this machine has been on since its start.
+    /// Subnets that this machine has been directly attached to since startup.
     attached: BTreeSet<IpNet>,
 }
 
-/// The rules that were set last.
+/// The most recently applied rules.
 struct Rules {
     script: String,
-    /// As the kernel has shown them since.
+    /// The kernel's listing of the rules after they were applied.
     shown: String,
 }
 
 impl Forwarder {
-    /// For the device `ifname` of a tunnel on `port`.
+    /// Creates the forwarder for the device `ifname` of a tunnel on `port`.
     pub(super) fn new(
         ifname: &str,
         port: u16,
@@ -135,14 +137,14 @@ impl Forwarder {
         }
     }
 
-    /// Lets a status wait until the counters were read.
+    /// Returns the handle with which a status request waits for a counter reading.
     pub(super) fn counter_requests(&self) -> CounterRequests {
         self.readings.requests(self.wanted.clone())
     }
 
-    /// Runs until the daemon is gone; then nothing of it is left in the kernel.
+    /// Runs until the daemon is dropped, then removes all its state from the kernel.
     pub async fn run(mut self) {
-        // Of a process that was killed.
+        // Adopt the state left by a killed process.
         if let Ok(switched_on) = self.filter.names(SWITCHED_ON).await {
             self.switched_on.extend(switched_on);
             self.rules = Some(Rules { script: String::new(), shown: String::new() });
@@ -175,7 +177,8 @@ impl Forwarder {
         self.undo().await;
     }
 
-    /// Tells within a second that packets do not pass, and that they do again; at once while people wait for it.
+    /// Detects within a second that packets are dropped or pass again; immediately if a status
+    /// request is waiting.
     async fn packets_watch(&mut self, wanted: &Forwarding) {
         loop {
             let is_unsure = self.firewall_drops.is_unsure();
@@ -194,7 +197,7 @@ impl Forwarder {
                 }
             }
             if let Some(request) = request {
-                // The firewall may have been mended.
+                // The firewall may have been fixed.
                 self.rules_compare().await;
                 self.publish_warnings(self.troubles_of(wanted));
                 self.readings.finish(request);
@@ -207,7 +210,7 @@ impl Forwarder {
         wanted: &Forwarding,
         packets: u64,
     ) -> Result<(), FilterError> {
-        // Before the counters, which then have all answers to them.
+        // Read before the counters, so that the counters include all replies to these attempts.
         let attempts = match self.silent_networks.needs_attempts(Instant::now()) {
             true => {
                 let remembered = Duration::from_secs(REMEMBERED_S);
@@ -216,7 +219,7 @@ impl Forwarder {
             false => None,
         };
         let counted = self.filter.counters().await?;
-        // Not before: this task may be ended while it waits.
+        // Set only now, because this task may be cancelled at an await.
         self.packets = packets;
         let networks = ordered(wanted).into_iter().map(|forwarded| forwarded.network);
         let (networks, now) = (networks.collect::<Vec<_>>(), Instant::now());
@@ -227,14 +230,15 @@ impl Forwarder {
         }
         self.publish_warnings(self.troubles_of(wanted));
         if self.ruleset.is_none() {
-            // A change of the firewall shows only beside the rules that dropped the packets.
+            // Record the rules that dropped the packets, as the baseline for detecting a firewall
+            // change.
             self.rules_compare().await;
         }
         Ok(())
     }
 
-    /// Packets take another way as long as they are dropped here. So a finding ends when somebody changes the
-    /// firewall.
+    /// Clears the findings when the firewall's rules change. Traffic cannot clear them, because it
+    /// uses another router while packets are dropped here.
     async fn rules_compare(&mut self) {
         if self.firewall_drops.dropped().next().is_none() {
             self.ruleset = None;
@@ -246,8 +250,8 @@ impl Forwarder {
         }
     }
 
-    /// The problems of the last check, and the networks that the firewall keeps packets from, or that do not answer. A
-    /// chain that the check has named says more.
+    /// Returns the problems from the last check, plus the subnets that are firewalled or silent. A
+    /// warning that names a chain takes precedence.
     fn troubles_of(&self, wanted: &Forwarding) -> Vec<Warning> {
         let networks = ordered(wanted);
         let is_named = |network: &IpNet| {
@@ -270,9 +274,10 @@ impl Forwarder {
         if !dropped.is_empty() {
             let (networks, ifname) = (shown(dropped.iter().copied()), &self.ifname);
             let detail = format!(
-                "this machine's firewall drops packets between the CVLAN and {networks}: let it accept forwarded packets \
-                 from and to {ifname}, with `iptables -I FORWARD -i {ifname} -j ACCEPT` and `iptables -I FORWARD -o \
-                 {ifname} -j ACCEPT`, or with firewalld `firewall-cmd --zone=trusted --add-interface={ifname}`"
+                "this machine's firewall drops packets between the CVLAN and {networks}; allow \
+                 forwarded packets from and to {ifname}, with `iptables -I FORWARD -i {ifname} \
+                 -j ACCEPT` and `iptables -I FORWARD -o {ifname} -j ACCEPT`, or with firewalld \
+                 `firewall-cmd --zone=trusted --add-interface={ifname}`"
             );
             troubles.push(cut_off("firewall_drops", detail, dropped));
         }
@@ -290,11 +295,12 @@ impl Forwarder {
         });
     }
 
-    /// Brings the kernel to `wanted`. Returns the problems that remain.
+    /// Applies the desired state to the kernel. Returns the remaining problems.
     async fn apply_forwarding(&mut self, wanted: &Forwarding) -> Vec<Warning> {
         let mut troubles = Vec::new();
         let interfaces = self.interfaces(wanted, &mut troubles);
-        // Where the operator forwards packets, all interfaces are as the operator wants them.
+        // If the operator has enabled forwarding globally, leave the other interfaces as
+        // configured.
         let by_operator = is_forwarding(false);
         let switched_on: BTreeSet<String> = interfaces
             .iter()
@@ -307,19 +313,19 @@ impl Forwarder {
         if let Err(error) = self.rules_set(script).await {
             self.switch_off(|_| true);
             let networks = shown(wanted.networks.iter().map(|forwarded| forwarded.network));
-            let detail = format!("packets are not forwarded into {networks}: {error}");
+            let detail = format!("cannot forward packets to {networks}: {error}");
             let all = wanted.networks.iter().map(|forwarded| forwarded.network);
             return vec![cut_off("forwarding_failed", detail, all)];
         }
         for name in switched_on {
             match forwarding_set(&name, true) {
                 Ok(()) => _ = self.switched_on.insert(name),
-                // It comes, or has gone again.
+                // The interface does not exist yet, or has been removed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
                     let detail = format!(
-                        "packets are not forwarded from {name}: {error}; switch it on with sysctl \
-                         -w net.ipv4.ip_forward=1"
+                        "cannot enable forwarding on {name}: {error}; enable it with sysctl -w \
+                         net.ipv4.ip_forward=1"
                     );
                     troubles.push(warning("forwarding_off", detail));
                 }
@@ -327,22 +333,22 @@ impl Forwarder {
         }
         for name in interfaces.iter().filter(|name| by_operator && !is_forwarding_from(name)) {
             let detail = format!(
-                "packets are not forwarded from {name}: switch it on with sysctl -w \
+                "forwarding is disabled on {name}; enable it with sysctl -w \
                  net.ipv4.conf.{name}.forwarding=1"
             );
             troubles.push(warning("forwarding_off", detail));
         }
         if wanted.families().ipv6 && !is_forwarding(true) {
-            let detail = "IPv6 packets are not forwarded: switch it on with sysctl -w \
-                          net.ipv6.conf.all.forwarding=1, and before with accept_ra=2 for an interface that has \
-                          its address from a router";
+            let detail = "IPv6 forwarding is disabled; enable it with sysctl -w \
+                 net.ipv6.conf.all.forwarding=1, after setting accept_ra=2 on any interface that \
+                 relies on router advertisements";
             troubles.push(warning("forwarding_off", detail.to_owned()));
         }
         troubles.extend(self.firewall(wanted).await);
         troubles
     }
 
-    /// Interfaces that the packets and their answers come in by.
+    /// Returns the interfaces on which forwarded packets and their replies arrive.
     fn interfaces(&mut self, wanted: &Forwarding, troubles: &mut Vec<Warning>) -> BTreeSet<String> {
         let machine = Interfaces::read().unwrap_or_default();
         let mut interfaces = BTreeSet::new();
@@ -355,27 +361,28 @@ impl Forwarder {
             };
             if is_internet(network) && !has_default_route(network.addr().is_ipv6(), &self.ifname) {
                 let detail = format!(
-                    "this machine is an exit, but has no default route for {network} itself: see `ip route`, or choose \
-                     another exit"
+                    "this machine is an exit node but has no default route for {network}; check \
+                     `ip route`, or choose another exit node"
                 );
                 troubles.push(cut_off("network_unreachable", detail, [*network]));
             } else if was_on && !is_on {
                 let detail = format!(
-                    "this machine is the router for {network}, but is no longer on that network: see `ip address`, or \
-                     choose another router; if a router leads there now, restart cvland"
+                    "this machine is the subnet router for {network} but is no longer attached \
+                     to that network; check `ip address`, or choose another router. If the \
+                     subnet is now reached through a next hop, restart cvland"
                 );
                 troubles.push(cut_off("network_unreachable", detail, [*network]));
             } else if towards.is_empty() {
                 let detail = format!(
-                    "this machine is the router for {network}, but has no way there: give it an address in that \
-                     network, or choose another router"
+                    "this machine is the subnet router for {network} but has no route to it; \
+                     give it an address in that network, or choose another router"
                 );
                 troubles.push(cut_off("network_unreachable", detail, [*network]));
             } else if !towards.iter().any(|name| has_carrier(name)) {
                 let names = towards.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
                 let detail = format!(
-                    "this machine is the router for {network}, but {names} has no connection: check the cable, or \
-                     choose another router"
+                    "this machine is the subnet router for {network} but {names} has no carrier; \
+                     check the cable, or choose another router"
                 );
                 troubles.push(cut_off("network_down", detail, [*network]));
             }
@@ -398,12 +405,13 @@ impl Forwarder {
         self.filter.apply(&script).await?;
         let shown = self.filter.rules().await?;
         let table = self.filter.name();
-        tracing::info!(%table, "rules for networks behind this machine are set");
+        tracing::info!(%table, "installed the forwarding rules");
         self.rules = Some(Rules { script, shown });
         Ok(())
     }
 
-    /// Another program's rules have the last word, and are the operator's.
+    /// Warns if another program's rules block forwarding. They take precedence and belong to the
+    /// operator.
     async fn firewall(&self, wanted: &Forwarding) -> Option<Warning> {
         let obstacle = self.filter.obstacle(&self.ifname, wanted.families()).await?;
         let Families { ipv4, ipv6 } = obstacle.families;
@@ -412,8 +420,8 @@ impl Forwarder {
         Some(cut_off("firewall_drops", obstacle.advice, meant))
     }
 
-    /// Switches forwarding off for those of its interfaces that are `meant`. Where the operator has
-    /// switched it on for all since, they stay on.
+    /// Disables forwarding on the selected interfaces that this daemon enabled. They stay enabled
+    /// if the operator has since enabled it globally.
     fn switch_off(&mut self, meant: impl Fn(&str) -> bool) {
         let by_operator = is_forwarding(false);
         self.switched_on.retain(|name| {
@@ -424,7 +432,7 @@ impl Forwarder {
                 && let Err(error) = forwarding_set(name, false)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!("packets from {name} are still forwarded: {error}");
+                tracing::warn!("cannot disable forwarding on {name}: {error}");
             }
             false
         });
@@ -435,8 +443,8 @@ impl Forwarder {
         if self.rules.take().is_some() {
             let table = self.filter.name();
             match self.filter.apply(&no_rules(table)).await {
-                Ok(()) => tracing::info!(%table, "rules are removed"),
-                Err(error) => tracing::warn!("the table {table} stays: {error}"),
+                Ok(()) => tracing::info!(%table, "removed the forwarding rules"),
+                Err(error) => tracing::warn!("cannot remove the table {table}: {error}"),
             }
         }
     }
@@ -450,30 +458,30 @@ fn warning(code: &str, detail: String) -> Warning {
     Warning { code: code.to_owned(), detail, ..Warning::default() }
 }
 
-/// Warnings about silent networks, one for each way to mend them.
+/// Builds the warnings about silent subnets, one per remedy.
 fn nothing_comes_back<'a>(silent: impl Iterator<Item = &'a Forwarded>) -> Vec<Warning> {
     let mut by_advice: BTreeMap<&str, Vec<IpNet>> = BTreeMap::new();
     for Forwarded { network, masquerade, .. } in silent {
         let advice = if is_internet(network) {
-            "see whether this machine reaches the internet, or choose another exit"
+            "check that this machine can reach the internet, or choose another exit node"
         } else if *masquerade {
-            "see whether a firewall there drops packets of this machine, or choose another \
+            "check whether a firewall there drops packets from this machine, or choose another \
              router"
         } else {
-            "its hosts need a route to the CVLAN through this machine, and firewalls there have \
-             to let packets of the CVLAN pass"
+            "its hosts need a route to the CVLAN through this machine, and their firewalls must \
+             allow traffic from the CVLAN"
         };
         by_advice.entry(advice).or_default().push(*network);
     }
     let warnings = by_advice.into_iter().map(|(advice, networks)| {
         let names = shown(networks.iter().copied());
-        let detail = format!("packets go into {names} and nothing comes back: {advice}");
+        let detail = format!("packets sent to {names} get no reply; {advice}");
         cut_off("network_silent", detail, networks)
     });
     warnings.collect()
 }
 
-/// Packets do not reach these networks.
+/// Builds a warning that these subnets are unreachable.
 fn cut_off(code: &str, detail: String, networks: impl IntoIterator<Item = IpNet>) -> Warning {
     let networks = networks.into_iter().map(|network| network.to_string()).collect();
     Warning { networks, ..warning(code, detail) }

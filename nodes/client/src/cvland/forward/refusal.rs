@@ -1,10 +1,11 @@
-//! A machine without a TUN device forwards nothing, and says so: a route then goes to another machine.
+//! A machine in userspace mode cannot forward. It reports that, so that its routes fail over to
+//! another machine.
 
 use super::{Forwarding, cut_off, shown};
 use cvlan_link::local::Warning;
 use tokio::sync::watch;
 
-/// Has the place of the [`Forwarder`](super::Forwarder).
+/// Replaces the [`Forwarder`](super::Forwarder) in userspace mode.
 pub struct ForwardingRefusal {
     wanted: watch::Receiver<Forwarding>,
     troubles: watch::Sender<Vec<Warning>>,
@@ -18,15 +19,15 @@ impl ForwardingRefusal {
         Self { wanted, troubles }
     }
 
-    /// Runs until the daemon is gone.
+    /// Runs until the daemon is dropped.
     pub async fn run(mut self) {
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             let networks = || wanted.networks.iter().map(|forwarded| forwarded.network);
             let warnings = (!wanted.networks.is_empty()).then(|| {
                 let detail = format!(
-                    "packets are not forwarded into {}: this machine runs with --userspace, which cannot do that; choose \
-                     another router",
+                    "cannot forward packets to {}: this machine runs with --userspace, which \
+                     does not support forwarding; choose another router",
                     shown(networks())
                 );
                 cut_off("forwarding_failed", detail, networks())

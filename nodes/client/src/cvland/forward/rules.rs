@@ -1,15 +1,16 @@
-//! The packet filter of a router, as text for `nft`. No I/O.
+//! Renders the `nft` rules of a subnet router or exit node. No I/O.
 //!
 //! ```text
 //!  the CVLAN          ─► approved networks, published ports of containers; from an exit on, the internet
 //!  hosts of a network ─► the CVLAN: answers, and connections of their own if the route lets them in
 //!  this machine       ─► the CVLAN, with its containers, which have its address there
 //! ```
-//! - A route carries an address only if it is the longest match in the CVLAN, in both directions.
-//! - This holds whether the operator or `cvland` has switched forwarding on.
-//! - Where `cvland` did so for an interface, the machine forwards nothing else that comes in there.
-//! - TCP between the two sides agrees on segments that fit into the tunnel, also where ICMP is lost.
-//! - Counters and sets are for `firewall_drops.rs` and `silent_networks.rs`. They change nothing about a packet.
+//! - A route forwards an address only if it is the longest match in the CVLAN, in both directions.
+//! - This holds whether the operator or `cvland` enabled forwarding.
+//! - On an interface where `cvland` enabled it, no other incoming traffic is forwarded.
+//! - The TCP MSS is clamped to fit the tunnel, so TCP works even if ICMP is lost.
+//! - Counters and sets serve `firewall_drops.rs` and `silent_networks.rs`. They do not affect
+//!   packets.
 
 use super::Forwarding;
 use super::firewall_drops::counters;
@@ -23,32 +24,32 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::IpAddr;
 
-/// Names of the interfaces for which forwarding was switched on: as long as that lasts, the kernel
-/// keeps them.
+/// Name of the nft set that records the interfaces on which `cvland` enabled forwarding.
 pub(super) const SWITCHED_ON: &str = "switched_on";
 
-/// Attempts that a set remembers: an exit of many machines has more, of which these are enough.
+/// Maximum number of attempts in a set. A busy exit node sees more, but this sample is sufficient.
 const ATTEMPTS_MAX: usize = 512;
 
-/// Each device has such an address. No router passes its packets on.
+/// Link-local range. Every interface has such an address, and routers never forward its packets.
 const IPV6_LINK: &str = "fe80::/10";
 
-/// Rules about packets between the CVLAN and the networks, by the chains and places that they are for.
+/// Rules for traffic between the CVLAN and the subnets, grouped by chain and position.
 #[derive(Default)]
 struct Lines {
-    /// From the CVLAN into a network.
+    /// From the CVLAN to a subnet.
     forward: String,
-    /// The addresses that those packets get.
+    /// Source NAT for those packets.
     postrouting: String,
-    /// Connections that hosts of a network may open.
+    /// Connections that hosts in a subnet may initiate.
     inbound: String,
-    /// Packets into the CVLAN, once their addresses are final.
+    /// Packets entering the CVLAN, after NAT.
     entering: String,
-    /// The counters of `firewall_drops.rs`, and the rules that count before and after the chains of others.
+    /// The counters of `firewall_drops.rs`, and the rules that count before and after other
+    /// programs' chains.
     counters: String,
     before: String,
     after: String,
-    /// Connections and pings that are tried, once the chains of others have let them pass.
+    /// Records connection attempts and pings that other programs' chains have accepted.
     connecting: String,
     pinging: String,
 }
@@ -113,7 +114,8 @@ impl Lines {
     }
 }
 
-/// The ranges inside a route that it does not carry. An exit node forwards to public addresses only.
+/// Returns the ranges inside a route that it does not forward. An exit node forwards to public
+/// addresses only.
 fn exceptions(network: &IpNet, wanted: &Forwarding) -> Vec<String> {
     let mut all = wanted.excluded.clone();
     if is_internet(network) {
@@ -123,7 +125,8 @@ fn exceptions(network: &IpNet, wanted: &Forwarding) -> Vec<String> {
     IpNet::aggregate(&all).iter().map(IpNet::to_string).collect()
 }
 
-/// The sets of [`Lines::connecting`] and [`Lines::pinging`]: who has tried to reach whom of late.
+/// Declares the sets of [`Lines::connecting`] and [`Lines::pinging`], which hold recent source and
+/// destination pairs.
 fn attempts() -> String {
     let mut sets = String::new();
     for (family, address) in [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")] {
@@ -142,14 +145,14 @@ fn set(elements: &[String]) -> String {
     format!("{{ {} }}", elements.join(", "))
 }
 
-/// The networks in the order of their rules and counters: of two networks, one in the other, the narrower counts.
+/// Returns the subnets in the order of their rules and counters: longest prefix first.
 pub(super) fn ordered(wanted: &Forwarding) -> Vec<&Forwarded> {
     let mut networks: Vec<&Forwarded> = wanted.networks.iter().collect();
     networks.sort_by_key(|forwarded| Reverse(forwarded.network.prefix_len()));
     networks
 }
 
-/// Replaces the whole table in one step.
+/// Renders a script that replaces the whole table atomically.
 pub(super) fn rules(
     table: &str,
     ifname: &str,
@@ -217,7 +220,7 @@ pub(super) fn rules(
     )
 }
 
-/// Removes the table, whether or not it is there.
+/// Renders a script that removes the table, whether or not it exists.
 pub(super) fn no_rules(table: &str) -> String {
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
@@ -323,7 +326,7 @@ mod tests {
         for range in ["10.0.0.0/8", "169.254.0.0/16", "192.168.0.0/16", "198.18.5.0/24"] {
             assert!(ipv4.contains(range), "{range} is not in {ipv4}");
         }
-        // The kernel refuses a set in which an element is part of another.
+        // The kernel rejects a set with overlapping elements.
         assert!(!ipv4.contains("10.21."), "{ipv4}");
         for range in ["fc00::/7", "fe80::/10", "64:ff9b::a00:0/104"] {
             assert!(ipv6.contains(range), "{range} is not in {ipv6}");

@@ -1,11 +1,12 @@
-//! Finds networks that packets go into and nothing comes out of, as behind a firewall that drops them. No I/O.
+//! Detects subnets that receive packets but never reply, for example behind a firewall that drops
+//! them. No I/O.
 //!
 //! ```text
 //!  connections and pings that are tried ─► sets in the kernel ─┐
 //!  answers of any kind ─► counters ────────────────────────────┴─► none in time, from enough hosts ─► silent
 //! ```
-//! One silent host says nothing about its network. Packets that want no answer are not looked at, and no host is ever
-//! probed.
+//! A single silent host says nothing about its subnet. Packets that expect no reply are ignored,
+//! and no host is ever probed.
 
 use super::firewall_drops::counters;
 use cvlan_system::packet_filter::Attempt;
@@ -14,23 +15,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// How long the kernel remembers an attempt after its last packet, in seconds. Attempts within 10 seconds count together:
-/// the last of them needs [`ANSWER_MAX`] more.
+/// How long the kernel keeps an attempt after its last packet, in seconds. Attempts within 10
+/// seconds count together, and the last one needs another [`ANSWER_MAX`].
 pub(super) const REMEMBERED_S: u64 = 15;
-/// How long a host may take to answer.
+/// Time allowed for a host to reply.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// So many hosts, or so many attempts, without an answer show that the network is silent. Attempts differ in the machine
-/// that tries, the host or the port: one that is repeated counts once.
+/// Number of unanswered hosts, or of unanswered attempts, that marks a subnet as silent. An attempt
+/// is identified by source, host and port, so retries count once.
 const HOSTS: usize = 2;
 const ATTEMPTS: usize = 5;
-/// Time between two looks at the attempts.
+/// Minimum interval between evaluations of the attempts.
 const APART: Duration = Duration::from_secs(2);
 
-/// What is known of all networks behind this machine.
+/// Detection state for all forwarded subnets.
 #[derive(Default)]
 pub(super) struct SilentNetworks {
     networks: BTreeMap<IpNet, Traffic>,
-    /// When attempts were last looked at.
+    /// When the attempts were last evaluated.
     judged: Option<Instant>,
 }
 
@@ -39,15 +40,16 @@ struct Traffic {
     sent: u64,
     answers: u64,
     answered: Option<Instant>,
-    /// When a packet last went there, if there was no answer since.
+    /// When a packet was last sent to the subnet, if there has been no reply since.
     unanswered: Option<Instant>,
-    /// Attempts since the last answer, with their hosts and when they began.
+    /// Attempts since the last reply, with their hosts and start times.
     tried: BTreeMap<String, (IpAddr, Instant)>,
     is_silent: bool,
 }
 
 impl SilentNetworks {
-    /// True where [`SilentNetworks::judge`] needs the attempts: packets went into a network, and no answer came yet.
+    /// Returns true if [`SilentNetworks::judge`] needs the attempts: a subnet has been sent packets
+    /// and has not replied yet.
     pub fn needs_attempts(&self, now: Instant) -> bool {
         let age = |at: Instant| now.saturating_duration_since(at);
         let is_open = |traffic: &Traffic| {
@@ -57,7 +59,7 @@ impl SilentNetworks {
         self.judged.is_none_or(|at| age(at) >= APART) && self.networks.values().any(is_open)
     }
 
-    /// Takes the counters of these networks, which are in the order of their numbers.
+    /// Updates the state from the counters. `networks` is in counter order.
     pub fn count(&mut self, networks: &[IpNet], packets: &BTreeMap<String, u64>, now: Instant) {
         self.networks.retain(|network, _| networks.contains(network));
         for (number, network) in networks.iter().enumerate() {
@@ -68,8 +70,8 @@ impl SilentNetworks {
         }
     }
 
-    /// Looks which networks are silent. `attempts` are those that the kernel remembers; of two networks, one in the other,
-    /// the narrower is the first one.
+    /// Determines which subnets are silent. `attempts` comes from the kernel, and `networks` is
+    /// sorted longest prefix first.
     pub fn judge(&mut self, networks: &[IpNet], attempts: &[Attempt], now: Instant) {
         self.judged = Some(now);
         let remembered: BTreeSet<&str> = attempts.iter().map(|a| a.name.as_str()).collect();
@@ -87,7 +89,7 @@ impl SilentNetworks {
         }
     }
 
-    /// True from then on until something comes out of the network.
+    /// Returns true if the subnet was found silent and has not replied since.
     pub fn is_silent(&self, network: &IpNet) -> bool {
         self.networks.get(network).is_some_and(|traffic| traffic.is_silent)
     }
@@ -95,7 +97,7 @@ impl SilentNetworks {
 
 impl Traffic {
     fn count(&mut self, sent: u64, answers: u64, now: Instant) {
-        // Counters begin at 0 with each change of the rules.
+        // Counters restart at 0 whenever the rules change.
         if answers != self.answers && answers > 0 {
             *self = Self { answered: Some(now), ..Self::default() };
         } else if sent != self.sent && sent > 0 {
@@ -123,8 +125,8 @@ impl Traffic {
 mod tests {
     use super::*;
 
-    /// The second; packets into 192.168.1.0/24 and answers until then; hosts that are tried there, each with the second of
-    /// its last packet; and whether the network counts as silent.
+    /// The time in seconds; total packets to 192.168.1.0/24 and replies; attempted hosts, each with
+    /// the time of its last packet; and whether the subnet counts as silent.
     type Step<'a> = (u64, [u64; 2], &'a [(u8, u64)], bool);
 
     fn check(what: &str, steps: &[Step<'_>]) {
@@ -158,7 +160,7 @@ mod tests {
                 (5, [2, 0], two, false),
                 (6, [2, 0], two, true),
                 (60, [2, 0], &[], true),
-                // New rules count from 0.
+                // New rules restart the counters at 0.
                 (61, [0, 0], &[], true),
                 (70, [1, 1], &[(1, 70)], false),
             ],

@@ -1,4 +1,4 @@
-//! The proxy between a client and a server that both write raw HTTP on loopback.
+//! Tests the proxy between a client and a server that both write raw HTTP on loopback.
 
 use super::*;
 use crate::userspace::{Dialer, MachineNames, Proxy, Stack};
@@ -30,7 +30,7 @@ fn a_request_names_its_target() {
         ("OPTIONS", "*", None),
         ("GET", "https://db/", None),
     ] {
-        // hyper itself refuses a URI that does not parse.
+        // hyper itself rejects a URI that does not parse.
         let found = uri.parse().ok().and_then(|uri| target(&method.parse().unwrap(), &uri).ok());
         let found = found.as_ref().map(|it| (it.host.as_str(), it.port, it.authority.as_str()));
         assert_eq!(found, expected, "{method} {uri}");

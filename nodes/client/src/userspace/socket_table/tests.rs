@@ -10,7 +10,7 @@ const DELAY: Span = Span::from_millis(5);
 const NANOS_PER_BYTE: u64 = 160;
 const QUEUE: Span = Span::from_millis(40);
 
-/// Cuts GSO packets and adds checksums, as the tunnel does.
+/// Segments GSO packets and adds checksums, like the tunnel.
 #[derive(Clone, Default)]
 struct Outbox(Arc<Mutex<Vec<Vec<u8>>>>);
 
@@ -50,7 +50,7 @@ struct Network {
     /// The client and the server.
     hosts: [Host; 2],
     server: SocketAddr,
-    /// Lost packets among 1,000, in each direction.
+    /// Packets lost per 1,000, in each direction.
     loss: [u64; 2],
     random: u64,
 }
@@ -128,7 +128,8 @@ impl Network {
         [clients, servers]
     }
 
-    /// Uploads and closes. The server reads nothing for `pause`. Returns the time until it has the FIN.
+    /// Uploads and closes. The server reads nothing for `pause`. Returns the time until the server
+    /// receives the FIN.
     fn upload(&mut self, bytes: usize, pause: Span) -> Span {
         let [client, server] = self.connect(1).map(|sockets| sockets[0].handle);
         let data: Vec<u8> = (0..bytes).map(|n| (n % 251) as u8).collect();

@@ -1,4 +1,4 @@
-//! From a tenant's commands, through the sync, to the verdicts of each agent about external addresses.
+//! From a tenant's commands, through the sync, to the verdicts of each agent on external addresses.
 
 use super::*;
 use cvlan_core::cvlan::CvlanCommand;
@@ -239,7 +239,7 @@ impl Agent {
         Self { node, features, version: "", session: None, now_ms: 0, checkpoint, own: None, peers }
     }
 
-    /// Connects if it has no stream, and takes what the controller sends.
+    /// Connects if it has no stream, and applies what the controller sends.
     fn sync(&mut self, world: &World, shared: &SharedPeers) -> Received {
         let session = self.session.get_or_insert_with(|| {
             let features = self.features.iter().map(|name| (*name).to_owned()).collect();
@@ -325,7 +325,7 @@ impl Agent {
     }
 }
 
-/// The part of a packet filter that decides about the first packet of a flow.
+/// The part of a packet filter that evaluates the first packet of a flow.
 struct Filter {
     access: Access,
     hosts: Hosts,
@@ -595,7 +595,7 @@ fn fail_over(world: &mut World) -> bool {
     before != Topology::of(world.home(), cvlan())
 }
 
-/// One change that rules or peers may depend on. The controller may refuse it.
+/// One change that rules or peers may depend on. The controller may reject it.
 fn change_randomly(world: &mut World, rng: &mut Rng) {
     let (tenant, n) = (tenant(), rng.below(MACHINES as u64) as usize);
     let node = world.nodes[n];
@@ -645,7 +645,7 @@ fn change_randomly(world: &mut World, rng: &mut Rng) {
     let _ = world.run_as(Actor::System, command);
 }
 
-/// A machine's own address, or an external address with one of its carriers.
+/// A machine's own address, or an external address with one of its routers.
 struct Endpoint<'w> {
     node: NodeId,
     address: IpAddr,

@@ -1,5 +1,6 @@
-//! A WireGuard gateway from nothing and back to nothing, with every refusal that a program meets on
-//! the way. It ends in a text that is the same for every VPP: names, no numbers that VPP chooses.
+//! Builds a WireGuard gateway and tears it down, triggering every error that a program can meet.
+//! The resulting transcript is the same for every VPP, because it has names instead of VPP-assigned
+//! indexes.
 //!
 //! `papi.py` does the same with VPP's own Python client.
 
@@ -26,7 +27,7 @@ use vpp_api_client::{fib, interface, ip, mss_clamp, wireguard};
 
 pub const APIS: &[Api] = &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API];
 
-/// The text of every VPP 24.10.
+/// The expected transcript for VPP 24.10.
 pub const EXPECTED: &str = include_str!("expected.txt");
 
 const TABLE: u32 = 4711;
@@ -168,7 +169,7 @@ impl Scenario<'_> {
         interfaces: &[SwInterfaceDetails],
     ) -> Result<(), Error> {
         let clamps = self.vpp.dump(MssClampGet::default()).await?;
-        // A VPP that is in use has other interfaces, too.
+        // A VPP in use has other interfaces too.
         for found in interfaces.iter().filter(|each| each.interface_name.ends_with("77")) {
             let (sw_if_index, name) = (found.sw_if_index, &found.interface_name);
             let up = found.flags.contains(IfStatusFlags::ADMIN_UP);
@@ -200,7 +201,8 @@ impl Scenario<'_> {
     }
 
     async fn routes(&mut self, names: &Names) -> Result<(), Error> {
-        // VPP has routes of its own in each table. Only the API's are the same everywhere.
+        // VPP adds its own routes to each table. Only routes added through the API are the same
+        // everywhere.
         let sources = self.vpp.dump(FibSourceDump {}).await?;
         let src = sources.iter().find(|found| found.src.name == "API").unwrap().src.id;
         let tables = self.vpp.dump(IpTableDump {}).await?;
@@ -217,7 +219,7 @@ impl Scenario<'_> {
                 let ways: Vec<_> = route.paths.iter().map(way).collect();
                 format!("route {} {}", route.prefix, ways.join(","))
             });
-            // VPP gives them in no order.
+            // VPP returns them in no particular order.
             let mut routes: Vec<_> = routes.collect();
             routes.sort();
             routes.into_iter().for_each(|route| self.line(route));
